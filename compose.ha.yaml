@@ -1,4 +1,4 @@
-# A holder and a standby on one PostgreSQL server, for clients on this host; see docs/operate/high-availability.md.
+# A holder and a standby on one PostgreSQL server, for clients on this host; see docs/operations/high-availability.md.
 # The database is not replicated here. Start with:
 #
 #   DATABASE_PASSWORD=... ADMIN_PASSWORD=... docker compose --file compose.ha.yaml up --detach

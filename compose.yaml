@@ -1,5 +1,5 @@
 # One broker for clients on this host. Put the password of the user "admin" into secrets/admin-password first.
-# docs/install.md explains how to serve a network.
+# docs/getting-started/install.md explains how to serve a network.
 services:
   packhorse:
     build: .

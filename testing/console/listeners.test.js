@@ -6,7 +6,7 @@ import test from "node:test";
 import { Broker, PASSWORD, certificate, privateHost, scratch, serve, until } from "./broker.js";
 import { PROTOCOLS, exchange, logInEverywhere } from "./protocols.js";
 
-const GUIDE = readFileSync(new URL("../../docs/operate/listeners.md", import.meta.url), "utf8");
+const GUIDE = readFileSync(new URL("../../docs/operations/listeners.md", import.meta.url), "utf8");
 const CONNECT = "CONNECT\naccept-version:1.2\nhost:/\n\n\0";
 const files = await certificate("127.0.0.1");
 const trust = { ca: readFileSync(files.cert), checkServerIdentity: () => undefined };

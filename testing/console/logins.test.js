@@ -8,7 +8,7 @@ import { Console } from "./browser.js";
 import { PROTOCOLS, logInEverywhere } from "./protocols.js";
 import { Issuer, newKey, startDirectory } from "./providers.js";
 
-const GROUPS = /```toml\n(\[\[group[^`]*)/.exec(readFileSync(new URL("../../docs/company-logins.md", import.meta.url), "utf8"))[1];
+const GROUPS = /```toml\n(\[\[group[^`]*)/.exec(readFileSync(new URL("../../docs/operations/company-logins.md", import.meta.url), "utf8"))[1];
 
 async function start(t, settings, name) {
   const config = join(scratch(), "packhorse.toml");

@@ -11,7 +11,7 @@ Runs all parts, which takes hours, or the named ones. A failed part does not sto
 The part `upgrade` needs PACKHORSE_OLD_BIN, the path of a broker without the catalog.
 
   --list     list the parts and their commands
-  --record   replace the results in docs/durability-report.md and docs/mutants.md
+  --record   replace the results in docs/reference/durability-report.md and docs/internals/mutants.md
 ";
 
 /// Name, task with arguments, and whether the task accepts `--record`.

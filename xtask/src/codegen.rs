@@ -1,4 +1,4 @@
-//! `cargo xtask codegen`: regenerates the tables of `docs/durability-report.md`, the reference pages and `openapi.json`.
+//! `cargo xtask codegen`: regenerates the tables of `docs/reference/durability-report.md`, the reference pages and `openapi.json`.
 
 use crate::{durability, reference, workspace};
 

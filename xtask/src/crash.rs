@@ -33,7 +33,7 @@ cargo xtask crash --kills N | --power N | --flushes N | --xa N | --pipeline N | 
   --seed S       seed of the first run [default: from the clock]
   --profile P    cargo profile [default: campaign]
   --faults       also delay, cut and drop client connections through a TCP proxy
-  --record       replace this experiment's result in docs/durability-report.md
+  --record       replace this experiment's result in docs/reference/durability-report.md
   --per-run N    crashes per run [default: 5]
   --keep         keep the files of successful runs
   --dir DIR      working directory [default: target/crash]

@@ -18,7 +18,7 @@ type Generator = fn(&Path) -> Result<String, String>;
 
 /// Each page with the name of its generated part.
 const PAGES: [(&str, &str, Generator); 2] = [
-    ("docs/durability-report.md", "runs", |root| {
+    ("docs/reference/durability-report.md", "runs", |root| {
         Ok(runs::render(&runs::read(root)?))
     }),
     (
@@ -45,9 +45,9 @@ pub(crate) fn record(run: &Run) -> Result<(), String> {
     write(&root)
 }
 
-/// Replaces the section of `docs/mutants.md` that is named by the kind of `run`.
+/// Replaces the section of `docs/internals/mutants.md` that is named by the kind of `run`.
 pub(crate) fn record_detection(root: &Path, run: &Run, result: &str) -> Result<(), String> {
-    const DETECTION: &str = "docs/mutants.md";
+    const DETECTION: &str = "docs/internals/mutants.md";
     let page = put(
         &read(root, DETECTION)?,
         &run.kind,

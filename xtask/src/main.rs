@@ -38,7 +38,7 @@ cargo xtask TASK
   tidy                   check repository rules: documents, dependencies, licenses, headers
   codegen [--check]      regenerate (or verify) the durability report;
                          without --check also the references of commands, settings and metrics
-  durability [--check]   regenerate (or verify) the tables of docs/durability-report.md
+  durability [--check]   regenerate (or verify) the tables of docs/reference/durability-report.md
   crash-points [ARGS…]   crash the journal at each disk operation and verify recovery
                          (--quick, --seeds N, --seed N, --workload NAME, --op N)
   corrupt [ARGS…]        damage the files of stores and check that nothing is lost silently

@@ -20,7 +20,7 @@ cargo xtask mutants [entry|confirms|settle…] [--seeds N] [--only TEXT] [--reco
 
   --seeds N    simulator seeds to run against a mutant that passes all tests [default: 5]
   --only TEXT  mutate only the lines that contain this text
-  --record     replace the result of each subject in docs/mutants.md
+  --record     replace the result of each subject in docs/internals/mutants.md
 ";
 
 /// A file whose lines are changed, and who judges, in this order: arguments of `cargo test`.

@@ -5,14 +5,14 @@
 /// Where people are told what to type.
 pub(crate) const PAGES: &[&str] = &[
     "README.md",
-    "docs/cli.md",
-    "docs/configuration.md",
-    "docs/install.md",
-    "docs/queues.md",
-    "docs/tour.md",
-    "docs/operate/disk.md",
-    "docs/operate/in-doubt.md",
-    "docs/operate/monitoring.md",
+    "docs/operations/cli.md",
+    "docs/reference/configuration.md",
+    "docs/getting-started/install.md",
+    "docs/guides/queues.md",
+    "docs/getting-started/tour.md",
+    "docs/operations/disk.md",
+    "docs/operations/in-doubt.md",
+    "docs/operations/monitoring.md",
 ];
 
 /// The arguments of each line `packhorse …` in the shell blocks of a document; what follows `#` is a comment.

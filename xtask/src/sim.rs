@@ -17,7 +17,7 @@ cargo xtask sim --seeds N [--jobs J] [--from S] | --seed N [--faults 3,17] | --p
   --cluster      only worlds in which clients and operators pick a random node of a changing cluster
   --planted      check that the simulator detects each planted fault, or the named ones
   --profile P    cargo profile [default: campaign]
-  --record       replace the result in docs/durability-report.md (with --planted: docs/mutants.md)
+  --record       replace the result in docs/reference/durability-report.md (with --planted: docs/internals/mutants.md)
   --dir DIR      directory for the state of a run [default: target/sim]
   --about X      with --seed, print the events of one message or client
 

@@ -65,7 +65,7 @@ const VERSION: &str = concat!(
 /// The result of a command.
 type CommandResult = Result<(), End>;
 
-/// Why a command ended early; the exit codes are listed in `docs/configuration.md`.
+/// Why a command ended early; the exit codes are listed in `docs/reference/configuration.md`.
 #[derive(Debug)]
 enum End {
     /// 0: the reader of the output has closed its pipe.

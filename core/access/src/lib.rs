@@ -1,4 +1,4 @@
-//! Who may do what: users, roles, permissions and limits (`docs/users.md`).
+//! Who may do what: users, roles, permissions and limits (`docs/operations/users.md`).
 //!
 //! [`Users`] is what operators edit and what is stored. [`Access`] is an immutable snapshot of it that answers the
 //! questions of shards and of the management API. Nothing here hashes a password or knows a protocol.

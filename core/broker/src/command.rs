@@ -335,9 +335,9 @@ pub(crate) fn invalid(code: &'static str, detail: String) -> Refusal {
     }
 }
 
-/// Counts of one queue, each derived from its entries' states (`docs/queues.md`).
+/// Counts of one queue, each derived from its entries' states (`docs/guides/queues.md`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(missing_docs, reason = "docs/queues.md defines the counters")]
+#[expect(missing_docs, reason = "docs/guides/queues.md defines the counters")]
 pub struct Counters {
     pub ready: u64,
     pub scheduled: u64,

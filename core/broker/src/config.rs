@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 /// The version that clients of AMQP 0-9-1 are told, because they choose features by it.
 pub const RABBITMQ_VERSION: &str = "4.2.0";
 
-/// Limits and defaults of a node (`docs/configuration.md`). All sizes in bytes, times in ms.
+/// Limits and defaults of a node (`docs/reference/configuration.md`). All sizes in bytes, times in ms.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// The container-id in our `open`, also the broker's name in reports.

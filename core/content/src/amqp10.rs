@@ -25,7 +25,7 @@ use packhorse_amqp10::message::{self, Header, MessageView};
 use packhorse_model::{ContentFormat, DeadLetter, DuplicateId, Head, HeadFlags, Overlay};
 use packhorse_selector::Value;
 
-/// The application property that carries a duplicate id (`docs/formats/duplicate-ids.md`).
+/// The application property that carries a duplicate id (`docs/guides/duplicate-ids.md`).
 pub(crate) const DUPLICATE_ID: &str = "_AMQ_DUPL_ID";
 const DUPLICATE_ID_BYTES: usize = 255;
 const DEFAULT_PRIORITY: u8 = 4;

@@ -120,7 +120,7 @@ pub enum JournalError {
 }
 
 impl JournalError {
-    /// The process's exit code (`docs/configuration.md`).
+    /// The process's exit code (`docs/reference/configuration.md`).
     pub fn exit_code(&self) -> u8 {
         match self {
             JournalError::InUse { .. } | JournalError::InUseBy { .. } => 66,

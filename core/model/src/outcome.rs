@@ -1,4 +1,4 @@
-//! What a consumer says about a delivery, without any protocol's words (table in `docs/amqp.md`).
+//! What a consumer says about a delivery, without any protocol's words (table in `docs/protocols/amqp.md`).
 
 use alloc::string::String;
 use bytes::Bytes;
@@ -17,7 +17,7 @@ pub enum Outcome {
         /// Annotations to merge over the message's own, encoded map; empty = none.
         annotations: Bytes,
     },
-    /// Back to its place; deliveries + 1 and attempts as said: an abrupt disconnect (`docs/guarantees.md`).
+    /// Back to its place; deliveries + 1 and attempts as said: an abrupt disconnect (`docs/getting-started/guarantees.md`).
     ReturnLost {
         /// Whether the application was working on it, as far as can be known.
         attempted: bool,

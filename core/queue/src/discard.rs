@@ -4,7 +4,7 @@
 
 use packhorse_model::SortedMap;
 
-/// Why a message was discarded (`docs/guarantees.md`).
+/// Why a message was discarded (`docs/getting-started/guarantees.md`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiscardReason {
     /// An operator purged its queue.

@@ -87,7 +87,7 @@ pub enum Input<'a> {
     Unsubscribe {
         /// The consumer.
         consumer: ConsumerId,
-        /// False: it went in order, what it holds was not seen. True: its connection broke (`docs/guarantees.md`).
+        /// False: it went in order, what it holds was not seen. True: its connection broke (`docs/getting-started/guarantees.md`).
         lost: bool,
     },
     /// As [`Input::Unsubscribe`] of a lost consumer, when no message can be the cause: the deliveries return flagged as

@@ -1,4 +1,4 @@
-//! Limits of a queue (`docs/queues.md`): whether it is full, what credit its producers may have, and
+//! Limits of a queue (`docs/guides/queues.md`): whether it is full, what credit its producers may have, and
 //! what it drops.
 //!
 //! Must not know: links. Limits count what lives, staged or not, unless they are for ready messages only. In a dead-letter queue only bytes count, and nothing is

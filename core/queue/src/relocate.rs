@@ -1,4 +1,4 @@
-//! Entries on their way to other queues, seen from the queue they leave: dead letters (`docs/guarantees.md`), and what
+//! Entries on their way to other queues, seen from the queue they leave: dead letters (`docs/getting-started/guarantees.md`), and what
 //! operators move.
 //!
 //! Must not know: which queue takes them, on which shard. An entry stays acquired, with no consumer, or scheduled, until

@@ -1,4 +1,4 @@
-//! Extends requests to the other nodes of a cluster (`docs/operate/cluster-view.md`).
+//! Extends requests to the other nodes of a cluster (`docs/operations/cluster-view.md`).
 //!
 //! Handlers know only their own node. This layer runs a request on several nodes and combines the answers as JSON, so
 //! fields of a newer node pass through.

@@ -1,4 +1,4 @@
-//! The part of RabbitMQ's HTTP API that autoscalers, monitors and test suites use (`docs/rabbitmq.md`).
+//! The part of RabbitMQ's HTTP API that autoscalers, monitors and test suites use (`docs/protocols/rabbitmq.md`).
 
 mod call;
 mod exchanges;

@@ -1,4 +1,4 @@
-//! The identity providers: OpenID Connect and LDAP (`docs/company-logins.md`).
+//! The identity providers: OpenID Connect and LDAP (`docs/operations/company-logins.md`).
 
 mod ldap;
 mod oidc;

@@ -1,4 +1,4 @@
-//! Why a process ends: one closed enum with exit codes (`docs/configuration.md`), each with one line that says
+//! Why a process ends: one closed enum with exit codes (`docs/reference/configuration.md`), each with one line that says
 //! what to do.
 
 use crate::load::Mistake;

@@ -1,4 +1,4 @@
--- Messages that applications send within their own transactions; see docs/outbox.md.
+-- Messages that applications send within their own transactions; see docs/guides/outbox.md.
 
 CREATE TABLE packhorse.outbox (
     id bigint GENERATED ALWAYS AS IDENTITY,

@@ -16,7 +16,7 @@ use packhorse_client::{Consumer, ConsumerOptions, Delivery, ErrorKind, Message, 
 
 #[cfg(doctest)]
 #[doc = include_str!("../../../clients/rust/README.md")]
-#[doc = include_str!("../../../docs/rust-client.md")]
+#[doc = include_str!("../../../docs/guides/rust-client.md")]
 struct Guides;
 
 /// The queue of most scenarios.

@@ -1,4 +1,4 @@
-//! The machines of `docs/operate/patroni.md`, which run that page's commands. Each has its own loopback address.
+//! The machines of `docs/operations/patroni.md`, which run that page's commands. Each has its own loopback address.
 
 use crate::sandbox::{ReservedPort, Sandbox, find};
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-const GUIDE: &str = include_str!("../../../docs/operate/patroni.md");
+const GUIDE: &str = include_str!("../../../docs/operations/patroni.md");
 const PORTS: [u16; 6] = [2379, 2380, 5432, 8008, 5672, 8672];
 
 /// Machines 0 to 2 are the first site. All servers end when this is dropped.

@@ -1,4 +1,4 @@
-//! The latest result of each durability experiment: stored in `docs/durability.toml` and rendered as Markdown.
+//! The latest result of each durability experiment: stored in `docs/internals/durability.toml` and rendered as Markdown.
 
 use super::{header, row};
 use serde::{Deserialize, Serialize};
@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The file of results.
-pub(super) const DATA: &str = "docs/durability.toml";
+pub(super) const DATA: &str = "docs/internals/durability.toml";
 
 const HEADER: &str = "# The latest result of each experiment, shown in durability-report.md. `--record` replaces an entry.\n\n";
 
@@ -189,7 +189,7 @@ mod tests {
     #[test]
     fn a_result_replaces_the_previous_one_of_its_experiment() {
         let folder = tempfile::tempdir().expect("a temporary folder");
-        fs::create_dir(folder.path().join("docs")).expect("writable");
+        fs::create_dir_all(folder.path().join("docs/internals")).expect("writable");
         fs::write(folder.path().join(DATA), "# Head\n").expect("writable");
         let other = Run {
             kind: "kills".to_owned(),

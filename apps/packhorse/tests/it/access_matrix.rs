@@ -3,7 +3,7 @@
 use crate::users::{basic, call, start_with_admin};
 use serde_json::{Value, json};
 
-/// The roles that must get past the access check. This restates `docs/users.md` and does not use the rule table.
+/// The roles that must get past the access check. This restates `docs/operations/users.md` and does not use the rule table.
 fn allowed(method: &str, path: &str) -> &'static [&'static str] {
     let resource = path
         .trim_start_matches("/api/v1")

@@ -4,7 +4,7 @@ use crate::common::{Broker, get_text};
 use packhorse_model::PolicySetting;
 use serde_json::{Value, json};
 
-const PAGE: &str = include_str!("../../../../docs/address-settings.md");
+const PAGE: &str = include_str!("../../../../docs/guides/address-settings.md");
 
 fn done(broker: &Broker, line: &str) -> String {
     broker.done(&line.split(' ').collect::<Vec<_>>())
@@ -19,7 +19,7 @@ fn the_manual_lists_every_setting_and_its_commands_work() {
             setting.name
         );
     }
-    for page in [PAGE, include_str!("../../../../docs/time.md")] {
+    for page in [PAGE, include_str!("../../../../docs/guides/time.md")] {
         crate::manual::walk(page, "2");
     }
 }

@@ -62,7 +62,7 @@ fn the_guide_leads_to_tls_with_two_users() {
         Broker::spawn(command.current_dir(dir), &dir.join("ready.json"))
     };
     let (mut broker, mut printed, mut compared) = (start(), String::new(), 0);
-    for block in blocks(include_str!("../../../../docs/operate/deploy.md")) {
+    for block in blocks(include_str!("../../../../docs/operations/deploy.md")) {
         match block {
             Block::Typed(lines) => {
                 printed = run_block(dir, &broker, &lines.join("\n"));
@@ -80,7 +80,7 @@ fn the_guide_leads_to_tls_with_two_users() {
     assert_eq!(compared, 2);
 
     // The reference page continues with a client certificate.
-    for block in blocks(include_str!("../../../../docs/operate/tls.md")) {
+    for block in blocks(include_str!("../../../../docs/operations/tls.md")) {
         if let Block::Typed(lines) = block {
             run_block(dir, &broker, &lines.join("\n"));
         }

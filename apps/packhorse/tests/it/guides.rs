@@ -162,20 +162,22 @@ fn walk(page: &str) {
 
 #[test]
 fn the_bridge_guide_works() {
-    walk(include_str!("../../../../docs/operate/bridges.md"));
+    walk(include_str!("../../../../docs/operations/bridges.md"));
 }
 
 #[test]
 fn the_cluster_guide_works() {
-    walk(include_str!("../../../../docs/operate/cluster.md"));
+    walk(include_str!("../../../../docs/operations/cluster.md"));
 }
 
 #[test]
 fn the_migration_guide_works() {
-    walk(include_str!("../../../../docs/operate/migrate.md"));
+    walk(include_str!(
+        "../../../../docs/migration/moving-messages.md"
+    ));
 }
 
 #[test]
 fn the_disk_guide_works() {
-    walk(include_str!("../../../../docs/operate/disk.md"));
+    walk(include_str!("../../../../docs/operations/disk.md"));
 }

@@ -7,9 +7,9 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::process::Command;
 
-const CONFIGURATION: &str = include_str!("../../../../docs/configuration.md");
-const IN_DOUBT: &str = include_str!("../../../../docs/operate/in-doubt.md");
-const TOUR: &str = include_str!("../../../../docs/tour.md");
+const CONFIGURATION: &str = include_str!("../../../../docs/reference/configuration.md");
+const IN_DOUBT: &str = include_str!("../../../../docs/operations/in-doubt.md");
+const TOUR: &str = include_str!("../../../../docs/getting-started/tour.md");
 
 /// A block of the page: what is typed, or what is printed.
 pub(crate) enum Block {
@@ -139,7 +139,7 @@ fn the_tour_prints_what_it_shows() {
 #[test]
 fn the_troubleshooting_guide_prints_what_it_shows() {
     let (run, _) = walk(
-        include_str!("../../../../docs/operate/troubleshooting.md"),
+        include_str!("../../../../docs/operations/troubleshooting.md"),
         "2",
     );
     assert!(run >= 10, "the page has {run} command lines only");
@@ -147,7 +147,7 @@ fn the_troubleshooting_guide_prints_what_it_shows() {
 
 #[test]
 fn the_guide_to_topics_prints_what_it_shows() {
-    let (run, metrics) = walk(include_str!("../../../../docs/topics.md"), "2");
+    let (run, metrics) = walk(include_str!("../../../../docs/guides/topics.md"), "2");
     assert!(run >= 10, "the page has {run} command lines only");
     for line in [
         "packhorse_topics 1",

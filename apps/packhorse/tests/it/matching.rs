@@ -6,7 +6,7 @@ use crate::manual::{Block, blocks, words};
 #[test]
 fn the_guide_prints_what_it_says_with_a_kill_after_each_command() {
     let (dir, mut printed) = (tempfile::tempdir().unwrap(), String::new());
-    for block in blocks(include_str!("../../../../docs/matching.md")) {
+    for block in blocks(include_str!("../../../../docs/guides/matching.md")) {
         match block {
             Block::Typed(lines) => {
                 for words in lines.iter().map(|line| words(line)) {

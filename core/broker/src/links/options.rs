@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// Each option under its names in Artemis and in ActiveMQ Classic.
 const PRIORITY: [&str; 2] = ["consumer-priority", "consumer.priority"];
 const EXCLUSIVE: [&str; 2] = ["exclusive", "consumer.exclusive"];
-/// Options of ActiveMQ Classic that have no effect, as over OpenWire (`docs/missing-features.md`).
+/// Options of ActiveMQ Classic that have no effect, as over OpenWire (`docs/reference/missing-features.md`).
 const IGNORED: [&str; 4] = [
     "consumer.dispatchAsync",
     "consumer.maximumPendingMessageLimit",

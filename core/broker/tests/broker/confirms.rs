@@ -1,4 +1,4 @@
-//! Producers: order, and when they are told (G1, G3 in `docs/guarantees.md`).
+//! Producers: order, and when they are told (G1, G3 in `docs/getting-started/guarantees.md`).
 
 use crate::world::{Msg, SenderTerms, each, number};
 use packhorse_amqp10::codec::{

@@ -1,4 +1,4 @@
-//! Crashes and restarts: what was confirmed is there, in order; what may have been delivered says so (G1, G2 in `docs/guarantees.md`).
+//! Crashes and restarts: what was confirmed is there, in order; what may have been delivered says so (G1, G2 in `docs/getting-started/guarantees.md`).
 
 use crate::world::{Msg, World, each, number};
 

@@ -1,5 +1,5 @@
 //! Dead letters: rejected messages and those with too many attempts go where an operator finds them, with their history
-//! (`docs/guarantees.md`).
+//! (`docs/getting-started/guarantees.md`).
 
 use crate::world::{C, Msg, World, each, number};
 use packhorse_amqp10::codec::DeliveryState;

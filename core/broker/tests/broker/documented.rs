@@ -19,7 +19,7 @@ fn jms_features_are_advertised_and_container_ids_may_repeat_unless_exclusive() {
             ] {
                 assert!(
                     world[c].open_answer.contains(capability),
-                    "update docs/amqp.md: {capability}"
+                    "update docs/protocols/amqp.md: {capability}"
                 );
             }
         }
@@ -36,6 +36,10 @@ fn a_clean_close_returns_unsettled_messages_unflagged() {
         assert_eq!(world[c].numbers(r), [1]);
         world[c].close();
         world.run();
-        assert_eq!(world.take("q"), [(1, 0)], "update docs/guarantees.md");
+        assert_eq!(
+            world.take("q"),
+            [(1, 0)],
+            "update docs/getting-started/guarantees.md"
+        );
     });
 }

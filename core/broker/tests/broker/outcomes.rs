@@ -1,4 +1,4 @@
-//! What a consumer says and what becomes of it: the table of outcomes in `docs/amqp.md`, row by row.
+//! What a consumer says and what becomes of it: the table of outcomes in `docs/protocols/amqp.md`, row by row.
 
 use crate::world::{C, ReceiverTerms, World, each, number};
 use packhorse_amqp10::codec::{

@@ -1,6 +1,6 @@
 //! A minimal correct broker. It keeps entries in memory and a durable copy, which a flush updates and a crash restores.
 //!
-//! It implements `docs/guarantees.md` in the simplest way, and each planted [`Fault`] breaks one guarantee. It must not
+//! It implements `docs/getting-started/guarantees.md` in the simplest way, and each planted [`Fault`] breaks one guarantee. It must not
 //! know about client processes, files or the checker.
 
 use packhorse_history::MessageId;

@@ -1,5 +1,5 @@
 //! Duplicate ids of messages that this queue has taken, the last of them: what comes with one of these again is not stored again
-//! (`docs/formats/duplicate-ids.md`).
+//! (`docs/guides/duplicate-ids.md`).
 //!
 //! Must not know: messages, where ids come from. What is not known any more is taken for new.
 

@@ -1,4 +1,4 @@
-//! Messages as JSON, for operators and scripts (`docs/formats/messages.md`).
+//! Messages as JSON, for operators and scripts (`docs/reference/message-json.md`).
 
 mod compose;
 pub mod print;

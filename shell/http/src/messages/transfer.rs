@@ -1,4 +1,4 @@
-//! Export and import of messages as JSON Lines (`docs/formats/messages.md`).
+//! Export and import of messages as JSON Lines (`docs/reference/message-json.md`).
 
 #[cfg(test)]
 use super::QueuePath;

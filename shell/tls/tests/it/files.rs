@@ -181,7 +181,7 @@ fn a_renewal_in_the_same_file_is_served() {
 
 #[test]
 fn the_manual_issues_usable_client_certificates() {
-    let blocks = include_str!("../../../../docs/operate/tls.md")
+    let blocks = include_str!("../../../../docs/operations/tls.md")
         .split("```sh\n")
         .skip(1);
     let recipes: String = blocks

@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 pub(super) const NAMES: [&str; 3] = ["Qpid JMS", "activemq-client", "Rust"];
-const GUIDE: &str = include_str!("../../../../docs/operate/high-availability.md");
+const GUIDE: &str = include_str!("../../../../docs/operations/high-availability.md");
 const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// When a message was created, in milliseconds since 1970, and when it came back.

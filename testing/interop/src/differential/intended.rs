@@ -1,4 +1,4 @@
-//! The differences from the reference brokers that Packhorse has on purpose. `docs/differences.md` gives their reasons.
+//! The differences from the reference brokers that Packhorse has on purpose. `docs/migration/differences.md` gives their reasons.
 
 use super::compare::Difference;
 use super::script::Script;
@@ -31,7 +31,7 @@ mod tests {
 
     #[test]
     fn the_manual_lists_exactly_the_intended_differences() {
-        let manual = include_str!("../../../../docs/differences.md");
+        let manual = include_str!("../../../../docs/migration/differences.md");
 
         for suite in SUITES {
             let mut documented = Vec::new();

@@ -1,4 +1,4 @@
-//! The programs of `docs/clients.md`, which must print what that page shows.
+//! The programs of `docs/guides/clients.md`, which must print what that page shows.
 
 use std::{
     fs,
@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 /// Runs the client's example twice. Its durable subscription must keep a message through the crash in between.
 pub(crate) fn example(cell: &mut Cell<'_>) -> Check {
     let home = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let guide = fs::read_to_string(home.join("../../docs/clients.md"))
+    let guide = fs::read_to_string(home.join("../../docs/guides/clients.md"))
         .map_err(|error| error.to_string())?;
     let recipe = install::example(cell.kind, cell.recipe, &home.join(".cache"))?;
     let first = run(&recipe, cell)?;
@@ -87,7 +87,7 @@ mod tests {
             "go/main.go",
         ]
         .map(|path| read(&format!("examples/{path}")));
-        for block in read("clients.md").split("```").skip(1).step_by(2) {
+        for block in read("guides/clients.md").split("```").skip(1).step_by(2) {
             let (language, code) = block.split_once('\n').unwrap();
             assert!(
                 language == "text" || examples.iter().any(|example| example.contains(code)),

@@ -5,7 +5,7 @@ use crate::common::{self, Broker, packhorse, refused};
 use packhorse_postgres::PASSWORD;
 use std::process::Command;
 
-const GUIDE: &str = include_str!("../../../../../docs/operate/change-store.md");
+const GUIDE: &str = include_str!("../../../../../docs/operations/change-store.md");
 const SCHEMA: &str = include_str!("../../../../../docs/formats/postgres.md");
 
 fn command(site: &Site, line: &str) -> Command {

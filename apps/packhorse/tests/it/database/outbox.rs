@@ -85,7 +85,7 @@ fn the_outbox_guide_works_and_bad_sends_are_refused() {
     let Some(site) = Site::new() else { return };
     let (broker, server) = (site.start(), &site.server);
     let [grant, order, retry] =
-        code_blocks(include_str!("../../../../../docs/outbox.md"), "sql")[..]
+        code_blocks(include_str!("../../../../../docs/guides/outbox.md"), "sql")[..]
     else {
         panic!("3 examples")
     };

@@ -142,7 +142,7 @@ fn discarded_messages_are_counted_in_the_status_and_the_metrics_after_their_queu
         rig.page("/metrics")
             .contains("\npackhorse_messages_discarded_total{reason=\"queue-deleted\"} 3\n")
     );
-    let guarantees = include_str!("../../../../../docs/guarantees.md");
+    let guarantees = include_str!("../../../../../docs/getting-started/guarantees.md");
     assert!(
         discarded
             .as_object()

@@ -1,4 +1,4 @@
-//! Turns a consumer's `disposition` into settlements (`docs/amqp.md` has the table of outcomes).
+//! Turns a consumer's `disposition` into settlements (`docs/protocols/amqp.md` has the table of outcomes).
 
 use super::errors::Refused;
 use super::{Connection, txn_id};

@@ -1,4 +1,4 @@
-//! The STOMP front end (`docs/stomp.md`). It turns frames into the commands of a [`Channel`](crate::session::Channel).
+//! The STOMP front end (`docs/protocols/stomp.md`). It turns frames into the commands of a [`Channel`](crate::session::Channel).
 
 mod connection;
 mod deliver;

@@ -1,5 +1,5 @@
 //! The queue against a naive model: random lives of a queue, every answer and every effect judged by the rules of
-//! `docs/guarantees.md`. The model keeps one map and looks at all of it each time; it shares no code with the queue.
+//! `docs/getting-started/guarantees.md`. The model keeps one map and looks at all of it each time; it shares no code with the queue.
 
 mod admin;
 mod check;

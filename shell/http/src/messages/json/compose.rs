@@ -1,4 +1,4 @@
-//! Builds a message from JSON (`docs/formats/messages.md`).
+//! Builds a message from JSON (`docs/reference/message-json.md`).
 //!
 //! JSON has fewer types than AMQP. If there is an original, whatever still reads the same is copied from it.
 

@@ -5,7 +5,7 @@ use packhorse_postgres::ReservedPort;
 use std::path::Path;
 use std::process::Command;
 
-const GUIDE: &str = include_str!("../../../../../docs/operate/high-availability.md");
+const GUIDE: &str = include_str!("../../../../../docs/operations/high-availability.md");
 
 fn blocks(opening: &str) -> String {
     GUIDE

@@ -1,4 +1,4 @@
-//! The intended differences from Artemis, in the order of `docs/differences.md`.
+//! The intended differences from Artemis, in the order of `docs/migration/differences.md`.
 
 use serde_json::Value as Json;
 
