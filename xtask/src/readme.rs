@@ -10,6 +10,7 @@ pub(crate) const PAGES: &[&str] = &[
     "docs/getting-started/install.md",
     "docs/guides/queues.md",
     "docs/getting-started/tour.md",
+    "docs/operations/backups.md",
     "docs/operations/disk.md",
     "docs/operations/in-doubt.md",
     "docs/operations/monitoring.md",

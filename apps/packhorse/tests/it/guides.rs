@@ -62,6 +62,8 @@ impl Shell<'_> {
                 let (name, value) = assignment.split_once('=').unwrap();
                 self.environment.insert(name.into(), self.translate(value));
             }
+            // `serve` has waited already.
+            ["until", "packhorse", "status", ..] => {}
             ["kill", names @ ..] => {
                 for broker in names.iter().map(|name| self.brokers.remove(*name).unwrap()) {
                     broker.signal(Signal::TERM);
@@ -178,6 +180,11 @@ fn the_migration_guide_works() {
 }
 
 #[test]
-fn the_disk_guide_works() {
-    walk(include_str!("../../../../docs/operations/disk.md"));
+fn the_backup_guide_works() {
+    walk(include_str!("../../../../docs/operations/backups.md"));
+}
+
+#[test]
+fn the_repair_guide_works() {
+    walk(include_str!("../../../../docs/operations/repair.md"));
 }
