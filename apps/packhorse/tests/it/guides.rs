@@ -63,7 +63,7 @@ impl Shell<'_> {
                 self.environment.insert(name.into(), self.translate(value));
             }
             // `serve` has waited already.
-            ["until", "packhorse", "status", ..] => {}
+            ["until", "packhorse", "queue", "list", ..] => {}
             ["kill", names @ ..] => {
                 for broker in names.iter().map(|name| self.brokers.remove(*name).unwrap()) {
                     broker.signal(Signal::TERM);

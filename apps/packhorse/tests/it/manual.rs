@@ -101,7 +101,7 @@ pub(crate) fn walk(page: &str, shards: &str) -> (usize, String) {
                             broker = Some(Broker::start(dir.path(), &["--shards", shards]));
                         }
                         // `Broker::start` has waited already.
-                        "until packhorse status &> /dev/null; do sleep 0.2; done" => {}
+                        "until packhorse queue list &> /dev/null; do sleep 0.2; done" => {}
                         "kill -9 $broker; wait $broker" => broker.take().unwrap().kill(),
                         "kill $broker; wait $broker" => {
                             let broker = broker.take().unwrap();
