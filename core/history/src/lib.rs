@@ -1,4 +1,4 @@
-//! Records what test clients did and observed, and checks that history for violations (`docs/getting-started/guarantees.md`,
+//! Records what test clients did and observed, and checks that history for violations (`docs/internals/invariants.md`,
 //! `docs/formats/history.md`).
 //!
 //! Each client process writes one file of [`Event`]s, and sends bodies that identify their message ([`body`]).

@@ -1,4 +1,4 @@
-//! The checker: merges the files of all processes by time, and checks the invariants of `docs/getting-started/guarantees.md`.
+//! The checker: merges the files of all processes by time, and checks the invariants of `docs/internals/invariants.md`.
 //!
 //! This module has the merge and the options. It must not know about the broker or how files are opened.
 
