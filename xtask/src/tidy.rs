@@ -77,10 +77,7 @@ impl Tree<'_> {
 type Check = fn(&Tree<'_>) -> Result<Vec<Finding>, String>;
 
 const RULES: &[(&str, Check)] = &[
-    (
-        "edges between crates are those of ARCHITECTURE.md",
-        edges::check,
-    ),
+    ("edges between crates are the documented ones", edges::check),
     (
         "broker modules import only downward, and only their own protocol",
         layers::check,

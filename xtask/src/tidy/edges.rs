@@ -1,4 +1,4 @@
-//! Which crate may know which: the table of ARCHITECTURE.md against `cargo metadata` and the sources.
+//! Which crate may know which: the table of `docs/internals/crate-dependencies.md` against `cargo metadata` and the sources.
 //!
 //! The table has the columns `crate`, `may import`, `tests also`, `must not know`. A crate stands there by its folder, or with
 //! others as `testing/*`; what it may import by folders (`core/model`), by `core/*`, or as `everything`. The words of
@@ -10,7 +10,7 @@ use super::{Finding, Tree};
 use crate::workspace::Package;
 use std::collections::BTreeMap;
 
-const DOCUMENT: &str = "ARCHITECTURE.md";
+const DOCUMENT: &str = "docs/internals/crate-dependencies.md";
 
 /// A row of the table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

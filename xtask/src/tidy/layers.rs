@@ -1,8 +1,9 @@
-//! The module order of `core/broker`, taken from the table in ARCHITECTURE.md, and the places that may know AMQP.
+//! The module order of `core/broker`, taken from the table in its README, and the places that may know AMQP.
 
 use super::markdown::{spans, tables};
 use super::{Finding, Tree};
 
+const DOCUMENT: &str = "core/broker/README.md";
 const SOURCES: &str = "core/broker/src/";
 const AMQP_FRONT_END: &str = "frontend/amqp10/";
 /// Modules that a front end may reach only through `links::Broker`.
@@ -16,12 +17,12 @@ const BEHIND_BROKER: [&str; 6] = [
 ];
 
 pub(super) fn check(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
-    let text = tree.read("ARCHITECTURE.md")?;
+    let text = tree.read(DOCUMENT)?;
     let tables = tables(&text);
     let table = tables
         .iter()
         .find(|table| table.header[0] == "module")
-        .ok_or("ARCHITECTURE.md has no table of modules")?;
+        .ok_or_else(|| format!("{DOCUMENT} has no table of modules"))?;
     let order: Vec<&str> = table
         .rows
         .iter()
@@ -46,7 +47,7 @@ fn check_file(order: &[&str], path: &str, source: &str) -> Vec<Finding> {
         return vec![Finding::new(
             format!("{SOURCES}{path}"),
             what,
-            "Add it to the table in ARCHITECTURE.md.",
+            "Add it to the table in core/broker/README.md.",
         )];
     };
     let super_to_root = "super::".repeat(path.trim_end_matches("/mod.rs").split('/').count());

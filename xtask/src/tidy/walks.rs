@@ -1,70 +1,80 @@
-//! The walks of ARCHITECTURE.md: each row names a file and functions in it, and these must exist.
+//! The walks through the code in the crates' READMEs: each row names a file and functions in it, and these must exist.
 //!
 //! A walk is a table whose last two columns are `file` and `function`.
 
-use super::markdown::{spans, tables};
+use super::markdown::{Table, spans, tables};
 use super::{Finding, Tree};
 
-const DOCUMENT: &str = "ARCHITECTURE.md";
+/// The document that must follow a message from its producer to its consumer.
+const BROKER_README: &str = "core/broker/README.md";
 
-/// Looks up each named function.
+/// Looks up each function that a walk in any README names.
 pub(super) fn check(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
-    let text = tree.read(DOCUMENT)?;
     let mut findings = Vec::new();
-    let mut walks = 0;
-    for table in tables(&text) {
-        let columns = table.header.len();
-        if columns < 2
-            || table.header[columns - 2] != "file"
-            || table.header[columns - 1] != "function"
-        {
-            continue;
-        }
-        walks += 1;
-        for (line, cells) in &table.rows {
-            let place = format!("{DOCUMENT}:{line}");
-            let (Some(file), Some(functions)) = (cells.get(columns - 2), cells.get(columns - 1))
-            else {
-                findings.push(Finding::new(
-                    place,
-                    "the row has too few cells",
-                    "Name a file and a function.",
-                ));
-                continue;
-            };
-            let Some(file) = spans(file).next() else {
-                findings.push(Finding::new(
-                    place,
-                    "the row names no file",
-                    "Put the path into backticks.",
-                ));
-                continue;
-            };
-            if !tree.files.iter().any(|known| known == file) {
-                findings.push(Finding::new(
-                    place,
-                    format!("`{file}` does not exist"),
-                    "Name the file that does this now.",
-                ));
-                continue;
+    let mut broker_walks = 0;
+
+    for document in tree.ending("README.md") {
+        let text = tree.read(document)?;
+        for walk in tables(&text).into_iter().filter(is_walk) {
+            if document == BROKER_README {
+                broker_walks += 1;
             }
-            let source = tree.read(file)?;
-            for function in spans(functions).filter(|function| !defines(&source, function)) {
-                let what = format!("`{function}` is not in `{file}`");
-                findings.push(Finding::new(
-                    place.clone(),
-                    what,
-                    "Name the function that does this now.",
-                ));
+            for (line, cells) in &walk.rows {
+                let place = format!("{document}:{line}");
+                let step = cells.get(walk.header.len() - 2..).unwrap_or_default();
+                findings.extend(check_step(tree, &place, step)?);
             }
         }
     }
-    if walks < 2 {
+
+    if broker_walks < 2 {
         findings.push(Finding::new(
-            DOCUMENT,
+            BROKER_README,
             "the two walks are missing",
             "Keep both: producer to confirm, queue to settled.",
         ));
+    }
+    Ok(findings)
+}
+
+fn is_walk(table: &Table) -> bool {
+    matches!(&table.header[..], [.., file, function] if file == "file" && function == "function")
+}
+
+/// Checks the cells of one row, from its column `file` on.
+fn check_step(tree: &Tree<'_>, place: &str, cells: &[String]) -> Result<Vec<Finding>, String> {
+    let [file, functions, ..] = cells else {
+        let remedy = "Name a file and a function.";
+        return Ok(vec![Finding::new(
+            place,
+            "the row has too few cells",
+            remedy,
+        )]);
+    };
+    let Some(file) = spans(file).next() else {
+        let remedy = "Put the path into backticks.";
+        return Ok(vec![Finding::new(place, "the row names no file", remedy)]);
+    };
+    if !tree.files.iter().any(|known| known == file) {
+        let what = format!("`{file}` does not exist");
+        return Ok(vec![Finding::new(
+            place,
+            what,
+            "Name the file that does this now.",
+        )]);
+    }
+
+    let source = tree.read(file)?;
+    let mut findings = Vec::new();
+    for function in spans(functions) {
+        if !defines(&source, function) {
+            let what = format!("`{function}` is not in `{file}`");
+            findings.push(Finding::new(
+                place,
+                what,
+                "Name the function that does this now.",
+            ));
+        }
     }
     Ok(findings)
 }
