@@ -1,0 +1,136 @@
+"""An mdBook preprocessor that brings linked files of the repository into the book.
+
+Pages link to files outside docs/, such as the changelog or the alert rules, so that
+they read well in the repository. In the book, each such file becomes a chapter below
+repository/. A file that is not Markdown is shown as code.
+"""
+
+import json
+import posixpath
+import re
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+Chapter = dict[str, Any]
+
+# Code is matched too, so that what looks like a link inside it stays as it is.
+CODE_OR_LINK = re.compile(
+    r"```.*?```|`[^`\n]*`|\]\((?P<path>[^)#:\s]+)(?P<anchor>#[^)]*)?\)", re.DOTALL
+)
+
+
+def is_image(file: str) -> bool:
+    return file.endswith((".png", ".svg"))
+
+
+def book_path(file: str) -> str:
+    """Returns the place in the book of a file, given its path in the repository."""
+    if file.startswith("docs/") and (file.endswith(".md") or is_image(file)):
+        return file.removeprefix("docs/")
+    if file.endswith(".md"):
+        return f"repository/{file}"
+    return f"repository/{file}.md"
+
+
+def chapters_in(items: list[Any]) -> Iterator[Chapter]:
+    for item in items:
+        if isinstance(item, dict) and "Chapter" in item:
+            yield item["Chapter"]
+            yield from chapters_in(item["Chapter"]["sub_items"])
+
+
+def new_chapter(name: str, path: str, content: str) -> Chapter:
+    return {
+        "name": name,
+        "content": content,
+        "number": None,
+        "sub_items": [],
+        "path": path,
+        "source_path": None,
+        "parent_names": [],
+    }
+
+
+def read_as_markdown(root: Path, file: str) -> str:
+    """Returns a page as it is, a folder as a list, and any other file as code."""
+    path = root / file
+    if path.is_dir():
+        names = sorted(entry.name for entry in path.iterdir())
+        return f"# {file}\n\n" + "".join(f"- `{name}`\n" for name in names)
+
+    text = path.read_text(encoding="utf-8")
+    if file.endswith(".md"):
+        return text
+    language = path.suffix.removeprefix(".")
+    return f"# {file}\n\n``````{language}\n{text}\n``````\n"
+
+
+def place_chapter(chapter: Chapter, file: str) -> list[str]:
+    """Moves the chapter of `file` into place, and returns the files that it links to."""
+    chapter["path"] = book_path(file)
+    if not file.endswith(".md"):
+        return []
+
+    folder_in_book = posixpath.dirname(chapter["path"]) or "."
+    linked = []
+
+    def rewrite(match: re.Match[str]) -> str:
+        if match["path"] is None:
+            return match[0]
+        target = posixpath.join(posixpath.dirname(file), match["path"])
+        target = posixpath.normpath(target)
+        linked.append(target)
+        relative = posixpath.relpath(book_path(target), folder_in_book)
+        return f"]({relative}{match['anchor'] or ''})"
+
+    chapter["content"] = CODE_OR_LINK.sub(rewrite, chapter["content"])
+    return linked
+
+
+def add_repository_files(root: Path, items: list[Any]) -> None:
+    listed = {
+        posixpath.normpath(f"docs/{chapter['path']}"): chapter
+        for chapter in chapters_in(items)
+    }
+    pending = []
+    for file, chapter in listed.items():
+        pending += place_chapter(chapter, file)
+
+    added = {}
+    while pending:
+        file = pending.pop()
+        if file in listed or file in added or is_image(file):
+            continue
+        if not (root / file).exists():
+            sys.exit(f"a page links to {file}, which does not exist")
+        added[file] = new_chapter(file, file, read_as_markdown(root, file))
+        pending += place_chapter(added[file], file)
+
+    title = "Files of the repository"
+    content = f"# {title}\n\nOther pages link to these files.\n\n"
+    content += "".join(f"- [{file}](../{book_path(file)})\n" for file in sorted(added))
+    index = new_chapter(title, "repository/index.md", content)
+
+    # The sidebar nests chapters by their numbers, which it does not show.
+    index["number"] = [len(items)]
+    for position, file in enumerate(sorted(added), start=1):
+        added[file]["number"] = [len(items), position]
+        index["sub_items"].append({"Chapter": added[file]})
+    items.append({"Chapter": index})
+
+
+def main() -> None:
+    # mdBook first asks whether its renderer is supported, and exit code 0 means yes.
+    if sys.argv[1:2] == ["supports"]:
+        return
+
+    context, book = json.load(sys.stdin)
+    root = Path(context["root"]).resolve().parent
+    add_repository_files(root, book["items"])
+    json.dump(book, sys.stdout)
+
+
+if __name__ == "__main__":
+    main()
