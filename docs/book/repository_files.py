@@ -111,7 +111,7 @@ def add_repository_files(root: Path, items: list[Any]) -> None:
     title = "Files of the repository"
     content = f"# {title}\n\nOther pages link to these files.\n\n"
     content += "".join(f"- [{file}](../{book_path(file)})\n" for file in sorted(added))
-    index = new_chapter(title, "repository/index.md", content)
+    index = new_chapter(title, book_path("index"), content)
 
     # The sidebar nests chapters by their numbers, which it does not show.
     index["number"] = [len(items)]
