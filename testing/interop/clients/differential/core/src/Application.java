@@ -36,7 +36,6 @@ import org.apache.activemq.artemis.jms.client.ActiveMQMessage;
 final class Application {
     /** How long a broker gets for work that no response waits for, at the normal pace. */
     private static final int QUIET_MILLISECONDS = 40;
-    private static final int RECEIVE_MILLISECONDS = 250;
     private static final Map<String, ActiveMQConnectionFactory> FACTORIES = new ConcurrentHashMap<>();
     private static final Map<String, Integer> MODES = Map.of(
         "auto", Session.AUTO_ACKNOWLEDGE,
@@ -312,10 +311,10 @@ final class Application {
         awaitQuiet();
     }
 
-    private List<Message> receive(OpenConsumer consumer, int count) throws JMSException {
+    private List<Message> receive(OpenConsumer consumer, int count) throws JMSException, InterruptedException {
         List<Message> messages = new ArrayList<>();
         while (messages.size() < count) {
-            Message message = receiveNext(consumer);
+            Message message = Receives.next(consumer.session().jms(), consumer.jms());
             if (message == null) {
                 break;
             }
@@ -326,15 +325,6 @@ final class Application {
         consumer.session().unacknowledged().addAll(messages);
         awaitBroker(consumer.session());
         return messages;
-    }
-
-    /**
-     * Both calls ask the broker before they return null. When receiveNoWait finds a message, the answer stays in the buffer.
-     * The next rollback turns that answer into credit, and a consumer without a window would then prefetch after all.
-     */
-    private Message receiveNext(OpenConsumer consumer) throws JMSException {
-        boolean prefetches = consumer.session().connection().getSessionFactory().getServerLocator().getConsumerWindowSize() > 0;
-        return prefetches ? consumer.jms().receiveNoWait() : consumer.jms().receive((long) RECEIVE_MILLISECONDS * pace);
     }
 
     static List<Message> browse(Session session, Queue queue, String selector) throws JMSException {
