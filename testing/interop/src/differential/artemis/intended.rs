@@ -1,5 +1,7 @@
 //! The intended differences from Artemis, in the order of `docs/migration/differences.md`.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value as Json;
 
 use super::super::compare::Difference;
@@ -16,6 +18,14 @@ pub(super) const DIFFERENCES: &[Intended] = &[
         restart_used_no_attempt,
     ),
     avoided("`recover` while messages wait in the client's buffer"),
+    explained(
+        "`recover` with individual acknowledgement and several consumers",
+        only_the_oldest_used_an_attempt,
+    ),
+    explained(
+        "An individual acknowledgement after its consumer has closed",
+        late_acknowledgement_was_ignored,
+    ),
     avoided("No dead-letter or expiry address is configured"),
     avoided("A subscription begins between a send and its commit"),
     explained(
@@ -37,6 +47,10 @@ pub(super) const DIFFERENCES: &[Intended] = &[
     explained(
         "`prepare` or a one-phase commit of a branch with a duplicate id",
         branch_reported_its_rollback,
+    ),
+    explained(
+        "A branch with a duplicate id is suspended",
+        branch_with_duplicate_was_suspended,
     ),
     avoided("A duplicate id is repeated before its first transaction ends"),
     avoided("A duplicate id is repeated after its topic has lost its last subscription"),
@@ -88,6 +102,74 @@ fn has_delivery_count(observation: &Json, count: u32) -> bool {
     }
 }
 
+/// Returns the steps before the difference that have this verb.
+fn earlier<'a>(
+    script: &'a Script,
+    difference: &Difference,
+    verb: &'a str,
+) -> impl Iterator<Item = &'a Json> + use<'a> {
+    let steps = script.steps[..difference.position].iter();
+    steps.filter(move |step| step["do"] == verb)
+}
+
+fn is_individual(script: &Script, difference: &Difference, session: &Json) -> bool {
+    earlier(script, difference, "open-session")
+        .any(|step| step["session"] == *session && step["mode"] == "individual")
+}
+
+fn consumers_of<'a>(script: &'a Script, difference: &Difference, session: &Json) -> Vec<&'a Json> {
+    earlier(script, difference, "consume")
+        .filter(|step| step["session"] == *session)
+        .map(|step| &step["consumer"])
+        .collect()
+}
+
+/// Both brokers show the same messages, and those that differ have been redelivered less often on Packhorse.
+fn only_the_oldest_used_an_attempt(script: &Script, difference: &Difference) -> bool {
+    let has_recovered = earlier(script, difference, "recover").any(|step| {
+        let session = &step["session"];
+        is_individual(script, difference, session)
+            && consumers_of(script, difference, session).len() > 1
+    });
+
+    has_recovered && differs_only_by_fewer_redeliveries(&difference.peer, &difference.ours)
+}
+
+fn differs_only_by_fewer_redeliveries(peer: &Json, ours: &Json) -> bool {
+    match (peer, ours) {
+        (Json::Array(peer), Json::Array(ours)) => {
+            let mut pairs = peer.iter().zip(ours);
+            peer.len() == ours.len()
+                && pairs.all(|(peer, ours)| differs_only_by_fewer_redeliveries(peer, ours))
+        }
+        (Json::Object(peer), Json::Object(ours)) => {
+            peer.keys().eq(ours.keys())
+                && peer.iter().all(|(name, value)| {
+                    if name == "deliveries" {
+                        ours[name].as_u64() <= value.as_u64()
+                    } else {
+                        differs_only_by_fewer_redeliveries(value, &ours[name])
+                    }
+                })
+        }
+        _ => peer == ours,
+    }
+}
+
+/// The client does not wait for Artemis's error, and so throws it only if it meets the call that ends the step.
+fn late_acknowledgement_was_ignored(script: &Script, difference: &Difference) -> bool {
+    let session = &difference.step["session"];
+    let consumers = consumers_of(script, difference, session);
+    let has_closed_consumer = earlier(script, difference, "close-consumer")
+        .any(|step| consumers.contains(&&step["consumer"]));
+
+    difference.step["do"] == "acknowledge"
+        && is_individual(script, difference, session)
+        && has_closed_consumer
+        && difference.peer["code"] == "ILLEGAL_STATE"
+        && difference.ours == "ok"
+}
+
 fn selector_was_checked_first(_: &Script, difference: &Difference) -> bool {
     difference.step["durable"] != true
         && difference.peer["code"] == "INVALID_TRANSIENT_QUEUE_USE"
@@ -102,12 +184,24 @@ fn broker_refused_to_unsubscribe(_: &Script, difference: &Difference) -> bool {
 }
 
 fn branch_reported_its_rollback(script: &Script, difference: &Difference) -> bool {
-    let has_ids = script.steps[..difference.position]
-        .iter()
-        .any(|step| step["id"].is_string());
-
-    has_ids
+    has_repeated_id(script, difference)
         && (difference.step["do"] == "xa-prepare" || difference.step["do"] == "xa-commit")
         && difference.peer["code"] == XAER_RMFAIL
         && difference.ours["code"] == XA_RBOTHER
+}
+
+fn branch_with_duplicate_was_suspended(script: &Script, difference: &Difference) -> bool {
+    has_repeated_id(script, difference)
+        && difference.step["do"] == "xa-suspend"
+        && difference.peer["code"] == XAER_RMFAIL
+        && difference.ours == "ok"
+}
+
+/// Returns whether the script has sent some duplicate id twice, or has sent a dead letter back with its id.
+fn has_repeated_id(script: &Script, difference: &Difference) -> bool {
+    let mut seen = BTreeSet::new();
+    let mut ids = earlier(script, difference, "send").filter_map(|step| step["id"].as_str());
+
+    ids.any(|id| !seen.insert(id))
+        || earlier(script, difference, "retry-dead-letter").any(|step| step["keepId"] == true)
 }
