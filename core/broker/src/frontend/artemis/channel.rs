@@ -19,6 +19,10 @@ use packhorse_artemis::{
 use packhorse_model::DuplicateId;
 use packhorse_txn::state::Verb;
 
+/// Why the connection closes after [`Channel::must_close_for`].
+pub(super) const UNREPORTED_REFUSAL: &str =
+    "a message was refused, and its producer waits for no response";
+
 pub(super) struct Channel {
     /// Its `link` is the channel's id.
     pub(super) link: LinkRef,
@@ -451,6 +455,15 @@ impl Channel {
         }
     }
 
+    /// Returns whether a send's failure must close the connection, because nothing else would tell its producer.
+    ///
+    /// Artemis does that for a message that it cannot store. Like Artemis, we only log a refusal that concerns the
+    /// destination, such as a missing right, because it must not end the client's work with other destinations.
+    pub(super) fn must_close_for(&self, error: &Error, responds: bool) -> bool {
+        let concerns_message = matches!(error.kind, ErrorKind::Invalid | ErrorKind::NotImplemented);
+        concerns_message && !responds && !self.work.holds_sends()
+    }
+
     #[cold]
     pub(super) fn on_failure(
         &mut self,
@@ -571,6 +584,10 @@ impl Channel {
                             .for_each(|tag| self.replies.answer(shared, tag)),
                         Published::Refused(error) => {
                             shared.warn(broker, &error);
+                            if self.must_close_for(&error, confirm.is_some()) {
+                                return Err(UNREPORTED_REFUSAL);
+                            }
+
                             self.work.fail(broker, shared, &error);
                             confirm.into_iter().for_each(|tag| {
                                 self.replies.answer_with(shared, tag, refusal(&error))

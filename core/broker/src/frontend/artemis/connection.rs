@@ -1,6 +1,6 @@
 //! A Core connection: its input, its channels, and its end.
 
-use super::channel::Channel;
+use super::channel::{Channel, UNREPORTED_REFUSAL};
 use super::destinations::Destinations;
 use super::login::Login;
 use super::replies::Reply;
@@ -56,6 +56,15 @@ pub(crate) struct Connection {
     split: Option<Box<SplitPacket>>,
     login: Login,
     grants: Grants,
+}
+
+/// Returns whether a packet is a whole message, or the last chunk of one.
+fn ends_message(packet: &Packet<'_>) -> bool {
+    match packet {
+        Packet::Send { .. } => true,
+        Packet::SendChunk { end, .. } => end.0.is_some(),
+        _ => false,
+    }
 }
 
 impl Connection {
@@ -306,6 +315,14 @@ impl Connection {
             ) && names.postpone(broker, shared) =>
             {
                 return false;
+            }
+            Err(Stop::Failed(_, error))
+                if ends_message(packet)
+                    && channel.must_close_for(&error, packet.correlation().is_some()) =>
+            {
+                let why = format!("{UNREPORTED_REFUSAL}: {}", error.text);
+                self.fail(broker, CloseReason::Stolen, &why);
+                return true;
             }
             Err(Stop::Failed(code, error)) => {
                 channel.on_failure(broker, shared, names, packet, code, &error)

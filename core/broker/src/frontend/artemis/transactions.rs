@@ -59,6 +59,11 @@ impl Work {
         }
     }
 
+    /// Returns whether a commit will report a send that has failed.
+    pub(super) fn holds_sends(&self) -> bool {
+        self.transacts_sends || !matches!(self.state, State::Idle | State::Local(_))
+    }
+
     pub(super) fn holds_acks(&self) -> bool {
         self.transacts_acks || matches!(self.state, State::Branch(..) | State::Interrupted)
     }

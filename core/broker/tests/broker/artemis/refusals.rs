@@ -3,7 +3,7 @@
 use super::client::*;
 use crate::world::{World, each, each_with};
 use packhorse_artemis::{
-    ANYCAST, CONTROL_CHANNEL, NewQueue, Packet, QueueAttributes, Text, Value, property,
+    ANYCAST, BodyEnd, CONTROL_CHANNEL, NewQueue, Packet, QueueAttributes, Text, Value, property,
 };
 
 fn create_with(world: &mut World, attributes: QueueAttributes<'_>, max_consumers: i32) -> Response {
@@ -240,6 +240,51 @@ fn a_connection_has_a_limited_number_of_consumers() {
                 .fails(GENERIC, "limits.max_links");
             core.close_consumer(world, first).ok();
             core.create_consumer(world, third).ok();
+        },
+    );
+}
+
+#[test]
+fn an_oversized_send_without_a_response_closes_the_connection() {
+    for is_in_chunks in [false, true] {
+        each_with(
+            |config| config.max_message_bytes = 10_000,
+            |world| {
+                let mut core = Core::connect(world);
+                core.write_message(world, &message("q", 1), false);
+
+                let oversized = message("q", 2).length(50_000);
+                if is_in_chunks {
+                    core.begin_large(world, &oversized);
+                    let last = Packet::SendChunk {
+                        bytes: &oversized.body,
+                        end: BodyEnd(Some(oversized.body.len() as i64)),
+                        responds: false,
+                        correlation: 0,
+                    };
+                    core.tell(world, last);
+                } else {
+                    core.write_message(world, &oversized, false);
+                }
+
+                assert!(core.is_closed(world));
+                assert!(world.logged("limits.max_message_bytes"));
+                assert_eq!(peek(world, "q"), "1");
+            },
+        );
+    }
+}
+
+#[test]
+fn an_oversized_send_in_a_transaction_fails_only_the_commit() {
+    each_with(
+        |config| config.max_message_bytes = 10_000,
+        |world| {
+            let mut core = Core::connect_in(world, Mode::Transacted);
+            core.write_message(world, &message("q", 1).length(50_000), false);
+
+            assert!(core.commit(world).code().is_some());
+            assert!(!core.is_closed(world));
         },
     );
 }
