@@ -16,15 +16,17 @@ use super::topology::{
 /// The letter names the connection. Declarations run on `a1`, so that their errors leave the other channels open.
 const PUBLISHER: &str = "a2";
 const WORKERS: [&str; 3] = ["a3", "b1", "b2"];
+const BATCH_WORKER: &str = "c1";
 
 type Action = fn(&mut Generator);
 
 /// The actions with their relative frequencies.
-const ACTIONS: [(u32, Action); 15] = [
+const ACTIONS: [(u32, Action); 16] = [
     (26, Generator::publish),
     (12, Generator::consume),
     (10, Generator::get),
     (26, Generator::settle),
+    (4, Generator::run_batch_job),
     (3, Generator::cancel),
     (2, Generator::recover),
     (2, Generator::change_prefetch),
@@ -214,7 +216,7 @@ impl Generator {
             .collect();
 
         for consumer in stopped {
-            if consumer.queue.declaration["auto_delete"] == true && self.chance(85) {
+            if consumer.queue.is_auto_delete() && self.chance(85) {
                 self.declare(&consumer.queue);
             }
         }
@@ -276,9 +278,22 @@ impl Generator {
             step["size"] = self.pick(&[10, 60, 300]).into();
         }
         step["properties"] = self.properties(channel);
+        if self.chance(10) {
+            let header = self.pick(&["CC", "BCC"]);
+            step["properties"]["headers"][header] = json!([self.further_key(&step)]);
+        }
 
         self.steps.push(step);
         self.maybe_end_transaction(channel);
+    }
+
+    /// Returns another routing key for the exchange of a `publish` step.
+    fn further_key(&mut self, step: &Json) -> String {
+        if step["exchange"].is_null() {
+            self.main_queue().name
+        } else {
+            self.pick(&ROUTING_KEYS).into()
+        }
     }
 
     fn properties(&mut self, channel: &str) -> Json {
@@ -442,6 +457,42 @@ impl Generator {
 
         self.steps.push(step);
         self.maybe_end_transaction(channel);
+    }
+
+    /// Fills a queue, and runs a worker that takes all of it, settles it at once and exits.
+    fn run_batch_job(&mut self) {
+        // The exit matters most to a queue that ends with it.
+        let mut queues = self.topology.queues.iter();
+        let queue = match queues.find(|queue| queue.is_auto_delete()) {
+            Some(queue) => queue.clone(),
+            None => self.main_queue(),
+        };
+        let has_consumer = self
+            .consumers
+            .iter()
+            .any(|consumer| consumer.queue.name == queue.name);
+        if has_consumer || queue.is_exclusive() {
+            return;
+        }
+
+        self.open(PUBLISHER);
+        let count = self.pick(&[5, 30, 100]);
+        let first = self.messages_published + 1;
+        self.messages_published += count;
+
+        let mut publish = json!({"do": "publish", "on": PUBLISHER, "key": queue.name, "first": first, "count": count});
+        publish["properties"] = self.properties(PUBLISHER);
+        self.steps.push(publish);
+        self.maybe_end_transaction(PUBLISHER);
+
+        let verb = self.pick(&["ack", "nack", "nack"]);
+        self.steps.extend([
+            json!({"do": "consume", "on": BATCH_WORKER, "queue": queue.name, "consumer": "batch"}),
+            json!({"do": verb, "on": BATCH_WORKER, "index": -1, "multiple": true, "close": true}),
+        ]);
+        if queue.is_auto_delete() {
+            self.declare(&queue);
+        }
     }
 
     fn cancel(&mut self) {

@@ -65,6 +65,10 @@ impl Queue {
         self.declaration["exclusive"] == true
     }
 
+    pub(super) fn is_auto_delete(&self) -> bool {
+        self.declaration["auto_delete"] == true
+    }
+
     fn plain(name: String) -> Queue {
         let declaration = json!({"do": "declare", "on": "a1", "queue": name, "durable": true});
         Queue {
