@@ -93,6 +93,12 @@ impl Dispatcher<'_, '_> {
 
     #[inline(always)]
     fn offer(&mut self, index: u32) -> Offer {
+        if let Some((level, place)) = self.cx.entries.first_returned()
+            && !self.cx.entries.has_exclusions()
+        {
+            return self.offer_returned(index, level, place);
+        }
+
         let mut rest = self.cx.entries.level_bits();
         while rest != 0 {
             let level = rest.ilog2() as u8;
@@ -115,6 +121,12 @@ impl Dispatcher<'_, '_> {
         }
         self.cx.entries.consumers_mut().found_nothing(index);
         Offer::Nothing
+    }
+
+    /// Keeps a second copy of [`Dispatcher::offer_entry`] out of the hot loop.
+    #[cold]
+    fn offer_returned(&mut self, index: u32, level: u8, place: Place) -> Offer {
+        self.offer_entry(index, level, place)
     }
 
     #[cold]

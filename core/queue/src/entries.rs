@@ -9,6 +9,7 @@ use crate::history::{Histories, History, NONE};
 use crate::input::{DeliveryKey, Enqueue, Turn};
 use crate::limits::Capacity;
 use crate::list::{List, Place};
+use crate::returns::ReturnOrder;
 use crate::settle::Past;
 use crate::slot::{Flag, Packed, Slot};
 use crate::timers::Timers;
@@ -57,6 +58,7 @@ struct Rare {
     discards: Discards,
     /// Origins of the live entries that arrived over a lane.
     origins: Runs<Bytes>,
+    return_order: ReturnOrder,
 }
 
 impl Empty for Rare {
@@ -65,6 +67,7 @@ impl Empty for Rare {
         damaged: SortedSet::new(),
         discards: Discards::NONE,
         origins: Runs::new(),
+        return_order: ReturnOrder::EMPTY,
     };
 }
 
@@ -127,6 +130,8 @@ pub struct Entries {
     dead_letters: bool,
     /// It passes its messages on to subscriptions.
     fans_out: bool,
+    /// See [`Entries::set_feeds_quorum_queue`].
+    feeds_quorum_queue: bool,
     /// See [`Entries::set_peer_credit`].
     peer_credit: u32,
     capacity: Capacity,
@@ -179,6 +184,7 @@ impl Entries {
             policy: Arc::new(settings.into()),
             dead_letters: false,
             fans_out: false,
+            feeds_quorum_queue: false,
             peer_credit: 0,
             capacity: Capacity::default(),
             levels: Lazy::default(),
@@ -230,12 +236,54 @@ impl Entries {
         self.peer_credit
     }
 
+    /// Says whether the queue fans out to a quorum queue, and so must persist all of its messages too.
+    pub fn set_feeds_quorum_queue(&mut self, feeds_quorum_queue: bool) {
+        self.feeds_quorum_queue = feeds_quorum_queue;
+    }
+
     /// Makes an arriving message persistent if the queue persists all of its messages.
     #[inline]
     pub fn apply_durability(&self, head: &mut Head) {
-        if self.policy.queue_type == Some(QueueType::Quorum) {
+        if self.policy.queue_type == Some(QueueType::Quorum) || self.feeds_quorum_queue {
             head.flags = head.flags.with(HeadFlags::PERSISTENT);
         }
+    }
+
+    /// Notes that an entry has just returned from a consumer.
+    pub(crate) fn record_return(&mut self, level: u8, place: Place) {
+        if self.policy.queue_type != Some(QueueType::Quorum) {
+            return;
+        }
+        let slot = self.slot(level, place);
+        let Some(history) = self.history_of(slot) else {
+            return;
+        };
+        let key = DeliveryKey {
+            sequence: slot.sequence,
+            epoch: history.epoch,
+            level,
+        };
+
+        let mut order = core::mem::take(&mut self.rare.return_order);
+        order.push(self.reader(), key, self.counts().of(State::Available));
+        self.rare.return_order = order;
+    }
+
+    /// Returns the priority level and the place of the ready entry that returned first, if this is a quorum queue.
+    #[inline]
+    pub(crate) fn first_returned(&mut self) -> Option<(u8, Place)> {
+        if self.rare.return_order.is_empty() {
+            return None;
+        }
+        self.find_first_returned()
+    }
+
+    #[cold]
+    fn find_first_returned(&mut self) -> Option<(u8, Place)> {
+        let mut order = core::mem::take(&mut self.rare.return_order);
+        let first = order.first(self.reader());
+        self.rare.return_order = order;
+        first
     }
 
     /// Returns whether a time to live counts from when the message becomes ready, as in RabbitMQ. Otherwise it counts
@@ -1107,8 +1155,13 @@ impl Entries {
                  damaged,
                  discards,
                  origins,
+                 return_order,
              }| {
-                held.is_empty() && damaged.is_empty() && discards.total() == 0 && origins.is_empty()
+                held.is_empty()
+                    && damaged.is_empty()
+                    && discards.total() == 0
+                    && origins.is_empty()
+                    && (is_empty || return_order.is_empty())
             },
         );
         self.levels.release_if(|_| self.used == 0);

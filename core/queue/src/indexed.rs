@@ -458,6 +458,31 @@ impl IndexedEntries {
         oldest
     }
 
+    /// Returns the priority level and the place of the entry that a full queue drops. That is the oldest, but in a queue of
+    /// AMQP 0-9-1 the next to be delivered, as in RabbitMQ. If it may be paged, asks for the page and returns `None`.
+    pub(crate) fn next_to_drop(&mut self) -> Option<(u8, Place)> {
+        if self.entries.policy().queue_type.is_none() {
+            return self.oldest_ready().map(|(level, _, place)| (level, place));
+        }
+        if let Some(returned) = self.entries.first_returned() {
+            return Some(returned);
+        }
+
+        for level in (0..10u8).rev() {
+            let Some(list) = self.entries.try_list_mut(level) else {
+                continue;
+            };
+            if let Some((_, place)) = list.first_ready(&mut 0, |_| true) {
+                return Some((level, place));
+            }
+            if let Some(barrier) = list.pages.barrier() {
+                self.pager.want(level, barrier);
+                return None;
+            }
+        }
+        None
+    }
+
     /// The lowest number that may belong to a paged, ready entry, and its level.
     pub(crate) fn first_barrier(&self) -> Option<(Sequence, u8)> {
         self.pager.if_allocated()?;

@@ -43,6 +43,7 @@ mod paging;
 mod planted;
 mod queue;
 pub mod relocate;
+mod returns;
 mod settle;
 mod slot;
 pub mod suspects;

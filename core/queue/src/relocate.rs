@@ -395,7 +395,7 @@ impl Relocations {
         entries.discard(level, place, reason, turn);
     }
 
-    /// Drops the oldest ready entries while the queue holds too much, as far as `work` goes; false: there is more.
+    /// Drops ready entries while the queue holds too much, as far as `work` goes; false: there is more.
     pub(crate) fn drop_overflow(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -404,7 +404,7 @@ impl Relocations {
         work: &mut u32,
     ) -> bool {
         while self.may_drop(cx.entries, awaited) {
-            let Some((level, _, place)) = cx.entries.oldest_ready() else {
+            let Some((level, place)) = cx.entries.next_to_drop() else {
                 break;
             };
             if !marks.may_leave(cx.entries, cx.entries.slot(level, place), 0, cx.turn) {

@@ -222,6 +222,7 @@ impl Settlement<'_, '_> {
         if !self.cx.entries.histories().get(index).matters() {
             self.cx.entries.drop_history(level, place);
         }
+        self.cx.entries.record_return(level, place);
     }
 
     /// Sets an entry aside whose consumer could not be sent all of it.
@@ -314,6 +315,7 @@ impl Settlement<'_, '_> {
             self.cx.entries.drop_history(level, place);
         }
         self.cx.transition(level, place, event);
+        self.cx.entries.record_return(level, place);
     }
 
     /// Whether one more attempt is one too many.

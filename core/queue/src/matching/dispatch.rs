@@ -350,7 +350,10 @@ impl Dispatcher<'_, '_> {
             Ok(Some(found)) if has_guests && !matcher.is_gated() => {
                 return self.deliver_in_turn(found, (id, index, search), contents);
             }
-            Ok(Some(found)) => return self.deliver_found(found, (id, index, search)),
+            Ok(Some(found)) => {
+                let found = self.first_returned(search).unwrap_or(found);
+                return self.deliver_found(found, (id, index, search));
+            }
             Ok(None) => matcher.members.sleep(index),
             Err(Pause::Shared) => matcher
                 .members
@@ -369,6 +372,25 @@ impl Dispatcher<'_, '_> {
             }
         }
         Served::Passed
+    }
+
+    /// Returns the entry that a quorum queue redelivers next, if nothing can keep it from a consumer with this search.
+    fn first_returned(&mut self, search: SearchId) -> Option<Found> {
+        let entries = &mut *self.cx.entries;
+        let (level, place) = entries.first_returned()?;
+        let Slot { sequence, packed } = *entries.slot(level, place);
+        if entries.has_exclusions() || packed.head().flags.has(HeadFlags::GROUPED) {
+            return None;
+        }
+
+        let matcher = entries.matching_mut().active();
+        if matcher.gate.is_some() || matcher.searches.get_mut(search).selector.is_some() {
+            return None;
+        }
+        Some(Found {
+            position: Position::new(level, sequence),
+            membership: None,
+        })
     }
 
     #[cold]
