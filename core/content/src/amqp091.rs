@@ -2,16 +2,18 @@
 
 mod deaths;
 mod incoming;
+pub(crate) mod keys;
 mod marks;
 mod outgoing;
 
 pub use deaths::{Death, deaths};
 pub use incoming::{Incoming, readdress};
+pub use keys::{routing_headers, routing_keys, stored_routing_keys};
 pub use marks::{DELAY_HEADER, Mark, end_delay};
 pub use outgoing::{Buffers, describe};
 
 use packhorse_amqp10::message::MessageView;
-use packhorse_amqp091::{Properties, Table, Value};
+use packhorse_amqp091::Properties;
 
 /// The annotations with a message's [`Envelope`], named as in RabbitMQ.
 const EXCHANGE: &str = "x-exchange";
@@ -37,16 +39,6 @@ pub fn queue_of(key: &str) -> &str {
         .unwrap_or(key)
 }
 
-/// Returns the further routing keys in the headers `CC` and `BCC`.
-pub fn routing_keys(headers: Table<'_>) -> impl Iterator<Item = &str> {
-    let lists = headers
-        .iter()
-        .filter(|(name, _)| matches!(*name, "CC" | "BCC"));
-    lists
-        .flat_map(|(_, list)| list.items())
-        .filter_map(Value::as_text)
-}
-
 fn extras<'a>(view: &MessageView<'a>) -> Option<Properties<'a>> {
     Properties::decode(&mut view.message_annotation(EXTRAS)?.as_binary()?).ok()
 }
@@ -55,6 +47,7 @@ fn extras<'a>(view: &MessageView<'a>) -> Option<Properties<'a>> {
 mod tests {
     use super::*;
     use crate::stomp::{Delivery, Outgoing};
+    use packhorse_amqp091::{Table, Value};
 
     #[test]
     fn properties_and_headers_return_as_they_were_sent() {

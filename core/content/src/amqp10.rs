@@ -260,7 +260,11 @@ pub fn put_front(
     } else {
         None
     };
-    if added.is_none() && !has_stale_expiry(head) && reply_to.is_none() {
+    if added.is_none()
+        && !has_stale_expiry(head)
+        && reply_to.is_none()
+        && !crate::amqp091::keys::has_hidden(content)
+    {
         // A message of nothing but a header has no content; its payload must not be empty.
         if whole == 0 || header != Header::default() {
             header.encode(out);

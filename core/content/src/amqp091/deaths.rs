@@ -1,7 +1,7 @@
 //! The header `x-death`, which lists where and why a message was dead-lettered.
 
 use super::incoming::put_annotations;
-use super::{Envelope, extras};
+use super::{Envelope, extras, keys};
 use crate::amqp10;
 use crate::classic::copy_entries;
 use packhorse_amqp10::codec::{self, ValueWriter};
@@ -12,6 +12,9 @@ use packhorse_model::Reason;
 const HEADER: &str = "x-death";
 /// Older entries are dropped, so that the headers keep fitting into a frame.
 const MAX_ENTRIES: usize = 64;
+/// For the same reason, an entry lists only so many keys of the header `CC`, and none that is too long to match.
+const MAX_COPY_KEYS: usize = 16;
+const MAX_KEY_BYTES: usize = 255;
 const FIRST: [&str; 3] = [
     "x-first-death-queue",
     "x-first-death-reason",
@@ -78,12 +81,30 @@ impl Death<'_> {
         }
     }
 
-    fn history(&self) -> Vec<u8> {
-        let ((from, properties), mut keys, mut out) = (self.message, Vec::new(), Vec::new());
+    /// Returns the encoded routing keys that a consumer may see.
+    fn shown_keys(&self, view: &MessageView<'_>) -> Vec<u8> {
+        let mut out = Vec::new();
+        Value::from(self.message.0.key).put(&mut out);
+
+        let copies = keys::in_force(view).get("CC");
+        let copies = copies.into_iter().flat_map(Value::items);
+        for key in copies.filter_map(Value::as_text).take(MAX_COPY_KEYS) {
+            if key.len() <= MAX_KEY_BYTES {
+                Value::from(key).put(&mut out);
+            }
+        }
+        out
+    }
+
+    fn history(&self, view: &MessageView<'_>) -> Vec<u8> {
+        let (from, properties) = self.message;
+        let keys = self.shown_keys(view);
+        let mut out = Vec::new();
+
+        // A repeated death only counts, and its entry keeps describing the first one.
         let (same, others): (Vec<_>, Vec<_>) = deaths(self.earlier_headers())
             .partition(|(queue, reason, _)| (*queue, *reason) == (self.queue, self.reason_name()));
         let earlier = |name| same.first()?.2.get(name);
-        Value::from(from.key).put(&mut keys);
         let fields = [
             (
                 "count",
@@ -100,12 +121,18 @@ impl Death<'_> {
                 "time",
                 earlier("time").unwrap_or(Value::Timestamp(self.wall_ms / 1000)),
             ),
-            ("exchange", from.exchange.into()),
-            ("routing-keys", Value::Array(Array(&keys))),
+            (
+                "exchange",
+                earlier("exchange").unwrap_or(from.exchange.into()),
+            ),
+            (
+                "routing-keys",
+                earlier("routing-keys").unwrap_or(Value::Array(Array(&keys))),
+            ),
         ];
-        let expiration = properties
-            .expiration
-            .map(|text| ("original-expiration", Value::String(text)));
+        let expiration = earlier("original-expiration")
+            .or(properties.expiration.map(Value::String))
+            .map(|value| ("original-expiration", value));
         Value::Table(Table(&Table::encode(fields.into_iter().chain(expiration)))).put(&mut out);
         others
             .into_iter()
@@ -115,8 +142,9 @@ impl Death<'_> {
 
     /// Records the death in AMQP 1.0 content, or in its first part, and removes the expiry time.
     pub fn record(&self, content: &[u8], to: Envelope<'_>) -> Vec<u8> {
-        let (view, (from, shown), history) =
-            (MessageView::stored(content), self.message, self.history());
+        let view = MessageView::stored(content);
+        let (from, shown) = self.message;
+        let history = self.history(&view);
         let old = extras(&view).unwrap_or(Properties {
             delivery_mode: shown.delivery_mode,
             priority: shown.priority,
@@ -134,7 +162,7 @@ impl Death<'_> {
             .headers
             .unwrap_or_default()
             .iter()
-            .filter(|(name, _)| is_kept(name) && (*name != "CC" || self.keeps_routing_keys));
+            .filter(|(name, _)| is_kept(name));
         let (headers, mut extras, mut out) = (
             Table::encode(kept.chain([(HEADER, Value::Array(Array(&history)))])),
             Vec::new(),
@@ -146,6 +174,17 @@ impl Death<'_> {
             ..old
         }
         .encode(&mut extras);
+
+        // A replaced routing key ends the others, although the header `CC` stays.
+        let hidden = keys::hidden(&view);
+        if !self.keeps_routing_keys && old.headers.unwrap_or_default().get("CC").is_some() {
+            keys::put_hidden(&mut out, Table::default());
+        } else if self.keeps_routing_keys
+            && let Some(hidden) = hidden
+        {
+            keys::put_hidden(&mut out, hidden);
+        }
+
         put_annotations(&mut out, to, Some(&extras), view.message_annotations());
         codec::Properties {
             absolute_expiry_time: None,

@@ -1,6 +1,6 @@
 //! From a content header to stored content.
 
-use super::{Buffers, EXCHANGE, EXTRAS, Envelope, ROUTING_KEY, queue_of};
+use super::{Buffers, EXCHANGE, EXTRAS, Envelope, ROUTING_KEY, keys, queue_of};
 use crate::classic::copy_entries;
 use crate::stomp::{Arrival, correlation_id};
 use crate::{Error, ErrorKind, amqp10};
@@ -158,6 +158,12 @@ impl Incoming<'_> {
         out: &mut Vec<u8>,
     ) {
         [&mut *table, other, out].into_iter().for_each(Vec::clear);
+        if let Some(headers) = self.properties.headers
+            && headers.get("BCC").is_some()
+        {
+            keys::put_hidden(out, headers);
+        }
+
         let headers = || {
             self.properties
                 .headers

@@ -1,5 +1,6 @@
 //! Binary annotations in which the broker keeps what it needs to route a message later.
 
+use super::keys;
 use crate::classic::copy_entries;
 use crate::merge_annotations;
 use bytes::Bytes;
@@ -43,6 +44,9 @@ impl Mark {
         let view = MessageView::stored(content);
         let mut out = Vec::new();
 
+        if let Some(hidden) = keys::hidden(&view) {
+            keys::put_hidden(&mut out, hidden);
+        }
         message::write_annotations(&mut out, |map| {
             copy_entries(map, view.message_annotations(), |name| name != self.name());
             if let Some(value) = value {

@@ -11,7 +11,7 @@ use crate::links::{Broker, LARGE_FROM_BYTES, LinkSpec, Producer, Published, Spoo
 use crate::mail::{Answer, CloseReason, LinkRef, Pacing, Payload, ProducerSignal, TxnHandle};
 use crate::session::{Body, Link, Message, Upload};
 use bytes::Bytes;
-use packhorse_amqp091::{Frame, Method, Properties};
+use packhorse_amqp091::{Frame, Method, Properties, Table};
 use packhorse_model::{Identity, QueueName, split_host};
 
 /// The ids of `basic.publish`.
@@ -271,7 +271,15 @@ impl Publisher {
                 key: &self.key,
             };
             Frame::Method(method).encode(self.channel, &mut self.content);
-            Frame::Header(length.into(), properties).encode(self.channel, &mut self.content);
+
+            let headers = properties
+                .headers
+                .map(|headers| Table::encode(headers.iter().filter(|(name, _)| *name != "BCC")));
+            let returned = Properties {
+                headers: headers.as_deref().map(Table),
+                ..properties
+            };
+            Frame::Header(length.into(), returned).encode(self.channel, &mut self.content);
         }
 
         let is_large = length > 0 && self.content.len() + length as usize > LARGE_FROM_BYTES;

@@ -1,6 +1,8 @@
 //! Chooses the queues of a dead letter by the route that it got when it died, and records its death.
 
-use crate::content::amqp091::{Buffers, Death, Envelope, Mark, deaths, describe, routing_keys};
+use crate::content::amqp091::{
+    Buffers, Death, Envelope, Mark, deaths, describe, routing_headers, routing_keys,
+};
 use crate::content::is_standard;
 use crate::content::stomp::Outgoing;
 use crate::error::{Error, ErrorKind};
@@ -126,13 +128,8 @@ pub(super) fn address(
         origin.queue,
         &mut new_buffers,
     );
-    choose_queues(
-        broker,
-        producer,
-        &origin,
-        to,
-        recorded.headers.unwrap_or_default(),
-    )?;
+    let headers = routing_headers(&content, recorded.headers.unwrap_or_default());
+    choose_queues(broker, producer, &origin, to, Table(&headers))?;
 
     // The queue may have scaled or ignored the priority.
     head.priority = properties.priority.unwrap_or(4);
