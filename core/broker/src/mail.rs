@@ -17,7 +17,7 @@ mod xa;
 
 pub(crate) use agent::{
     AGENT, AGENT_COMMANDS, Advice, Advisory, AdvisoryKind, AgentMail, ConsumerKey, Interest,
-    Inventory, Query, Row, ServiceRequest, Watcher,
+    Inventory, LetterProbe, Query, Row, ServiceRequest, Watcher,
 };
 pub(crate) use client_id::{ClientIdClaim, ClientIdEvent, ClientIdMail, Exclusivity};
 pub(crate) use closure::Closure;

@@ -12,6 +12,7 @@ mod spools;
 mod working_set;
 
 pub(crate) use crate::mail::Due;
+pub(crate) use bodies::Peeker;
 pub(crate) use large::Client;
 pub(crate) use ring::Ring;
 pub(crate) use spools::SpoolId;
@@ -81,7 +82,7 @@ pub(crate) struct Storage {
     loads: VecDeque<Load>,
     loads_in_flight: u64,
     /// Loads for operators, with the ids of their commands.
-    peeks: Vec<(Load, u64)>,
+    peeks: Vec<(Load, Peeker)>,
     is_paged: bool,
     page_loads: PageLoads,
     large: LargeBodies,

@@ -6,11 +6,11 @@ use crate::catalog::time_ms;
 use crate::command::{By, Command, Refusal, Reply};
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
-use crate::mail::{Body, CommandStep, Kind, Principal, REGISTRY, Receipt};
+use crate::mail::{AGENT_COMMANDS, Body, CommandStep, Kind, Principal, REGISTRY, Receipt};
 use crate::storage::Due;
 use crate::topology::Waiter;
 use packhorse_model::{Address, QueueId, QueueKind, QueueName};
-use packhorse_queue::{DiscardReason, Queue};
+use packhorse_queue::{DiscardReason, PartItem, Queue};
 
 impl Executor<'_> {
     pub(super) fn local_queue(&self, name: &str) -> Result<&Queue, Refusal> {
@@ -79,7 +79,11 @@ impl Executor<'_> {
         }
         let stats = queue.stats();
         let messages = stats.depth + stats.staged - queue.rolling_back();
-        if !force && (messages > 0 || stats.consumers > 0) {
+        // A client's `if-empty` ignores open transactions. Their commits fail, so nothing confirmed is lost.
+        let is_empty = || {
+            messages == 0 || AGENT_COMMANDS.contains(&id) && messages <= count_uncommitted(queue)
+        };
+        if !force && (stats.consumers > 0 || !is_empty()) {
             let detail = format!(
                 "queue \"{}\" holds {messages} messages and has {} consumers; delete with force to lose them",
                 queue.name(),
@@ -251,6 +255,16 @@ fn was_deleted_elsewhere(cx: &Context, name: &QueueName) -> bool {
         .filter(|it| cx.wall_ms() < time_ms(it) + RECENT_MS);
     recent
         .is_some_and(|it| matches!(it.values[..], [(node, None)] if node != cx.storage.broker_id()))
+}
+
+/// Counts the messages that undecided transactions have sent to a queue.
+fn count_uncommitted(queue: &Queue) -> u64 {
+    let items = queue
+        .transactions()
+        .flat_map(|txn| queue.part(txn, 0, usize::MAX));
+    items
+        .filter(|item| matches!(item, PartItem::Add { .. }))
+        .count() as u64
 }
 
 fn deletion_reason(id: QueueId) -> DiscardReason {

@@ -15,6 +15,7 @@ mod node_feeds;
 mod publications;
 mod requests;
 mod rerouting;
+mod route_removals;
 mod scheduler;
 mod statistics;
 
@@ -115,7 +116,15 @@ impl Agent {
                 self.declarations.connections.expel(broker, &prefix);
                 self.host_sweep.begin(broker);
             }
-            AgentMail::Redeclared(name) => self.declarations.leases.renew(broker, &name, false),
+            AgentMail::Redeclared(name) => {
+                self.declarations.leases.renew(broker, &name, false);
+                if let Some(queue) = broker.topology.directory().by_name(name.as_str()) {
+                    broker
+                        .queues
+                        .topics_mut()
+                        .follow_queue_type(broker.topology, queue.id);
+                }
+            }
             AgentMail::Count(caller, queue, Census { is_recent, .. }) => {
                 let census = broker
                     .queues
@@ -132,6 +141,7 @@ impl Agent {
                 );
             }
             AgentMail::Trail { task, next } => self.declarations.on_trail(broker, task, next),
+            AgentMail::LetterProbe(probe) => self.declarations.on_letter_probe(broker, probe),
             AgentMail::Unused(queue) => self.declarations.on_unused(broker, queue),
             AgentMail::CommandReply(id @ DECLARATION_COMMANDS.., reply) => {
                 self.declarations.on_reply(broker, id, reply)

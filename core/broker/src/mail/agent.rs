@@ -5,7 +5,7 @@ use crate::command::Reply;
 use bytes::Bytes;
 use packhorse_lane::{wire_enum, wire_struct};
 use packhorse_model::{
-    Address, ConnectionId, Head, Pattern, QueueId, QueueName, ShardId, SortedMap,
+    Address, ConnectionId, Head, Pattern, QueueId, QueueName, Sequence, ShardId, SortedMap,
 };
 use packhorse_queue::ConsumerId;
 use std::sync::Arc;
@@ -40,6 +40,7 @@ pub(crate) enum AgentMail {
         task: u64,
         next: Option<ShardId>,
     },
+    LetterProbe(LetterProbe),
     /// A producer waits for `LinksMail::Served`.
     Request(LinkRef, ServiceRequest),
     /// It visits each shard in turn, and then the registry again.
@@ -53,6 +54,25 @@ pub(crate) enum AgentMail {
     Events(u64, Vec<Advisory>, bool),
     /// An advisory whose message is not in memory, and the queue and sequence number under which it can be read.
     Unread(Advisory, QueueId, u64),
+}
+
+/// Follows the dead letters of this node on their way to their exchanges, for the removal of a route with this id.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum LetterProbe {
+    /// To the shard of the client's connection, which sends the next probe to each shard.
+    Connection(u64),
+    /// It arrives behind the client's rejections.
+    Source(u64),
+    /// To the shard of the queue in which letters wait for their exchanges. It arrives behind a shard's letters.
+    Waiting(u64, QueueId),
+    /// To the registry: some letters are not in that queue yet.
+    Early(u64),
+    /// To the registry, with that queue's next sequence number and the lowest one that waits for its first attempt.
+    Measured {
+        id: u64,
+        next: Sequence,
+        oldest: Sequence,
+    },
 }
 
 impl From<AgentMail> for Body {

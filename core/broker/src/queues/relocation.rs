@@ -4,6 +4,10 @@
 //! 2. The source writes one record for both queues.
 //! 3. When the record is durable, the target releases the entry to its consumers.
 
+mod promotion;
+
+use self::promotion::Promotion;
+use super::QueueSet;
 use super::driver::Driver;
 use super::operator::Operator;
 use crate::content::amqp091::Mark;
@@ -18,7 +22,8 @@ use packhorse_model::{
     Sequence, SortedMap,
 };
 use packhorse_queue::{DeliveryKey, Input, MoveKind, Queue, Relocation};
-use packhorse_store::{Op, Stored};
+use packhorse_store::{Loaded, Op, Stored};
+use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
 #[derive(Debug)]
@@ -28,6 +33,9 @@ struct InFlight {
     spilled: bool,
     /// A copy of [`Move::replacement`], because a shutdown ends the move before its entries.
     replacement: Option<(Head, Bytes)>,
+    promotion: Promotion,
+    /// The target has been asked for a position.
+    is_offered: bool,
 }
 
 /// The progress of an operator's move.
@@ -58,6 +66,8 @@ impl Move {
 #[derive(Debug, Default)]
 pub(super) struct Relocations {
     in_flight: SortedMap<EntryKey, InFlight>,
+    /// For each source, the entry whose body is being loaded, and the later ones that must not overtake it.
+    lines: SortedMap<QueueId, VecDeque<Sequence>>,
     /// Settlements that are complete when their entry has left the queue.
     receipts: SortedMap<EntryKey, Receipt>,
     /// Running moves, by command id.
@@ -92,6 +102,8 @@ impl Relocations {
                 relocation,
                 spilled: false,
                 replacement,
+                promotion: Promotion::None,
+                is_offered: false,
             },
         );
         cx.outbox.post(Body::Queues(QueuesMail::Route(from)));
@@ -131,12 +143,18 @@ impl Relocations {
     }
 
     pub(super) fn remove_queue(&mut self, cx: &mut Context, queue: QueueId) {
+        self.lines.remove(&queue);
         self.in_flight
             .extract_if(entries_of(queue), |_, _| true)
             .for_each(drop);
         for (_, receipt) in self.receipts.extract_if(entries_of(queue), |_, _| true) {
             cx.when_durable(Due::Settled(receipt));
         }
+    }
+
+    fn is_loading(&self, from: EntryKey) -> bool {
+        let entry = self.in_flight.get(&from);
+        entry.is_some_and(|entry| matches!(entry.promotion, Promotion::Loading))
     }
 
     fn move_of(&mut self, relocation: &Relocation) -> Option<&mut Move> {
@@ -187,19 +205,72 @@ impl Operator<'_> {
     }
 }
 
+impl QueueSet {
+    /// Returns whether a message of this shard may have died without its target having been asked for a position.
+    pub(crate) fn has_unoffered_letters(&self) -> bool {
+        let mut in_flight = self.driver.relocations.in_flight.values();
+        // A queue applies the rejections of a committed transaction when it is dispatched.
+        let mut ready = self.driver.slots.ready_queues();
+
+        in_flight.any(|entry| !entry.is_offered)
+            || ready.any(|queue| queue.has_dead_letters_below(0))
+    }
+
+    /// Continues the relocation that has waited for its body.
+    pub(crate) fn on_loaded_for_promotion(&mut self, cx: &mut Context, loaded: &Loaded) {
+        let from = EntryKey {
+            queue: loaded.load.queue,
+            sequence: loaded.load.from,
+        };
+        if let Some(entry) = self.driver.relocations.in_flight.get_mut(&from)
+            && matches!(entry.promotion, Promotion::Loading)
+        {
+            entry.promotion = Promotion::from_loaded(loaded);
+            cx.outbox.post(Body::Queues(QueuesMail::Route(from)));
+        }
+    }
+}
+
 /// Carries out the steps of relocations.
 impl Driver {
-    /// Looks up the target of a relocation and asks it for a position.
+    /// Offers a relocation to its target, unless an earlier one of its queue waits for its body.
     pub(super) fn route_relocation(
         &mut self,
         cx: &mut Context,
         topology: &mut Topology,
         from: EntryKey,
     ) {
+        let EntryKey { queue, sequence } = from;
+        if let Some(line) = self.relocations.lines.get_mut(&queue)
+            && line.front() != Some(&sequence)
+        {
+            return line.push_back(sequence);
+        }
+
+        let mut line = self.relocations.lines.remove(&queue).unwrap_or_default();
+        line.pop_front();
+
+        let mut next = Some(sequence);
+        while let Some(sequence) = next {
+            let from = EntryKey { queue, sequence };
+            self.offer_relocation(cx, topology, from);
+            if self.relocations.is_loading(from) {
+                line.push_front(sequence);
+                self.relocations.lines.insert(queue, line);
+                return;
+            }
+            next = line.pop_front();
+        }
+    }
+
+    /// Looks up the target of a relocation and asks it for a position.
+    fn offer_relocation(&mut self, cx: &mut Context, topology: &mut Topology, from: EntryKey) {
         let Some(InFlight {
             relocation,
             spilled,
             replacement,
+            promotion,
+            is_offered,
         }) = self.relocations.in_flight.get_mut(&from)
         else {
             return;
@@ -242,6 +313,23 @@ impl Driver {
             return self.postpone_relocation(cx, from);
         };
         relocation.stored |= *spilled;
+
+        if let Some((head, _)) = replacement {
+            if topology.is_quorum_queue(to) {
+                *head = promotion::persistent(*head);
+            }
+        } else if !relocation.head.persistent()
+            && matches!(promotion, Promotion::None)
+            && let Some(source) = self.slots.get(from.queue)
+            && promotion::is_needed(cx, topology, source.name().as_str(), to, relocation)
+        {
+            *promotion = Promotion::begin(cx, from, relocation);
+        }
+        if matches!(promotion, Promotion::Loading) {
+            return;
+        }
+        *is_offered = true;
+
         if let Some((head, bytes)) = replacement {
             // The target loads the new body from the store, even if the message is not persistent.
             relocation.content = Content::Body(Resident {
@@ -253,14 +341,18 @@ impl Driver {
                 (*head, true, Overlay::default());
         }
         let Relocation {
-            head,
-            stored,
+            mut head,
+            mut stored,
             deliveries,
             ..
         } = **relocation;
+        if promotion.has_content() {
+            head = promotion::persistent(head);
+            stored = true;
+        }
         let (content, bytes) = match relocation.content {
-            // Buffer numbers mean nothing on another shard.
-            Content::Body(place) if !cx.owns(to) => {
+            // Buffer numbers mean nothing on another shard, and a persistent entry does not rest on a volatile buffer.
+            Content::Body(place) if !cx.owns(to) || promotion.has_content() => {
                 let bytes = if stored {
                     None
                 } else {
@@ -346,7 +438,7 @@ impl Driver {
 
     /// Handles a refusal by the target: a dead letter is retried later, and a move ends.
     pub(super) fn postpone_relocation(&mut self, cx: &mut Context, from: EntryKey) {
-        let Some((slot, relocation)) = self.take_relocation(from) else {
+        let Some((slot, InFlight { relocation, .. })) = self.take_relocation(from) else {
             return;
         };
         if let Some(progress) = self.relocations.move_of(&relocation) {
@@ -395,14 +487,21 @@ impl Driver {
                 request: Request::Input(input),
             })
         };
-        let replacement = self
-            .relocations
-            .in_flight
-            .get_mut(&from)
-            .and_then(|entry| entry.replacement.take());
-        let Some((slot, relocation)) = self.take_relocation(from) else {
+        let Some((slot, in_flight)) = self.take_relocation(from) else {
             return cx.outbox.send(target_shard, release(false));
         };
+        let InFlight {
+            relocation,
+            replacement,
+            promotion,
+            ..
+        } = in_flight;
+
+        let is_rewritten = replacement.is_some() || promotion.has_content();
+        if self.slots[slot].is_doomed(from.sequence) {
+            promotion.write(cx, to, &relocation);
+        }
+
         let Relocation {
             key, stored, token, ..
         } = *relocation;
@@ -413,7 +512,7 @@ impl Driver {
                 Input::Relocate {
                     key,
                     to,
-                    stored: stored && replacement.is_none(),
+                    stored: stored && !is_rewritten,
                 },
             )
             .settled();
@@ -455,9 +554,9 @@ impl Driver {
     }
 
     /// Returns the source's slot and the relocation, unless the source was deleted.
-    fn take_relocation(&mut self, from: EntryKey) -> Option<(usize, Box<Relocation>)> {
-        let relocation = self.relocations.in_flight.remove(&from)?.relocation;
-        Some((self.slots.find(from.queue)?, relocation))
+    fn take_relocation(&mut self, from: EntryKey) -> Option<(usize, InFlight)> {
+        let in_flight = self.relocations.in_flight.remove(&from)?;
+        Some((self.slots.find(from.queue)?, in_flight))
     }
 
     fn log_dead_letter(

@@ -94,6 +94,11 @@ impl Slots {
         }
     }
 
+    /// Returns the queues whose dispatch is scheduled.
+    pub(super) fn ready_queues(&self) -> impl Iterator<Item = &Queue> {
+        self.ready.iter().map(|slot| &self.slots[*slot].queue)
+    }
+
     /// Schedules a dispatch of the queue.
     #[inline]
     pub(super) fn wake(&mut self, slot: usize) {

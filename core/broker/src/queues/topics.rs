@@ -22,7 +22,7 @@ use crate::command::TopicReport;
 use crate::context::Context;
 use crate::mail::{Binding, Body, ClientKey, LanesMail, REGISTRY, SubscriptionKey, TopicsMail};
 use crate::publish::{RemoteQueue, Rounds};
-use crate::topology::virtual_topic_of;
+use crate::topology::{Topology, virtual_topic_of};
 use cluster::Elsewhere;
 use deferred::Deferred;
 use hosted::Hosted;
@@ -47,6 +47,8 @@ pub(super) struct Topics {
     bound: SortedMap<QueueId, BoundQueue>,
     by_pattern: Bindings<QueueId>,
     by_name: SortedSet<(QueueName, QueueId)>,
+    /// The queues of virtual topics that are quorum queues.
+    quorum_queues: SortedSet<QueueId>,
     /// The sources of each target.
     feeds: SortedMap<QueueId, SortedSet<usize>>,
     /// Forwarders to a subscription of this cluster, after its key. A local queue of that subscription replaces them.
@@ -278,7 +280,13 @@ impl TopicsMut<'_> {
         announce(cx, pattern);
     }
 
-    fn bind_virtual(&mut self, cx: &mut Context, id: QueueId, name: QueueName) {
+    fn bind_virtual(
+        &mut self,
+        cx: &mut Context,
+        topology: &Topology,
+        id: QueueId,
+        name: QueueName,
+    ) {
         if let Some(topic) = virtual_topic_of(&name) {
             let binding = Binding {
                 key: None,
@@ -289,7 +297,28 @@ impl TopicsMut<'_> {
                 origin: Default::default(),
             };
             self.bind(cx, id, name, Arc::new(binding), true);
+            self.follow_queue_type(topology, id);
         }
+    }
+
+    /// Makes the sources of a virtual topic's queue persist all messages for as long as it is a quorum queue.
+    pub(crate) fn follow_queue_type(&mut self, topology: &Topology, id: QueueId) {
+        if topology.is_quorum_queue(id) && self.topics.bound.contains_key(&id) {
+            self.topics.quorum_queues.insert(id);
+        } else if !self.topics.quorum_queues.remove(&id) {
+            return;
+        }
+
+        for source in Vec::from_iter(self.topics.sources_feeding(id)) {
+            self.update_durability(source);
+        }
+    }
+
+    fn update_durability(&mut self, slot: usize) {
+        let is_quorum = |id| self.topics.quorum_queues.contains(id);
+        let source = self.driver.sources.get(slot);
+        let feeds_quorum_queue = source.is_some_and(|source| source.targets.keys().any(is_quorum));
+        self.driver.slots[slot].set_feeds_quorum_queue(feeds_quorum_queue);
     }
 
     /// Returns the sources that fed them. Waiting for the next routing would give the subscription messages twice.
@@ -377,13 +406,20 @@ impl TopicsMut<'_> {
     fn connect(&mut self, source: usize, id: QueueId, target: Target) {
         self.source_mut(source).targets.insert(id, target);
         self.topics.feeds.entry(id).or_default().insert(source);
+        if self.topics.quorum_queues.contains(&id) {
+            self.driver.slots[source].set_feeds_quorum_queue(true);
+        }
     }
 
     fn disconnect(&mut self, id: QueueId) {
         self.wake_limited_sources(id);
         self.topics.stand_ins.remove(&id);
+        let was_quorum_queue = self.topics.quorum_queues.remove(&id);
         for source in self.topics.feeds.remove(&id).unwrap_or_default() {
             self.source_mut(source).targets.remove(&id);
+            if was_quorum_queue {
+                self.update_durability(source);
+            }
         }
     }
 

@@ -6,6 +6,7 @@ use crate::command::Alarm;
 use crate::context::Context;
 use crate::io::Effect;
 use crate::mail::{CommandStep, HomeInput, REGISTRY};
+use crate::storage::Peeker;
 use packhorse_store::{Capacity, Event, Store};
 
 const LOW_SPACE: &str = "the disk of the data directory is full: producers are paused and will resume when space is \
@@ -79,7 +80,8 @@ impl StoreEvents {
                 cx.storage.release_waiters(&mut cx.outbox);
             }
             Event::Loaded(loaded) => match cx.storage.finish_peek(loaded.load) {
-                Some(id) => cx.outbox.post(CommandStep::Peeked(loaded).of(id)),
+                Some(Peeker::Command(id)) => cx.outbox.post(CommandStep::Peeked(loaded).of(id)),
+                Some(Peeker::Promotion) => queues.on_loaded_for_promotion(cx, &loaded),
                 None => queues.on_loaded(cx, &loaded),
             },
             Event::EntriesLoaded(loaded) => queues.on_entries_loaded(cx, *loaded),

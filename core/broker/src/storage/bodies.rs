@@ -14,6 +14,14 @@ const PEEK_BYTES: u32 = 255 << 10;
 /// The bookkeeping of a cache buffer, which outweighs a single small body.
 const BUFFER_BYTES: usize = 128;
 
+/// Who waits for a load that is not cached.
+#[derive(Clone, Copy)]
+pub(crate) enum Peeker {
+    Command(u64),
+    /// An entry that becomes persistent as it moves to another queue.
+    Promotion,
+}
+
 /// The open cache buffer that non-persistent bodies are copied into.
 #[derive(Default)]
 pub(super) struct VolatileBuffer {
@@ -160,12 +168,25 @@ impl Storage {
             count,
             bytes: PEEK_BYTES,
         };
-        self.peeks.push((load, command));
+        self.peeks.push((load, Peeker::Command(command)));
         self.load(load);
     }
 
-    /// Returns the command that a completed load belongs to, if any. Such a load is not cached.
-    pub(crate) fn finish_peek(&mut self, load: Load) -> Option<u64> {
+    /// Loads the body of an entry that becomes persistent as it moves to another queue.
+    pub(crate) fn peek_for_promotion(&mut self, entry: EntryKey, level: u8) {
+        let load = Load {
+            queue: entry.queue,
+            level,
+            from: entry.sequence,
+            count: 1,
+            bytes: PEEK_BYTES,
+        };
+        self.peeks.push((load, Peeker::Promotion));
+        self.load(load);
+    }
+
+    /// Returns who waits for a completed load, unless that is its queue. Such a load is not cached.
+    pub(crate) fn finish_peek(&mut self, load: Load) -> Option<Peeker> {
         let index = self.peeks.iter().position(|(peek, _)| *peek == load)?;
         self.loads_in_flight -= 1;
         Some(self.peeks.remove(index).1)

@@ -3,13 +3,13 @@
 //! A route is open while any user who has declared the queue may send there. A user who is removed keeps the rights
 //! that it had at its declaration, so that removing a user neither stops its queues nor widens their routes.
 
-use super::Topology;
+use super::{Search, Topology};
 use crate::context::Context;
 use crate::mail::{DeclaredQueue, Kind, Principal};
 use packhorse_access::{Access, Right, Role};
 use packhorse_lane::wire::Wire;
 use packhorse_lane::{wire_enum, wire_struct};
-use packhorse_model::{Pattern, split_host};
+use packhorse_model::{Pattern, QueueId, QueueType, split_host};
 
 /// A further user displaces the earliest one.
 const MAX_DECLARERS: usize = 8;
@@ -193,6 +193,44 @@ impl Topology {
             return DeadLetterRoute::Denied;
         }
         allowed
+    }
+
+    pub(crate) fn is_quorum_queue(&self, id: QueueId) -> bool {
+        self.policy(id)
+            .is_some_and(|policy| policy.queue_type == Some(QueueType::Quorum))
+    }
+
+    /// Returns whether the dead-letter exchange of `queue` can lead a message to a quorum queue, whatever its headers
+    /// are. `own_keys` returns its routing keys, or `None` if they can be any.
+    pub(crate) fn may_dead_letter_to_quorum_queue<'a>(
+        &'a self,
+        queue: &str,
+        own_keys: impl FnOnce() -> Option<Vec<&'a str>>,
+    ) -> bool {
+        let declared = self.exchanges.queues().get(queue);
+        let Some((exchange, key)) = declared.and_then(DeclaredQueue::dead_letter_route) else {
+            return false;
+        };
+        let Some(keys) = key.map(|key| vec![key]).or_else(own_keys) else {
+            return true;
+        };
+
+        let prefix = split_host(queue).0;
+        let is_quorum = |name: &str| {
+            let target = self.directory.by_name(name);
+            target.is_some_and(|target| self.is_quorum_queue(target.id))
+        };
+        if exchange.is_empty() {
+            return keys.iter().any(|key| is_quorum(&[prefix, key].concat()));
+        }
+
+        let mut is_reached = false;
+        let exchange = [prefix, exchange].concat();
+        self.exchanges
+            .route(&exchange, &keys, None, &mut Search::default(), |name| {
+                is_reached |= is_quorum(name)
+            });
+        is_reached
     }
 
     /// Registry only: stores the declaration of a new queue. `user` must have the rights for its dead-letter route.

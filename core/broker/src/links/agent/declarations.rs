@@ -5,14 +5,15 @@
 
 use super::host_connections::HostConnections;
 use super::leases::Leases;
+use super::route_removals::{self, Removal, RouteRemovals};
 use super::{DECLARATION_COMMANDS, DECLARATION_LINK};
 use crate::command::{Command, RefusalKind, Reply, RoutingReply, TopicReply};
 use crate::error::{Error, ErrorKind};
 use crate::links::Broker;
 use crate::mail::{
     AgentMail, Answer, Body, Caller, Census, CommandStep, Declaration, DeclaredQueue,
-    ExchangeChange, LinkRef, LinksMail, Principal, QueueAction, REGISTRY, Receipt, Requester,
-    Service, ServiceEvent,
+    ExchangeChange, LetterProbe, LinkRef, LinksMail, Principal, QueueAction, REGISTRY, Receipt,
+    Requester, Service, ServiceEvent,
 };
 use crate::storage::Due;
 use crate::topology::arguments::CONSUMER_TIMEOUT;
@@ -70,6 +71,7 @@ enum Step {
 pub(super) struct Declarations {
     pub(super) leases: Leases,
     pub(super) connections: HostConnections,
+    removals: RouteRemovals,
     tasks: SortedMap<u64, Task>,
     /// The first task of each name is running.
     order: SortedSet<(QueueName, u64)>,
@@ -116,6 +118,30 @@ fn answer(
     } else {
         broker.cx.outbox.send(shard, mail)
     }
+}
+
+fn change_exchange(
+    broker: &mut Broker<'_>,
+    link: LinkRef,
+    user: &Principal,
+    change: ExchangeChange,
+) {
+    let is_free = match &change {
+        ExchangeChange::Bind(binding) | ExchangeChange::Unbind(binding) if !binding.to_exchange => {
+            broker
+                .addresses()
+                .check_not_exclusive(link, &binding.destination)
+        }
+        _ => Ok(()),
+    };
+
+    let result = is_free.and_then(|()| editor(broker).change(user, change));
+    answer(
+        broker,
+        Requester::Link(link),
+        result.map(|()| Census::default()),
+        true,
+    );
 }
 
 impl Task {
@@ -350,7 +376,7 @@ fn compare(name: &str, new: &DeclaredQueue, old: Option<DeclaredQueue>) -> Resul
 
 impl Declarations {
     pub(super) fn len(&self) -> usize {
-        self.tasks.len() + self.changes.len() + self.connections.len()
+        self.tasks.len() + self.changes.len() + self.connections.len() + self.removals.len()
     }
 
     pub(super) fn on_recovered(&mut self, broker: &mut Broker<'_>) {
@@ -450,18 +476,16 @@ impl Declarations {
                 }
                 answer(broker, from, Ok(Census::default()), true);
             }
-            Declaration::Exchange(change) => {
-                let is_free = match &change {
-                    ExchangeChange::Bind(it) | ExchangeChange::Unbind(it) if !it.to_exchange => {
-                        broker
-                            .addresses()
-                            .check_not_exclusive(link, &it.destination)
-                    }
-                    _ => Ok(()),
-                };
-                let result = is_free.and_then(|()| editor(broker).change(&user, change));
-                answer(broker, from, result.map(|()| Census::default()), true);
-            }
+            Declaration::Exchange(
+                change @ (ExchangeChange::Unbind(_) | ExchangeChange::Delete { .. }),
+            ) => self.removals.add(broker, Removal { link, user, change }),
+            Declaration::Exchange(change) => change_exchange(broker, link, &user, change),
+        }
+    }
+
+    pub(super) fn on_letter_probe(&mut self, broker: &mut Broker<'_>, probe: LetterProbe) {
+        if let Some(Removal { link, user, change }) = self.removals.on_probe(broker, probe) {
+            change_exchange(broker, link, &user, change);
         }
     }
 
@@ -635,6 +659,7 @@ impl Declarations {
     pub(super) fn serve(&mut self, broker: &mut Broker<'_>, event: ServiceEvent) {
         match event {
             ServiceEvent::Timer(START_TIMER) => self.start(broker),
+            ServiceEvent::Timer(route_removals::TIMER) => self.removals.on_timer(broker),
             ServiceEvent::Timer(_) => {
                 while let Some(name) = self.leases.pop_due(broker) {
                     if self.first_of(&name).is_none() {

@@ -157,7 +157,9 @@ impl Subscriptions<'_> {
             TopicsMail::CreateVirtual(queue) => {
                 let (id, name) = (queue.id, queue.name.clone());
                 self.tell_owner(id, TargetMail::Create(queue));
-                self.queues.topics_mut().bind_virtual(self.cx, id, name);
+                self.queues
+                    .topics_mut()
+                    .bind_virtual(self.cx, self.topology, id, name);
             }
             TopicsMail::Deleted(id) => self.queues.topics_mut().unbind(self.cx, id),
             TopicsMail::Poll(id) => self
@@ -282,10 +284,11 @@ impl Subscriptions<'_> {
                         .topics_mut()
                         .bind(self.cx, id, name.clone(), binding.clone(), true)
                 }
-                None => self
-                    .queues
-                    .topics_mut()
-                    .bind_virtual(self.cx, id, name.clone()),
+                None => {
+                    self.queues
+                        .topics_mut()
+                        .bind_virtual(self.cx, self.topology, id, name.clone())
+                }
             }
             if !self.cx.owns(id) {
                 self.queues

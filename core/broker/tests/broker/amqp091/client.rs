@@ -2,7 +2,7 @@
 //! The word `-` is the empty name.
 
 use crate::world::World;
-use packhorse_amqp091::{Frame, Method, PROTOCOL_HEADER, Properties, Table, Value};
+use packhorse_amqp091::{Array, Frame, Method, PROTOCOL_HEADER, Properties, Table, Value};
 
 const FRAME_BYTES: usize = 128 << 10;
 
@@ -163,7 +163,16 @@ fn encode(command: &str, out: &mut Vec<u8>) {
             .find(|(key, _)| *key == name)
             .map(|(_, value)| value)
     };
-    let table = Table::encode(pairs().map(|(name, text)| (name, argument(text))));
+    let mut table = Vec::new();
+    for (name, text) in pairs() {
+        if matches!(name, "CC" | "BCC") {
+            let mut keys = Vec::new();
+            Value::from(text).put(&mut keys);
+            Value::Array(Array(&keys)).put_entry(name, &mut table);
+        } else {
+            argument(text).put_entry(name, &mut table);
+        }
+    }
     let words = command
         .split_whitespace()
         .filter(|word| !word.contains(['+', '=']))
@@ -209,6 +218,17 @@ fn encode(command: &str, out: &mut Vec<u8>) {
             key,
             no_wait,
             arguments,
+        },
+        ["unbind", exchange, queue, key] => Method::QueueUnbind {
+            queue,
+            exchange,
+            key,
+            arguments,
+        },
+        ["delete-exchange", exchange] => Method::ExchangeDelete {
+            exchange,
+            if_unused: false,
+            no_wait,
         },
         ["chain", source, destination, key] => Method::ExchangeBind {
             destination,

@@ -6,6 +6,7 @@ mod delays;
 use super::client::Rabbit;
 use crate::permissions::users;
 use crate::world::each;
+use packhorse_amqp091::Table;
 
 #[test]
 fn each_kind_routes_after_a_restart_and_loops_end() {
@@ -194,4 +195,19 @@ fn a_commit_fails_if_one_of_its_queues_was_deleted() {
             Rabbit::connect(world).drain(world, "kept", "");
         });
     }
+}
+
+#[test]
+fn a_returned_message_has_no_blind_routing_keys() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(
+            world,
+            "send - nowhere x +mandatory CC=a BCC=b",
+            "returned:x",
+        );
+
+        let names = Vec::from_iter(Table(&c.headers).iter().map(|(name, _)| name));
+        assert_eq!(names, ["CC"]);
+    });
 }

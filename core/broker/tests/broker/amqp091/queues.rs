@@ -285,3 +285,49 @@ fn an_applications_own_arguments_are_ignored() {
         c.expect(world, "send e - x; consume q x-owner=billing", "x");
     });
 }
+
+#[test]
+fn a_full_priority_queue_drops_the_message_that_it_would_deliver_next() {
+    for arguments in ["x-max-priority=9", "x-queue-type=quorum"] {
+        each(|world| {
+            let mut c = Rabbit::connect(world);
+            c.expect(world, &format!("queue q x-max-length=2 {arguments}"), "");
+
+            c.expect(world, "send - q a; send - q b c d priority=7", "");
+            c.drain(world, "q", "d a");
+        });
+    }
+}
+
+#[test]
+fn a_queue_with_only_uncommitted_messages_counts_as_empty() {
+    each(|world| {
+        let mut publisher = Rabbit::connect(world);
+        let mut admin = Rabbit::connect(world);
+        publisher.expect(world, "queue q; transacted; send - q a", "");
+
+        admin.expect(world, "delete q +if-empty", "");
+        assert!(!world.exists("q"));
+        publisher.expect(world, "commit", "406");
+    });
+}
+
+#[test]
+fn a_queue_whose_message_is_being_flushed_is_not_deleted_as_empty() {
+    for publish in ["confirms; send - q a", "transacted; send - q a; commit"] {
+        each(|world| {
+            let mut publisher = Rabbit::connect(world);
+            let mut admin = Rabbit::connect(world);
+            publisher.expect(world, "queue q", "");
+
+            world.hold_store();
+            publisher.expect(world, publish, "");
+            admin.write(world, "delete q +if-empty");
+            world.run();
+            world.free_store();
+
+            admin.expect(world, "", "406");
+            admin.drain(world, "q", "a");
+        });
+    }
+}

@@ -1,10 +1,12 @@
 //! How a quorum queue differs from a classic one.
 
 use super::client::Rabbit;
+use crate::address_settings::set_rules;
+use crate::forwarding::rule;
 use crate::timers::send;
-use crate::world::{Msg, each};
+use crate::world::{Msg, World, each, each_with};
 use packhorse_amqp091::{Table, Value};
-use packhorse_broker::Lost;
+use packhorse_broker::{Command, Lost};
 
 #[test]
 fn a_quorum_queue_persists_every_message() {
@@ -140,5 +142,124 @@ fn a_quorum_queue_has_two_priorities() {
         c.expect(world, "send - q d priority=5; send - q e priority=200", "");
 
         c.drain(world, "q", "d e a b c");
+    });
+}
+
+#[test]
+fn a_quorum_queue_persists_what_other_queues_move_to_it() {
+    let scenario = |world: &mut World| {
+        set_rules(world, &[("ruled", "dead_letter=q")]);
+        let mut c = Rabbit::connect(world);
+        c.expect(
+            world,
+            "queue q x-queue-type=quorum; queue ruled; queue source",
+            "",
+        );
+        c.expect(world, "send - ruled a mode=1; get ruled", "a");
+        c.expect(world, "reject 1; send - source b 9000 1500000 mode=1", "");
+        world.ask(Command::QueueMove {
+            from: "source".into(),
+            to: "q".into(),
+            limit: u64::MAX,
+        });
+
+        world.restart();
+        let mut c = Rabbit::connect(world);
+        c.drain(world, "q", "a b 9000 1500000");
+        c.expect(world, "count ruled; count source", "0/0 0/0");
+    };
+    each(scenario);
+
+    // Only the store has the bodies.
+    each_with(|config| config.memory_bytes = 4 << 10, scenario);
+}
+
+#[test]
+fn a_quorum_queue_persists_the_copies_of_virtual_topics_and_forwarding_rules() {
+    const QUEUES: [&str; 3] = [
+        "Consumer.a.VirtualTopic.t",
+        "Consumer.b.VirtualTopic.t",
+        "forwarded",
+    ];
+
+    each(|world| {
+        for queue in QUEUES {
+            let declaration = format!("queue {queue} x-queue-type=quorum");
+            Rabbit::connect(world).expect(world, &declaration, "");
+        }
+        world.ask(rule("source + forwarded"));
+
+        // The declarations must still count after a restart.
+        for round in 1..=2 {
+            for destination in ["/topic/VirtualTopic.t", "source"] {
+                let frame = format!("SEND destination:{destination} persistent:false receipt:r");
+                world.stomp("").expect(world, &frame, "RECEIPT r");
+            }
+
+            world.crash(round);
+            assert_eq!(QUEUES.map(|queue| world.counts(queue).0), [round; 3]);
+        }
+    });
+}
+
+#[test]
+fn transient_letters_for_a_quorum_queue_survive_a_shutdown() {
+    for route in [
+        "x-dead-letter-exchange= x-dead-letter-routing-key=dead",
+        "x-dead-letter-exchange=amq.direct",
+    ] {
+        each(|world| {
+            let mut c = Rabbit::connect(world);
+            c.expect(
+                world,
+                "queue dead x-queue-type=quorum; bind amq.direct dead q",
+                "",
+            );
+            c.expect(
+                world,
+                &format!("queue q x-max-length=1 {route}; consume q; send - q a b c mode=1"),
+                "a b c",
+            );
+
+            // The messages return to a queue that has room for one.
+            world.stop();
+            world.cut_pipe(c.pipe, Lost::Eof);
+            world.run();
+            world.restart();
+
+            Rabbit::connect(world).drain(world, "dead", "a b");
+        });
+    }
+}
+
+#[test]
+fn a_quorum_queue_redelivers_first_and_in_the_order_of_the_returns() {
+    for arguments in ["", "x-priority=1"] {
+        each(|world| {
+            let mut c = Rabbit::connect(world);
+            c.expect(world, "queue q x-queue-type=quorum; send - q a b c", "");
+            c.expect(world, "consume q", "a b c");
+            c.expect(world, "cancel q; send - q d priority=9", "");
+
+            c.expect(
+                world,
+                "reject 3 +requeue; reject 1 +requeue; reject 2 +requeue",
+                "",
+            );
+            c.expect(world, &format!("consume q {arguments}"), "*c *a *b d");
+        });
+    }
+}
+
+#[test]
+fn a_full_quorum_queue_drops_the_message_that_returned_first() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(world, "queue q x-queue-type=quorum x-max-length=2", "");
+        c.expect(world, "send - q a b; consume q", "a b");
+
+        c.expect(world, "cancel q; reject 2 +requeue; reject 1 +requeue", "");
+        c.expect(world, "send - q c", "");
+        c.drain(world, "q", "*a c");
     });
 }

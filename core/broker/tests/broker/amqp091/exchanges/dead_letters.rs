@@ -342,3 +342,133 @@ fn transient_letters_do_not_overtake_persistent_ones() {
         }
     });
 }
+
+/// Returns the routing keys of the latest entry in the latest message's `x-death`.
+fn keys_at_death(client: &Rabbit) -> Vec<&str> {
+    let mut entries = Table(&client.headers).get("x-death").unwrap().items();
+    let Some(Value::Table(entry)) = entries.next() else {
+        panic!("x-death has no table")
+    };
+    let keys = entry.get("routing-keys").unwrap().items();
+    Vec::from_iter(keys.filter_map(Value::as_text))
+}
+
+#[test]
+fn a_letter_follows_all_of_its_routing_keys_and_shows_no_blind_ones() {
+    for (body, shown) in [("x", "x"), ("1500000", "1500000")] {
+        each(|world| {
+            let mut c = Rabbit::connect(world);
+            c.expect(world, "queue q x-dead-letter-exchange=amq.direct", "");
+            c.expect(world, "queue open; bind amq.direct open copy", "");
+            c.expect(world, "queue blind; bind amq.direct blind secret", "");
+            c.expect(
+                world,
+                "queue again x-dead-letter-exchange=amq.topic; bind amq.direct again q",
+                "",
+            );
+            c.expect(world, "queue last; bind amq.topic last secret", "");
+            c.expect(world, &format!("send - q {body} CC=copy BCC=secret"), "");
+
+            world.restart();
+            let mut c = Rabbit::connect(world);
+            c.expect(world, "get q", shown);
+            c.expect(world, "reject 1", "");
+            c.expect(world, "get again", shown);
+            c.expect(world, "reject 2", "");
+
+            for queue in ["open", "blind", "last"] {
+                c.drain(world, queue, shown);
+                assert_eq!(keys_at_death(&c), ["q", "copy"]);
+                assert_eq!(Table(&c.headers).get("BCC"), None);
+            }
+        });
+    }
+}
+
+#[test]
+fn a_consumer_of_amqp_1_0_sees_no_blind_routing_key() {
+    each(|world| {
+        Rabbit::connect(world).expect(world, "queue q; send - q x BCC=secret", "");
+
+        let c = world.client("c");
+        let link = world[c].receiver("q", 1);
+        world.run();
+
+        let message = &world[c].links[link].got[0];
+        assert_eq!(message.annotation("x-routing-key").unwrap(), "q");
+        assert!(!String::from_utf8_lossy(&message.bytes).contains("secret"));
+    });
+}
+
+#[test]
+fn a_dead_letter_routing_key_replaces_all_others_for_good() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(world, &format!("queue q {TO_TARGET}"), "");
+        c.expect(world, "queue target x-dead-letter-exchange=amq.direct", "");
+        c.expect(world, "queue last; bind amq.direct last target", "");
+        c.expect(
+            world,
+            "queue other; bind amq.direct other copy; bind amq.direct other secret",
+            "",
+        );
+
+        c.expect(world, "send - q x CC=copy BCC=secret; get q", "x");
+        c.expect(world, "reject 1", "");
+        c.expect(world, "get target", "x");
+        c.expect(world, "reject 2", "");
+
+        c.drain(world, "other", "");
+        c.drain(world, "last", "x");
+        assert_eq!(keys_at_death(&c), ["target"]);
+        assert!(Table(&c.headers).get("CC").is_some());
+    });
+}
+
+#[test]
+fn the_removal_of_a_route_does_not_overtake_a_letter() {
+    for removal in ["unbind e target q", "delete-exchange e"] {
+        for rejection in ["reject 1", "transacted; reject 1; commit"] {
+            let scenario = |world: &mut World| {
+                Rabbit::connect(world).expect(
+                    world,
+                    "queue target; queue q x-dead-letter-exchange=e",
+                    "",
+                );
+
+                // The first round has the broker's first dead letter. Later ones come from other shards.
+                for round in 1..=4 {
+                    let mut c = Rabbit::connect(world);
+                    c.expect(world, "exchange e direct; bind e target q", "");
+                    c.expect(world, "send - q x; get q", "x");
+
+                    c.expect(world, &format!("{rejection}; {removal}"), "");
+                    world.pass(100);
+                    c.expect(
+                        world,
+                        "exchange e direct; send e q y; count target",
+                        &format!("{round}/0"),
+                    );
+                }
+            };
+            each(scenario);
+            four_shards(scenario);
+        }
+    }
+}
+
+#[test]
+fn letters_that_cannot_leave_delay_only_the_first_removal_of_a_route() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        hold_dead_letters(world, &mut c);
+        c.expect(world, &format!("queue target; queue q {TO_TARGET}"), "");
+        c.expect(world, "send - q x; get q", "x");
+
+        c.expect(world, "reject 1; unbind amq.direct q a; count q", "");
+        world.pass(6_000);
+        c.expect(world, "", "0/0");
+
+        c.expect(world, "unbind amq.direct q b; count q", "0/0");
+    });
+}
