@@ -1,11 +1,10 @@
 //! The suite that compares Packhorse with RabbitMQ over AMQP 0-9-1, through pika.
 
 mod generator;
+mod history;
+mod recognizers;
+mod restarts;
 mod topology;
-
-use std::collections::BTreeMap;
-
-use serde_json::Value as Json;
 
 use super::Suite;
 use super::compare::Difference;
@@ -24,10 +23,30 @@ pub(super) const SUITE: Suite = Suite {
 };
 
 const INTENDED: &[Intended] = &[
-    Intended {
-        name: "Several messages return to a quorum queue",
-        handling: Handling::Explained(reorders_returns),
-    },
+    explained(
+        "Several messages return to a quorum queue",
+        recognizers::reorders_returns,
+    ),
+    explained(
+        "A message is both expired and above a length limit",
+        recognizers::swaps_expiry_and_overflow,
+    ),
+    explained(
+        "A restart while a consumer of a quorum queue holds messages",
+        restarts::spares_an_attempt,
+    ),
+    explained(
+        "A restart with transient messages that have died in a quorum queue",
+        restarts::keeps_transient_letters,
+    ),
+    explained(
+        "A restart while a `reject-publish` queue is above its limit",
+        restarts::keeps_the_excess,
+    ),
+    explained(
+        "The flag `redelivered` after a purge and a restart",
+        recognizers::flags_after_purge,
+    ),
     avoided("High and normal priorities in a quorum queue"),
     avoided("`x-max-priority` above 9"),
     avoided("One commit has several priorities, and a consumer waits"),
@@ -55,6 +74,13 @@ const INTENDED: &[Intended] = &[
     avoided("The server property `product`"),
 ];
 
+const fn explained(name: &'static str, recognizes: fn(&Script, &Difference) -> bool) -> Intended {
+    Intended {
+        name,
+        handling: Handling::Explained(recognizes),
+    }
+}
+
 const fn avoided(name: &'static str) -> Intended {
     Intended {
         name,
@@ -62,76 +88,9 @@ const fn avoided(name: &'static str) -> Intended {
     }
 }
 
-/// Recognizes observations that differ only in which redeliveries of a quorum queue come first.
-fn reorders_returns(_: &Script, difference: &Difference) -> bool {
-    let mut peer = difference.peer.clone();
-    let mut ours = difference.ours.clone();
-    let peer_returns = take_quorum_redeliveries(&mut peer);
-    let our_returns = take_quorum_redeliveries(&mut ours);
-
-    let is_changed = |(body, message)| our_returns.get(body).is_some_and(|ours| ours != message);
-    peer == ours && !peer_returns.iter().any(is_changed)
-}
-
-/// Replaces the messages that have `x-delivery-count` with null, and returns them by their bodies.
-fn take_quorum_redeliveries(observation: &mut Json) -> BTreeMap<String, Json> {
-    let mut redeliveries = BTreeMap::new();
-    let mut pending = vec![observation];
-
-    while let Some(value) = pending.pop() {
-        if value.pointer("/headers/x-delivery-count").is_some() {
-            redeliveries.insert(value["body"].to_string(), value.take());
-            continue;
-        }
-
-        match value {
-            Json::Array(items) => pending.extend(items),
-            Json::Object(fields) => pending.extend(fields.values_mut()),
-            _ => {}
-        }
-    }
-    redeliveries
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
-
-    fn is_explained(peer: Json, ours: Json) -> bool {
-        let difference = Difference {
-            position: 0,
-            step: Json::Null,
-            peer,
-            ours,
-            lost: Vec::new(),
-        };
-        reorders_returns(&Script::new(Vec::new()), &difference)
-    }
-
-    #[test]
-    fn only_the_order_of_quorum_redeliveries_is_explained() {
-        let new = |body: &str| json!({"body": body});
-        let returned =
-            |body: &str, count: u32| json!({"body": body, "headers": {"x-delivery-count": count}});
-
-        assert!(is_explained(
-            json!([returned("b", 1), returned("a", 1)]),
-            json!([returned("a", 1), returned("b", 1)])
-        ));
-        assert!(!is_explained(
-            json!([new("b"), new("a")]),
-            json!([new("a"), new("b")])
-        ));
-        assert!(!is_explained(
-            json!([returned("a", 1), new("b")]),
-            json!([new("b"), returned("a", 1)])
-        ));
-        assert!(!is_explained(
-            json!([returned("a", 2)]),
-            json!([returned("a", 1)])
-        ));
-    }
 
     #[test]
     fn a_seed_always_gives_the_same_script() {
