@@ -128,7 +128,7 @@ impl Caller {
                 }
             }
             Event::SenderFlow { frame, .. } | Event::SessionFlow { frame, .. } => {
-                drop(frame.decode())
+                let _ = frame.decode();
             }
             Event::Transfer(transfer) => {
                 assert!(transfer.tag.len() <= 32);

@@ -196,7 +196,7 @@ impl StoreOutbox {
             request(OutboxRequest::Close(error));
             match feed.producer.take() {
                 Some(producer) => {
-                    drop(broker.end_producer(producer, &mut TxnWork::default(), CloseReason::Clean))
+                    _ = broker.end_producer(producer, &mut TxnWork::default(), CloseReason::Clean);
                 }
                 None => broker.cancel_open(link),
             }

@@ -347,7 +347,7 @@ impl Outgoing {
                     );
                 }
                 Action::Write(SourceRecord::Reclaim(_, numbers)) => {
-                    drop(self.reclaim(env, numbers, Reclaim::Plain))
+                    self.reclaim(env, numbers, Reclaim::Plain);
                 }
                 Action::Send(request) => self.send(env, ToTarget::Request(request)),
             }

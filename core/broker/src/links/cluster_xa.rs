@@ -282,7 +282,7 @@ impl<'a> ClusterXa<'a> {
                         search.on_response(self.branches.cx, from, response)
                     }
                     (None, Response::Duplicates(hashes)) => {
-                        drop(self.branches.fail_duplicates(hashes))
+                        self.branches.fail_duplicates(hashes);
                     }
                     _ => {}
                 }

@@ -261,7 +261,7 @@ impl Model {
                     self.numbered(*queue, *producer, *floor, *stored, *at_ms);
                 }
                 Op::DuplicateId { queue, id, at_ms } => {
-                    drop(self.ids.insert((*queue, *id), *at_ms))
+                    self.ids.insert((*queue, *id), *at_ms);
                 }
                 Op::TxOps(_)
                 | Op::TxDrop { .. }

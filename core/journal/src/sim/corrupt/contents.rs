@@ -123,7 +123,7 @@ impl Contents {
                     .facts
                     .extend(session.latest_commits().map(|s| format!("{s:?}"))),
                 Recovered::Meta(meta) => {
-                    drop(contents.facts.insert(format!("{meta:?} {:?}", meta.value)))
+                    contents.facts.insert(format!("{meta:?} {:?}", meta.value));
                 }
                 fact => drop(contents.facts.insert(format!("{fact:?}"))),
             }

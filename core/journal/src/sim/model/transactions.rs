@@ -245,7 +245,7 @@ impl Model {
                     assert!(before.is_none(), "the workload draws each number once");
                 }
                 Work::Remove(sequence, .., None) => {
-                    drop(self.entries.remove(&EntryKey { queue, sequence }))
+                    self.entries.remove(&EntryKey { queue, sequence });
                 }
                 Work::Remove(sequence, .., Some(back)) => {
                     if let Some(entry) = self.entries.get_mut(&EntryKey { queue, sequence }) {

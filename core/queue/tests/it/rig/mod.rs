@@ -174,10 +174,10 @@ impl Rig {
                     queue.recover_joined_page(*page, 8, turn)
                 }),
                 Recovered::Producer(told) => {
-                    drop(rig.handle(told.queue, Input::RecoveredProducer(told)))
+                    rig.handle(told.queue, Input::RecoveredProducer(told));
                 }
                 Recovered::DuplicateId { queue, id, at_ms } => {
-                    drop(rig.handle(queue, Input::RecoveredId(id, at_ms)))
+                    rig.handle(queue, Input::RecoveredId(id, at_ms));
                 }
                 Recovered::BranchOp(_)
                 | Recovered::Branch(_)

@@ -161,7 +161,7 @@ impl Rig {
                 );
             }
             Known::Lost | Known::Undecided(_) => {
-                drop(self.handle(Q, Input::StageRefused { txn: id }))
+                self.handle(Q, Input::StageRefused { txn: id });
             }
         }
         self.side(id).figures.adds += 1;
