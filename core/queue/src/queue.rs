@@ -1266,7 +1266,7 @@ impl Queue {
     pub fn quiet_for(&self, consumer: ConsumerId) -> bool {
         if self.entries.consumers().leaving().is_some()
             || self.transactions.has_decided()
-            || self.entries.matching().may_supersede()
+            || self.awaits_superseding()
             || self.entries.has_due_pages()
         {
             return false;
@@ -1456,7 +1456,7 @@ impl Queue {
             || self.entries.consumers().leaving().is_some()
             || self.transactions.is_ending_part(&self.entries)
             || self.commands.move_is_open()
-            || self.entries.matching().may_supersede()
+            || self.awaits_superseding()
             || self.entries.timers().is_due(turn);
         Departures {
             lanes: &mut self.lanes,
@@ -1527,6 +1527,16 @@ impl Queue {
         self.backlog_view().free_for_backlog(mean_bytes)
     }
 
+    /// Returns whether consumers on other nodes were waiting before the ready values arrived, and so get all of them.
+    fn passes_values_to_peers(&self) -> bool {
+        self.entries.peer_credit() > 0 && self.entries.matching().passes_values()
+    }
+
+    /// Returns whether superseded messages must be removed before any message leaves.
+    fn awaits_superseding(&self) -> bool {
+        self.entries.matching().may_supersede() && !self.passes_values_to_peers()
+    }
+
     /// Applies expiry, last values and limits to what the consumers have left. Returns whether more can be done at once.
     #[cold]
     fn trim_backlog(
@@ -1552,6 +1562,7 @@ impl Queue {
         }
 
         let ready_before = self.ready();
+        let keeps_values = self.passes_values_to_peers() && ready_before <= demand.blocked;
         let Queue {
             entries,
             marks,
@@ -1559,13 +1570,15 @@ impl Queue {
             ..
         } = self;
         let cx = &mut Context::new(entries, turn, out);
-        let progress = supersede(cx, contents);
-        let has_credit = cx.entries.consumers().credit() > 0;
-        cx.entries
-            .matching_mut()
-            .set_passes_values(progress == Progress::Done && has_credit);
-        if progress != Progress::Done {
-            return progress == Progress::OutOfBudget;
+        if !keeps_values {
+            let progress = supersede(cx, contents);
+            let has_credit = cx.entries.consumers().credit() > 0 || cx.entries.peer_credit() > 0;
+            cx.entries
+                .matching_mut()
+                .set_passes_values(progress == Progress::Done && has_credit);
+            if progress != Progress::Done {
+                return progress == Progress::OutOfBudget;
+            }
         }
 
         if relocations.may_drop(cx.entries, demand.blocked)

@@ -46,52 +46,43 @@ impl Station {
         let Some(queue) = env.queue() else { return };
         let before = queue.peer_credit();
         let policy = queue.policy();
-        let is_needed = policy.queue_type.is_some()
+        let keeps_last_values = policy.last_value_key.is_some();
+        let removes_backlog = policy.queue_type.is_some()
             || policy.limit_ready_only
-            || policy.ttl_ms + policy.max_ttl_ms > 0;
+            || policy.ttl_ms + policy.max_ttl_ms > 0
+            || keeps_last_values;
 
         let mut credit = 0;
-        if is_needed && !self.activity.demand.stopped {
+        if removes_backlog && !self.activity.demand.stopped {
             credit = (0..self.pairings.len())
                 .map(|at| self.credit_of_node(env, at))
                 .sum::<u64>();
         }
-
         let credit = u32::try_from(credit).unwrap_or(u32::MAX);
-        if credit == 0 && before > 0 && env.ready() > 0 {
+
+        // A dispatch trims what nobody waits for any more, and lets the next values pass once somebody waits.
+        let has_ended = before > 0 && credit == 0;
+        let has_begun = before == 0 && credit > 0;
+        if has_ended && (env.ready() > 0 || keeps_last_values) || has_begun && keeps_last_values {
             env.queues
-                .change(env.cx, env.id, |queue, _, _| queue.set_peer_credit(0));
+                .change(env.cx, env.id, |queue, _, _| queue.set_peer_credit(credit));
         } else if credit != before {
             env.queues
                 .lend(env.cx, env.id, |queue, _, _| queue.set_peer_credit(credit));
         }
     }
 
-    /// Returns how many messages a node would take, whatever is in them. It is at least 1 if more credit will follow.
+    /// Returns how many messages a node would take. It is at least 1 if more credit will follow, and at most 1 if that
+    /// depends on what is in the messages.
     fn credit_of_node(&self, env: &mut Env<'_>, at: usize) -> u64 {
         let pairing = &self.pairings[at];
-        let Pairing {
-            session,
-            remote,
-            passage,
-            ..
-        } = pairing;
-        let is_prompt = env
-            .cx
-            .network
-            .cluster
-            .as_ref()
-            .is_some_and(|it| it.redistribution_delay_ms <= MAX_AWAITED_DELAY_MS);
-        let wants =
-            pairing.pushes() || is_prompt && pairing.has_demand() && remote.selectors.is_empty();
-        if !wants
-            || !session.is_cluster()
-            || !pairing.remote_exists
-            || remote.refusal.is_some()
-            || matches!(passage.flow, Flow::Withheld | Flow::Bypassed)
-            || self.route_to(env, session.peer()) != Some(at)
-            || self.is_bypassed(env, pairing)
-        {
+        let is_reachable = pairing.session.is_cluster()
+            && pairing.remote_exists
+            && pairing.remote.refusal.is_none()
+            && !matches!(pairing.passage.flow, Flow::Withheld | Flow::Bypassed)
+            && self.route_to(env, pairing.session.peer()) == Some(at)
+            && !self.is_bypassed(env, pairing);
+        if !is_reachable {
             return 0;
         }
 
@@ -100,12 +91,13 @@ impl Station {
             return 0;
         }
 
-        match self.lane_of(pairing).map(|lane| &self.outgoing[lane]) {
+        let lane_credit = match self.lane_of(pairing).map(|lane| &self.outgoing[lane]) {
             Some(lane) if lane.shortage().is_some() => 0,
             Some(lane) if lane.max_message_bytes().is_some() => lane.credit().max(1),
             // The lane opens with the first message.
-            _ => session.terms.window.into(),
-        }
+            _ => pairing.session.terms.window.into(),
+        };
+        lane_credit.min(awaited_by(env, pairing))
     }
 
     /// A draining node sends each queue to one other node, which keeps the order. One with consumers is preferred.
@@ -400,6 +392,29 @@ impl Station {
         let has_reason = (self.activity.demand.credit == 0 || self.activity.refusing_ms.is_some())
             && pairing.has_demand();
         has_reason.then(|| env.now_ms() - since_ms.unwrap_or(0))
+    }
+}
+
+/// Returns at most how many messages a node is waiting for, by its advert.
+fn awaited_by(env: &Env<'_>, pairing: &Pairing) -> u64 {
+    if pairing.pushes() {
+        return u64::MAX;
+    }
+
+    let cluster = env.cx.network.cluster.as_ref();
+    let is_prompt = pairing.passage.flow == Flow::Direct
+        || cluster.is_some_and(|cluster| cluster.redistribution_delay_ms <= MAX_AWAITED_DELAY_MS);
+    if !is_prompt || !pairing.has_demand() {
+        return 0;
+    }
+
+    // An exclusive consumer is advertised as an empty selector.
+    let selectors = &pairing.remote.selectors;
+    let mut with_credit = selectors.iter().filter(|(_, credit)| *credit > 0);
+    if selectors.is_empty() || with_credit.clone().any(|(text, _)| text.is_empty()) {
+        u64::MAX
+    } else {
+        u64::from(with_credit.next().is_some())
     }
 }
 

@@ -141,6 +141,58 @@ fn a_consumer_on_another_node_gets_a_burst_that_exceeds_the_limits() {
 }
 
 #[test]
+fn a_single_active_consumer_on_any_node_gets_a_burst_that_exceeds_the_limits() {
+    let limits = [
+        "x-max-length=2",
+        "x-max-length=0",
+        "x-max-length=2 x-overflow=reject-publish",
+        "x-message-ttl=0",
+    ];
+
+    // The node that declares the queue becomes its home.
+    for (producer, consumer) in [(A, B), (B, A), (B, B), (B, C)] {
+        for limit in limits {
+            let declare = format!("queue q x-single-active-consumer=true {limit}");
+            println!("from {producer} to {consumer}: {declare}");
+
+            clusters(|mesh| {
+                let owner = Rabbit::connect(&mut mesh[A]);
+                let mut sender = Rabbit::connect(&mut mesh[producer]);
+                let mut receiver = Rabbit::connect(&mut mesh[consumer]);
+                owner.write(&mut mesh[A], &declare);
+                mesh.pass(1_000);
+                receiver.write(&mut mesh[consumer], "consume q");
+                sender.write(&mut mesh[producer], "transacted");
+                mesh.pass(2_000);
+
+                for burst in ["a b c d e", "f g h i"] {
+                    sender.write(&mut mesh[producer], &format!("send - q {burst}; commit"));
+                    mesh.pass(1_000);
+                    sender.expect(&mut mesh[producer], "", "");
+                    receiver.expect(&mut mesh[consumer], "", burst);
+                }
+            });
+        }
+    }
+}
+
+#[test]
+fn a_busy_single_active_consumer_on_another_node_does_not_lift_the_limit() {
+    play(&[
+        (
+            A,
+            "queue q x-single-active-consumer=true x-max-length=2",
+            "",
+        ),
+        (B, "qos 1; consume q", ""),
+        (C, "transacted; send - q a b c d e; commit", ""),
+        (B, "", "a"),
+        (A, "count q", "2/1"),
+        (B, "qos 9", "d e"),
+    ]);
+}
+
+#[test]
 fn a_busy_consumer_on_another_node_does_not_lift_the_limit() {
     play(&[
         (A, "queue q x-max-length=2", ""),

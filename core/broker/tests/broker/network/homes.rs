@@ -3,7 +3,7 @@
 use super::fairness::clusters;
 use super::{A, B, C, fresh, send};
 use crate::coordinator;
-use crate::matching::{grouped, tagged};
+use crate::matching::{grouped, select, tagged};
 use crate::world::{self, Mesh, Msg, meshes};
 use packhorse_amqp10::codec::{self, Discharge, ValueWriter};
 use packhorse_amqp10::message::Section;
@@ -362,6 +362,62 @@ fn the_last_value_is_the_last_of_all_nodes() {
             mesh.run();
         }
         assert_eq!(mesh.consume(B, "q", 500), fresh([4, 5]));
+    });
+}
+
+#[test]
+fn a_waiting_consumer_on_any_node_gets_every_value() {
+    for (producer, consumer) in [(A, B), (B, A), (B, B), (B, C)] {
+        clusters(|mesh| {
+            declare(mesh, &[("last_value_key", "x"), ("home", "a")]);
+            let waiting = Consumer::new(mesh, consumer, "q", 100);
+
+            send(mesh, producer, "q", (0..20).map(|number| tagged(number, 1)));
+            mesh.pass(1_000);
+
+            let expected: Vec<u64> = (0..20).collect();
+            assert_eq!(
+                waiting.numbers(mesh),
+                expected,
+                "from {producer} to {consumer}"
+            );
+        });
+    }
+}
+
+#[test]
+fn a_consumer_on_another_node_without_credit_gets_only_the_last_value() {
+    clusters(|mesh| {
+        declare(mesh, &[("last_value_key", "x"), ("home", "a")]);
+        let busy = Consumer::new(mesh, B, "q", 1);
+
+        send(mesh, C, "q", (0..20).map(|number| tagged(number, 1)));
+        mesh.pass(1_000);
+        mesh[B][busy.c].credit(busy.link, 100);
+        mesh.pass(1_000);
+
+        assert_eq!(busy.numbers(mesh), [0, 19]);
+    });
+}
+
+#[test]
+fn a_waiting_consumer_with_a_selector_on_another_node_gets_a_burst_for_a_ring() {
+    clusters(|mesh| {
+        let ring = [
+            ("max_messages", "2"),
+            ("full", "drop-oldest"),
+            ("limit_ready_only", "true"),
+        ];
+        declare(mesh, &ring);
+        let c = mesh[B].client("selective");
+        let link = select(&mut mesh[B], c, "x = 1", 100);
+        mesh.pass(1_000);
+
+        send(mesh, A, "q", (0..20).map(|number| tagged(number, 1)));
+        mesh.pass(1_000);
+
+        let expected: Vec<u64> = (0..20).collect();
+        assert_eq!(mesh[B][c].numbers(link), expected);
     });
 }
 
