@@ -28,10 +28,6 @@ const PREALLOCATED_OPS: usize = 128;
 /// What an operation weighs beside its body.
 const OP_BYTES: u64 = 64;
 
-/// Recording the time of a commit costs a flush. So if a transaction was stored ahead at most this long before its
-/// commit, the times to live that are read back from the store count from the send.
-const MAX_UNRECORDED_MS: u64 = 500;
-
 /// A message that is added.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Add {
@@ -365,7 +361,7 @@ impl Part {
                 continue;
             }
             let is_stored = packed.persistent() && (self.prepared || *index < self.index_ahead);
-            needs_record |= is_stored && packed.arrived_ms + MAX_UNRECORDED_MS < commit_ms;
+            needs_record |= is_stored && packed.arrived_ms < commit_ms;
 
             packed.restart_ttl(commit_ms);
             last_expiry_ms = last_expiry_ms.max(packed.head().expires_ms());

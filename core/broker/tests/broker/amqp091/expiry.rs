@@ -78,6 +78,25 @@ fn the_time_of_the_commit_survives_a_crash() {
 }
 
 #[test]
+fn a_crash_does_not_shorten_the_time_to_live_after_a_short_transaction() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(
+            world,
+            "queue q x-message-ttl=2000; transacted; send - q 600000 600000 a",
+            "",
+        );
+        world.pass(400);
+        c.expect(world, "commit", "");
+
+        world.crash(1);
+        world.pass(1_800);
+
+        assert_eq!(world.queue("q").counters.depth, 3);
+    });
+}
+
+#[test]
 fn the_time_of_the_commit_applies_to_paged_messages() {
     paged(
         |_| {},
