@@ -1,6 +1,6 @@
 //! An operator empties a queue of what nobody holds.
 
-use crate::world::{each, number};
+use crate::world::{Msg, each, number};
 use packhorse_amqp10::codec::{DeliveryState, Rejected};
 use packhorse_broker::{Command, OnFull, QueueLimits, QueuePatch, RefusalKind, Reply};
 
@@ -139,5 +139,29 @@ fn who_waits_for_a_dead_letter_that_is_purged_gets_an_answer() {
         world[c].detach(r, true);
         world.run();
         assert!(world[c].links[r].ended.is_some());
+    });
+}
+
+#[test]
+fn a_purge_leaves_expired_messages_on_their_way_to_the_expiry_queue() {
+    each(|world| {
+        let c = world.client("c");
+        let s = world[c].sender("q");
+        world.run();
+        for number in 0..600 {
+            world[c].send(s, Msg::new(number).durable(true).ttl(1_000).bytes());
+        }
+        world.run();
+
+        // The expiry queue is created for its first message, which takes a flush.
+        world.hold_store();
+        world.pass(1_100);
+        let asked = world.command(0, purge("q"));
+        world.run();
+        world.free_store();
+        world.pass(100);
+
+        assert_eq!(world.reply(asked), Some(Reply::Purged { messages: 0 }));
+        assert_eq!(world.queue("Expiry").counters.depth, 600);
     });
 }

@@ -1,6 +1,7 @@
 //! An operator's purge: all that nobody holds goes, in slices.
 //!
-//! Must not know: who asked. Entries that come after the question stay.
+//! Must not know: who asked. Entries that come after the question stay. So do dead letters and expired messages on
+//! their way to another queue, unless that is full.
 
 use super::Commands;
 use crate::context::Context;

@@ -100,9 +100,13 @@ impl Target {
         if self.is_full { self.waiting() } else { 0 }
     }
 
-    /// Returns a waiting entry with a sequence below `below`. The backlog comes first: a purge that removed active
-    /// entries first would activate others and then miss them while they are being offered.
+    /// Returns an entry with a sequence below `below` that waits because the target is full. The backlog comes first: a
+    /// purge that removed active entries first would activate others and then miss them while they are being offered.
     pub(super) fn waiting_below(&self, below: Sequence) -> Option<Entry> {
+        if !self.is_full {
+            return None;
+        }
+
         let timed = self.timers.iter().map(|(_, entry)| entry);
         self.backlog
             .first()

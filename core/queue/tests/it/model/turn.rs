@@ -327,11 +327,9 @@ impl World {
                 self.totals.purged += 1;
             }
             let left = self.entries.iter().any(|(sequence, e)| {
-                sequence < below
-                    && matches!(
-                        e.state,
-                        Is::Ready | Is::Damaged | Is::Doomed { retry: Some(_), .. }
-                    )
+                let is_blocked =
+                    self.jammed && matches!(e.state, Is::Doomed { retry: Some(_), .. });
+                sequence < below && (is_blocked || matches!(e.state, Is::Ready | Is::Damaged))
             });
             assert!(index >= done || !left, "a complete purge leaves nothing");
         }
