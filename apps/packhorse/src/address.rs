@@ -181,7 +181,15 @@ fn shown(value: &Value) -> String {
 fn list(answer: Answer<AddressPatterns>) {
     let mut table = Table::new(&["MATCH", "SETTINGS"]);
     for rule in &answer.addresses {
-        table.row(cells![rule.pattern, summary(&rule.settings.0)]);
+        let scope = if rule.topics_only {
+            " (topics only)"
+        } else {
+            ""
+        };
+        table.row(cells![
+            format!("{}{scope}", rule.pattern),
+            summary(&rule.settings.0)
+        ]);
     }
     table.print();
 }

@@ -199,12 +199,18 @@ pub struct AddressRule {
     pub pattern: Pattern,
     /// The settings.
     pub settings: PolicyPatch,
+    /// The rule applies to topics and their subscriptions, and not to queues.
+    pub topics_only: bool,
 }
 
 impl AddressRule {
     /// Creates a rule.
     pub fn new(pattern: Pattern, settings: PolicyPatch) -> AddressRule {
-        AddressRule { pattern, settings }
+        AddressRule {
+            pattern,
+            settings,
+            topics_only: false,
+        }
     }
 
     /// Returns the rules that match `name`, each overriding those before it. One for `#` applies to all virtual hosts.

@@ -40,6 +40,9 @@ pub struct AddressPattern {
     /// `*` matches one segment of a name, and `#` any number.
     #[serde(rename = "match")]
     pub pattern: String,
+    /// Present if the settings apply to topics and their subscriptions, and not to queues.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub topics_only: bool,
     pub settings: Settings,
 }
 

@@ -141,6 +141,7 @@ pub(crate) fn declaration(name: String, content: Body) -> Result<Command, Proble
 fn address_pattern(rule: &AddressRule) -> AddressPattern {
     AddressPattern {
         pattern: rule.pattern.to_string(),
+        topics_only: rule.topics_only,
         settings: Settings(settings_json(&rule.settings)),
     }
 }

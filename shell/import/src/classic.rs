@@ -9,8 +9,6 @@ use toml::{Table, Value};
 
 const RECOVERY: &str = "subscriptionRecoveryPolicy";
 const DEAD_LETTERS: &str = "ActiveMQ.DLQ";
-const ALSO_FOR_TOPICS: &str =
-    "it is translated, but also applies to the subscriptions of matching topics";
 /// The default of `inactiveTimeoutBeforeGC`.
 const INACTIVE_TIMEOUT_MS: i64 = 60_000;
 /// The default of `initialRedeliveryDelay` and of `redeliveryDelay`.
@@ -67,11 +65,29 @@ pub(crate) fn translate(broker: Element<'_>, out: &mut Output<'_>) {
     retention(broker, out);
     crate::forwarding::composites(broker, out);
     for map in broker.all("plugins/redeliveryPlugin/redeliveryPolicyMap/redeliveryPolicyMap") {
+        // Without a policy, a message that the client gives up is dead-lettered at once.
+        let mut for_topics = table([
+            ("max_deliveries", 0.into()),
+            ("redelivery_delay_ms", duration(0)),
+        ]);
+        let has_topic_entries = map
+            .all("redeliveryPolicyEntries/redeliveryPolicy")
+            .iter()
+            .any(|policy| policy.has("topic"));
+
         for entry in entries(map, "redeliveryPolicyEntries", "redeliveryPolicy") {
             let settings = redelivery(entry.element, out);
-            out.rules.entry(entry.pattern).or_default().extend(settings);
-            if !entry.is_default {
-                entry.element.omit_part("queue", ALSO_FOR_TOPICS);
+            out.rules
+                .entry(entry.pattern.clone())
+                .or_default()
+                .extend(settings.clone());
+            if entry.is_default && !has_topic_entries {
+                for_topics = settings;
+            } else {
+                out.topic_rules
+                    .entry(entry.pattern)
+                    .or_default()
+                    .extend(for_topics.clone());
             }
         }
     }
@@ -112,9 +128,7 @@ fn entries<'a>(map: Element<'a>, list: &str, name: &str) -> Vec<Entry<'a>> {
     for element in map.all(&format!("{list}/{name}")) {
         if element.get("topic").is_some() {
             if element.all(RECOVERY).is_empty() {
-                element.omit(
-                    "a pattern applies to queues and topics alike, so only the entries for queues are translated",
-                );
+                element.omit("only the entries for queues are translated; add an [[address]] with topics_only = true");
             }
             continue;
         }
@@ -175,7 +189,10 @@ fn policies(broker: Element<'_>, out: &mut Output<'_>) {
             .and_then(|rule| rule.get("discard_expired"))
             == Some(&true.into());
         if discards && (!entry.is_default || has_topic_entries) {
-            entry.element.omit_part("processExpired", ALSO_FOR_TOPICS);
+            out.topic_rules
+                .entry(entry.pattern.clone())
+                .or_default()
+                .insert("discard_expired".into(), false.into());
         }
     }
 

@@ -85,6 +85,8 @@ pub(crate) struct Output<'a> {
     sections: BTreeMap<&'static str, Table>,
     /// The `[[address]]` tables, by pattern.
     pub(crate) rules: BTreeMap<String, Table>,
+    /// The `[[address]]` tables that override those for topics.
+    pub(crate) topic_rules: BTreeMap<String, Table>,
     /// By kind and identity.
     definitions: BTreeMap<&'static str, BTreeMap<String, Table>>,
 }
@@ -95,6 +97,7 @@ impl<'a> Output<'a> {
             check,
             sections: BTreeMap::new(),
             rules: BTreeMap::new(),
+            topic_rules: BTreeMap::new(),
             definitions: BTreeMap::new(),
         }
     }
@@ -238,12 +241,18 @@ impl<'a> Output<'a> {
         let rules = self.rules.iter().map(|(pattern, table)| {
             format!("[[address]]\nmatch = {}\n{table}", Value::from(&**pattern))
         });
+        let topic_rules = self.topic_rules.iter().map(|(pattern, table)| {
+            format!(
+                "[[address]]\nmatch = {}\ntopics_only = true\n{table}",
+                Value::from(&**pattern)
+            )
+        });
         let definitions = self.definitions.iter().flat_map(|(kind, all)| {
             all.values()
                 .map(move |table| format!("[[{kind}]]\n{table}"))
         });
         (
-            Vec::from_iter(sections.chain(rules)).join("\n"),
+            Vec::from_iter(sections.chain(rules).chain(topic_rules)).join("\n"),
             Vec::from_iter(definitions).join("\n"),
         )
     }

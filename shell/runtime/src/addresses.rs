@@ -60,6 +60,7 @@ fn parse_rules(
     mut warn: impl FnMut(usize, String),
 ) -> Result<Vec<AddressRule>, (usize, String)> {
     let (mut pattern, mut settings) = (None, PolicyPatch::default());
+    let mut topics_only = false;
     for (key, value) in keys {
         let (at, key, written) = (
             key.span().start,
@@ -67,6 +68,13 @@ fn parse_rules(
             &text[value.span()],
         );
         let invalid = |rule: String| (at, format!("address.{key} = {written:.60}: {rule}"));
+        if key.replace('-', "_") == "topics_only" {
+            topics_only = value
+                .get_ref()
+                .as_bool()
+                .ok_or_else(|| invalid("must be true or false".into()))?;
+            continue;
+        }
         let is_pattern = ["match", "pattern", "name"].contains(&key);
         let setting = (!is_pattern)
             .then(|| find_address_setting(key))
@@ -124,10 +132,12 @@ fn parse_rules(
         start,
         "[[address]] needs a pattern, such as match = \"orders.#\"".to_string(),
     ))?;
-    Ok(pattern
-        .into_iter()
-        .map(|pattern| AddressRule::new(pattern, settings.clone()))
-        .collect())
+    let rule = |pattern| {
+        let mut rule = AddressRule::new(pattern, settings.clone());
+        rule.topics_only = topics_only;
+        rule
+    };
+    Ok(pattern.into_iter().map(rule).collect())
 }
 
 fn parse_pattern(text: &str) -> Result<Pattern, String> {

@@ -9,7 +9,7 @@ use crate::topology::check_new_name;
 use packhorse_access::Right;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
-    Address, AddressRule, PolicyPatch, QueueLimits, QueueName, Reason, SettingKind,
+    Address, PolicyPatch, QueueKind, QueueLimits, QueueName, Reason, SettingKind,
 };
 
 impl Executor<'_> {
@@ -108,7 +108,10 @@ impl Executor<'_> {
             .value(Kind::Home, name.as_str())
             .and_then(|value| Wire::decode(value).ok());
         let home_node = home.map(|node| node_name(self.cx, node));
-        let rules = AddressRule::matching(self.topology.rules(), address)
+        let kind = queue.map_or(QueueKind::Queue, |queue| queue.id.kind());
+        let rules = self
+            .topology
+            .rules_for(address, kind)
             .into_iter()
             .cloned()
             .collect();

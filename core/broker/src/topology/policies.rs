@@ -106,18 +106,33 @@ impl Topology {
 
     /// Returns the settings that an address gets on first use.
     pub(crate) fn address_policy(&self, config: &Config, address: &str) -> Policy {
-        self.apply_rules(config, address, default_settings(config))
+        self.apply_rules(config, address, QueueKind::Queue, default_settings(config))
     }
 
-    fn apply_rules(&self, config: &Config, address: &str, stored: QueueSettings) -> Policy {
+    fn apply_rules(
+        &self,
+        config: &Config,
+        address: &str,
+        kind: QueueKind,
+        stored: QueueSettings,
+    ) -> Policy {
         let mut policy = Policy::from(stored);
         policy.expiry = Some(self.policies.expiry_queue.clone());
         (policy.discard_expired, policy.auto_create) =
             (self.policies.discard_expired, config.auto_create);
-        AddressRule::matching(self.rules(), address)
-            .iter()
-            .for_each(|rule| rule.settings.apply(&mut policy));
+        for rule in self.rules_for(address, kind) {
+            rule.settings.apply(&mut policy);
+        }
         policy
+    }
+
+    /// Returns the rules that apply to an address, each overriding those before it.
+    pub(crate) fn rules_for(&self, address: &str, kind: QueueKind) -> Vec<&AddressRule> {
+        let mut rules = AddressRule::matching(self.rules(), address);
+        if kind == QueueKind::Queue {
+            rules.retain(|rule| !rule.topics_only);
+        }
+        rules
     }
 
     /// Returns what a queue's own settings override. For one that was not declared, they follow from its record.
@@ -152,7 +167,7 @@ impl Topology {
         if let Some(declaration) = self.declaration_of(queue)
             && let Some((_, choosers)) = self.policies.declared.get(&queue.id)
         {
-            let rules = AddressRule::matching(self.rules(), queue.address());
+            let rules = self.rules_for(queue.address(), queue.id.kind());
             defaults::remove_overridden(&mut own, choosers, declaration, &rules);
         }
         own
@@ -173,7 +188,7 @@ impl Topology {
             delivery_limit: queue.settings.delivery_limit,
             ..QueueSettings::default()
         };
-        let mut policy = self.apply_rules(config, queue.address(), stored);
+        let mut policy = self.apply_rules(config, queue.address(), queue.id.kind(), stored);
         policy.auto_delete &= !is_declared;
         own.apply(&mut policy);
         policy.queue_type = self.declaration_of(queue).map(defaults::queue_type);

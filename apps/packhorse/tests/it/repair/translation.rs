@@ -54,7 +54,7 @@ fn classic_queues_are_deleted_no_sooner_than_classic_would() {
 }
 
 #[test]
-fn a_classic_policy_without_a_first_delay_still_redelivers() {
+fn classic_entries_for_queues_do_not_limit_subscriptions() {
     let rig = imported(
         r#"<broker><destinationPolicy><policyMap><policyEntries><policyEntry queue=">"><deadLetterStrategy>
         <sharedDeadLetterStrategy processExpired="false"/></deadLetterStrategy></policyEntry>
@@ -70,6 +70,13 @@ fn a_classic_policy_without_a_first_delay_still_redelivers() {
             ["q", "max_deliveries", 2],
             ["q", "redelivery_delay_ms", 5000]
         ]),
+    );
+
+    rig.run("subscription create s --topic t");
+    rig.run("send topic://t late --ttl 1ms");
+    assert_eq!(
+        rig.run("receive ActiveMQ.DLQ --count 1 --timeout 1min"),
+        "late\n"
     );
 }
 
