@@ -10,6 +10,7 @@ pub(crate) use notices::{Notice, Notices};
 use crate::catalog::Catalog;
 use crate::command::Spans;
 use crate::config::Config;
+use crate::delivery_marker::DeliveryMarker;
 use crate::mail::{Acknowledgement, Body, Closure, LanesMail, LinkRef, Members, REGISTRY};
 use crate::options::NetworkOptions;
 use crate::outbox::Outbox;
@@ -41,6 +42,9 @@ pub(crate) struct Context {
     pub(crate) populates_user_id: bool,
     /// Spans that await export. `None` without tracing.
     pub(crate) spans: Option<Spans>,
+    /// See [`crate::Options::crashed_queue`].
+    pub(crate) crashed_queue: Option<QueueId>,
+    pub(crate) delivery_marker: DeliveryMarker,
     pub(crate) notices: Notices,
     pub(crate) advisories: crate::mail::Interest,
     pub(crate) storage: Storage,

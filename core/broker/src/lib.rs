@@ -10,6 +10,7 @@ mod command;
 mod config;
 mod context;
 mod definitions;
+mod delivery_marker;
 mod error;
 mod frontend;
 mod greeting;
@@ -64,6 +65,7 @@ pub use command::{
     SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply, TopicReport, TopicTotals,
 };
 pub use config::{Config, ConfigError, RABBITMQ_VERSION, TransactionConfig};
+pub use delivery_marker::DeliveryMarker;
 pub use greeting::{GREETING_BYTES, Greeting};
 pub use io::{
     BranchScan, Effect, Endpoint, Forward, ForwardedRequest, Input, Level, LoginCheck, Lost, Mail,

@@ -347,6 +347,11 @@ impl<'a> Broker<'a> {
         self.cx.storage.pressure()
     }
 
+    #[inline]
+    pub(crate) fn delivery_marker(&self) -> &crate::DeliveryMarker {
+        &self.cx.delivery_marker
+    }
+
     pub(crate) fn log(&mut self, level: Level, connection: ConnectionId, text: String) {
         self.cx.outbox.log(level, Some(connection), text);
     }

@@ -10,7 +10,7 @@ pub use network::{
 pub use packhorse_queue::Window;
 
 use crate::config::{ConfigError, check_range};
-use packhorse_model::{AddressRule, QueueName};
+use packhorse_model::{AddressRule, QueueId, QueueName};
 
 /// Further settings of a node. Start from `Options::default()` and assign fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +38,9 @@ pub struct Options {
     pub discard_expired: bool,
     /// Settings by address pattern.
     pub addresses: Vec<AddressRule>,
+    /// The queue that the previous run was delivering from when it crashed, if that is known. Recovery then
+    /// dead-letters no suspect of any other queue.
+    pub crashed_queue: Option<QueueId>,
 }
 
 impl Default for Options {
@@ -54,6 +57,7 @@ impl Default for Options {
             expiry_queue: QueueName::new("Expiry").expect("the name is valid"),
             discard_expired: false,
             addresses: Vec::new(),
+            crashed_queue: None,
         }
     }
 }

@@ -53,6 +53,7 @@ use endings::Endings;
 use memory::Memory;
 use operator::Operator;
 use packhorse_model::{OnFull, QueueId, QueueKind, Seed, Sequence, TxnId};
+use packhorse_queue::suspects::CRASHES;
 use packhorse_queue::{
     Backoff, ConsumerId, Contents, DeliveryKey, DiscardReason, Effect, Input, Queue, Turn, Window,
 };
@@ -402,7 +403,11 @@ impl QueueSet {
     /// Restores recovered content to its queue.
     pub(crate) fn recover(&mut self, cx: &mut Context, recovered: Recovered) {
         match recovered {
-            Recovered::Entry(entry) => {
+            Recovered::Entry(mut entry) => {
+                if cx.crashed_queue.is_some_and(|id| id != entry.key.queue) {
+                    entry.suspect = entry.suspect.map(|blame| blame.at_most(CRASHES - 1));
+                }
+
                 self.memory
                     .on_recovered(&mut self.driver.slots, entry.key.queue);
                 self.driver
@@ -430,7 +435,7 @@ impl QueueSet {
             }
             Recovered::BranchOp(op) => self.driver.recover_branch_op(cx, op),
             Recovered::Origins { queue, run } => {
-                drop(self.lend(cx, queue, |queue, _, _| queue.recover_origins(run)))
+                self.lend(cx, queue, |queue, _, _| queue.recover_origins(run));
             }
             other => unreachable!("not the content of a queue: {other:?}"),
         }
@@ -822,7 +827,11 @@ impl QueueSet {
                     .waiting
                     .check_dead_letter_queue(cx, topology, slot, queue);
             }
+
+            cx.delivery_marker.enter(queue.id());
             let mut has_more = self.driver.dispatch(cx, slot);
+            cx.delivery_marker.leave();
+
             let is_ordinary = !self.driver.slots[slot].id().belongs_to_topics();
             let retry_us = if is_ordinary {
                 None

@@ -96,6 +96,7 @@ impl<S: Store> Shard<S> {
         }
         self.owners.cx.javax_exceptions = options.javax_exceptions;
         self.owners.cx.populates_user_id = options.populates_user_id;
+        self.owners.cx.crashed_queue = options.crashed_queue;
         self.owners.cx.spans = options.tracing.then(Default::default);
         self.owners.cx.network = Arc::new(options.network);
         self
@@ -104,6 +105,11 @@ impl<S: Store> Shard<S> {
     /// Returns the shard's number.
     pub fn id(&self) -> ShardId {
         self.owners.cx.shard()
+    }
+
+    /// Returns the marker that a crash handler on this shard's thread reads.
+    pub fn delivery_marker(&self) -> &crate::DeliveryMarker {
+        &self.owners.cx.delivery_marker
     }
 
     /// Returns the store handle, for statistics.

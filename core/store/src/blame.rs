@@ -47,6 +47,12 @@ impl Blame {
         self.0 >> 16
     }
 
+    /// Returns the counts with no more than `crashes` crashes.
+    #[must_use]
+    pub fn at_most(self, crashes: u32) -> Blame {
+        Blame(self.crashes().min(crashes) | self.passed() << 16)
+    }
+
     /// Returns the counts after a crash at broker time `crashed_ms`. `marked_ms` is the time of the suspect's exact
     /// mark in the crashed run, possibly with [`PASSED`] set.
     #[must_use]

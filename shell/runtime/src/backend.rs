@@ -72,6 +72,8 @@ pub struct Opened<H> {
     pub(crate) holder: Option<Arc<Holder>>,
     /// When a standby stopped waiting and began to recover.
     pub(crate) claimed_at: Option<Instant>,
+    /// The queue that the previous run was delivering from when it crashed.
+    pub(crate) crashed_queue: Option<packhorse_model::QueueId>,
 }
 
 impl<H> Opened<H> {
@@ -83,6 +85,7 @@ impl<H> Opened<H> {
             handles,
             holder: None,
             claimed_at: None,
+            crashed_queue: None,
         }
     }
 }

@@ -42,8 +42,8 @@ impl Backend for JournalBackend {
         let backup = packhorse_disk::backup_id(&config.data)
             .map_err(|error| ExitReason::Storage(format!("cannot read {dir}/BACKUP: {error}")));
         let last_exit = LastExit::read(&config.data);
-        let crashed = last_exit == LastExit::Crashed
-            || config.effective.flag("queues.count_kills_as_crashes");
+        let crashed =
+            last_exit.is_crash() || config.effective.flag("queues.count_kills_as_crashes");
         let exit = if crashed {
             UncleanExit::Crash
         } else {
@@ -74,11 +74,10 @@ impl Backend for JournalBackend {
             })
             .ok();
         log_recovery(&report, last_exit, &dir);
-        Ok(Opened::new(
-            BrokerId(report.store),
-            report.messages,
-            handles,
-        ))
+        Ok(Opened {
+            crashed_queue: last_exit.crashed_queue(),
+            ..Opened::new(BrokerId(report.store), report.messages, handles)
+        })
     }
 
     fn descriptor(handle: &ShardStore) -> Option<RawFd> {
@@ -207,7 +206,7 @@ fn log_recovery(report: &OpenReport, last_exit: LastExit, dir: &str) {
     if orphans > 0 {
         tracing::warn!("{orphans} large messages without an entry were moved to {dir}/large/attic");
     }
-    if suspects > 0 || last_exit == LastExit::Crashed {
+    if suspects > 0 || last_exit.is_crash() {
         tracing::info!(
             "the previous run did not shut down gracefully, which counts as a crash: {suspects} messages may have \
              been in flight and are tracked as possible causes"

@@ -156,6 +156,7 @@ impl Running {
             handles,
             holder,
             claimed_at,
+            crashed_queue,
         } = backend.open(config, &context)?;
         // This process now owns the store, so an existing ready file is stale even if its pid is in use.
         if let Some(path) = &config.ready_file {
@@ -182,6 +183,7 @@ impl Running {
         node.set_broker_id(uuid::Uuid::from_bytes(broker.0).to_string());
         let mut options = broker_options(&config.effective);
         options.network = network.subscribe(&mailboxes[0]);
+        options.crashed_queue = crashed_queue;
         let process = Arc::new(Process {
             origin,
             accounts,

@@ -1,6 +1,7 @@
 //! What a panic does: it ends the request on a thread that serves requests, and the process on any other.
 
 use crate::{delivering, logging};
+use packhorse_model::QueueId;
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::sync::OnceLock;
 
@@ -16,10 +17,10 @@ const REQUEST_THREADS: [&str; 8] = [
     "reload",
 ];
 
-static RECORD_CRASH: OnceLock<Box<dyn Fn() + Send + Sync>> = OnceLock::new();
+static RECORD_CRASH: OnceLock<Box<dyn Fn(QueueId) + Send + Sync>> = OnceLock::new();
 
 /// Sets how a panic that may be the fault of a message is recorded. The action must return soon.
-pub(crate) fn on_delivery_crash(action: impl Fn() + Send + Sync + 'static) {
+pub(crate) fn on_delivery_crash(action: impl Fn(QueueId) + Send + Sync + 'static) {
     RECORD_CRASH.get_or_init(|| Box::new(action));
 }
 
@@ -43,10 +44,10 @@ pub(crate) fn install_hook() {
         );
         logging::flush();
 
-        if delivering::is_active()
+        if let Some(queue) = delivering::active_queue()
             && let Some(record) = RECORD_CRASH.get()
         {
-            record();
+            record(queue);
         }
         #[expect(
             clippy::disallowed_methods,

@@ -174,6 +174,7 @@ impl Backend for PostgresBackend {
         Ok(Opened {
             holder: Some(holder),
             claimed_at: Some(claimed_at),
+            crashed_queue: lease.previous_crashed_queue(),
             ..Opened::new(lease.broker(), messages, handles)
         })
     }

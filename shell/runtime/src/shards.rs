@@ -159,10 +159,10 @@ pub(crate) fn spawn<B: Backend>(
             let mut shard =
                 Shard::new(broker, ShardId(index), Seed(low, high), store).with_options(options);
             recover(&mut shard, process.origin);
+            crate::delivering::register(shard.delivery_marker().clone());
             process.send(Event::ShardRecovered);
             #[cfg(feature = "failpoints")]
             let shard = crate::failpoints::WatchedMachine::new(shard, seen);
-            let shard = crate::delivering::Marked(shard);
             if let Err(error) = Reactor::new(door, shard, Arc::clone(&process), limits)
                 .with_busy_poll(busy_poll)
                 .run()

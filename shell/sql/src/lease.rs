@@ -8,7 +8,7 @@ pub(crate) use standby::Silence;
 pub use standby::{LeaseOptions, Replication, Standby};
 
 use crate::{Connection, Database, Error, ErrorKind, Param, block_on, rewind};
-use packhorse_model::BrokerId;
+use packhorse_model::{BrokerId, QueueId};
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -37,6 +37,7 @@ struct Claim {
     run: u64,
     previous_run_orderly: bool,
     previous_run_crashed: bool,
+    previous_crashed_queue: Option<QueueId>,
     /// When the previous run wrote its last block, in milliseconds since boot.
     last_write_ms: i64,
     duration: Duration,
@@ -115,6 +116,11 @@ impl Lease {
     /// Returns whether the previous holder called [`Lease::record_crash`].
     pub fn previous_run_crashed(&self) -> bool {
         self.0.claim.previous_run_crashed
+    }
+
+    /// Returns the queue that the previous holder gave to [`Lease::record_crash_in`].
+    pub fn previous_crashed_queue(&self) -> Option<QueueId> {
+        self.0.claim.previous_crashed_queue
     }
 
     /// Returns a text that changes when a dump is loaded or a rewind is accepted, and that a failover keeps.
@@ -196,15 +202,28 @@ impl Lease {
 
     /// Stops serving, and briefly tries to tell the next holder that this process has crashed.
     pub fn record_crash(&self) {
+        self.write_crash(None);
+    }
+
+    /// As [`Lease::record_crash`], for a crash during a delivery from `queue`.
+    pub fn record_crash_in(&self, queue: QueueId) {
+        self.write_crash(Some(queue));
+    }
+
+    fn write_crash(&self, queue: Option<QueueId>) {
         self.0.is_crashing.store(true, SeqCst);
-        let (lease, (done, finished)) = (self.clone(), std::sync::mpsc::channel());
+
+        let lease = self.clone();
+        let queue = queue.map(|id| id.0.cast_signed());
+        let (done, finished) = std::sync::mpsc::channel();
         let record = move || {
-            let sql = "UPDATE packhorse.run SET crashed = true WHERE node = $1 AND holder = $2";
-            done.send(
-                block_on(Connection::new(lease.database(), "lease").query(sql, &lease.key()))
-                    .is_ok(),
-            )
+            let sql = "UPDATE packhorse.run SET crashed = true, crashed_queue = $3 WHERE node = $1 AND holder = $2";
+            let [node, holder] = lease.key();
+            let mut connection = Connection::new(lease.database(), "lease");
+            let written = block_on(connection.query(sql, &[node, holder, (&queue, Type::INT8)]));
+            done.send(written.is_ok())
         };
+
         if std::thread::Builder::new().spawn(record).is_ok() {
             let _ = finished.recv_timeout(CRASH_TIMEOUT);
         }

@@ -66,6 +66,10 @@ const MIGRATIONS: &[Migration] = &[
         sql: include_str!("../migrations/0011_definitions.sql"),
         older_brokers: CannotStart,
     },
+    Migration {
+        sql: include_str!("../migrations/0012_crashed_queue.sql"),
+        older_brokers: Unaffected,
+    },
 ];
 
 /// The schema version that this build writes.

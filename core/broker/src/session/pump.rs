@@ -152,10 +152,13 @@ impl Pump {
         answer: Option<Answer>,
         sink: &mut impl Sink,
     ) -> bool {
+        broker.delivery_marker().enter(self.consumer.state().queue);
         let result = match answer {
             Some(Answer::Deliver(message)) => self.on_deliver(broker, txns, message, sink),
             answer => self.resume(broker, txns, answer, sink),
         };
+        broker.delivery_marker().leave();
+
         result.unwrap_or(false)
     }
 

@@ -57,6 +57,8 @@ impl Owners {
             javax_exceptions: false,
             populates_user_id: false,
             spans: None,
+            crashed_queue: None,
+            delivery_marker: Default::default(),
             advisories: Default::default(),
             notices: Notices::default(),
             storage: Storage::new(&config, id, store),

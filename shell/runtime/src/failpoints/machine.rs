@@ -53,7 +53,9 @@ impl<S: Store> Machine for WatchedMachine<S> {
         self.after_output.extend(points(AFTER_OUTPUT, &seen));
         if self.shard.totals().acquired > acquired_before {
             self.after_output.push("entry.dispatch.before_return");
-            pass("entry.dispatch.after_pick");
+            self.shard
+                .delivery_marker()
+                .as_part_of_latest(|| pass("entry.dispatch.after_pick"));
         }
         points(BEFORE_OUTPUT, &seen).for_each(pass);
     }

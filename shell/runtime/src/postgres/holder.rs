@@ -33,7 +33,7 @@ impl Holder {
         launcher: Arc<Launcher>,
     ) -> Result<Arc<Holder>, ExitReason> {
         let (crashed, answering) = (lease.clone(), services.clone());
-        panics::on_delivery_crash(move || crashed.record_crash());
+        panics::on_delivery_crash(move |queue| crashed.record_crash_in(queue));
         let relay = Relay::start(lease, move |request| answer(answering.clone(), request))?;
         let holder = Arc::new(Holder {
             lease: lease.clone(),

@@ -4,7 +4,7 @@ use super::presence::{self, Presence, Viewpoint};
 use super::{Claim, Lease, now_ms};
 use crate::connection::runtime;
 use crate::{Connection, Database, Error, ErrorKind, Param, rewind, schema};
-use packhorse_model::BrokerId;
+use packhorse_model::{BrokerId, QueueId};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::runtime::Runtime;
 use tokio_postgres::Row;
@@ -328,6 +328,7 @@ impl Candidate {
             .insert(holder.unwrap_or_else(|| presence::holder_id(&self.connection)));
         let sql = "
             SELECT won.run, won.first_block, previous.orderly IS NOT FALSE AS orderly, previous.crashed IS TRUE AS crashed,
+                previous.crashed_queue,
                 (SELECT concat_ws('-', oid, meta.tableoid, extract(epoch FROM rewind_accepted))
                     FROM pg_database, packhorse.meta WHERE datname = current_database()) AS identity
             FROM packhorse.claim($1, $2, $3, $4, $5, $6) won
@@ -361,6 +362,9 @@ impl Candidate {
             run: won.get::<_, i64>("run") as u64,
             previous_run_orderly: won.get("orderly"),
             previous_run_crashed: won.get("crashed"),
+            previous_crashed_queue: won
+                .get::<_, Option<i64>>("crashed_queue")
+                .map(|id| QueueId(id.cast_unsigned())),
             last_write_ms: if wrote_since_poll {
                 sent_ms as i64
             } else {

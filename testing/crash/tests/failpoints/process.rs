@@ -2,7 +2,7 @@
 
 use crate::{QUEUE, SMALL, ask, counter, killed, produce, producer, start};
 use packhorse_crash::transact::Bench;
-use packhorse_crash::{Broker, Reader};
+use packhorse_crash::{Broker, Producer, Reader};
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 
 fn forbid_core_dump(broker: &Broker) {
@@ -38,6 +38,50 @@ fn a_message_whose_delivery_panics_is_dead_lettered() {
         (dead[0].number, dead[0].reason.as_deref()),
         (0, Some("broker-crash"))
     );
+}
+
+/// Crashes the broker at each delivery from `QUEUE` until its message is dead-lettered, while a consumer of another
+/// queue holds a healthy message.
+fn crash_beside_a_healthy_message() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut bench = Bench::new(dir.path(), &[]);
+    let healthy = Producer {
+        queue: "healthy",
+        ..producer(1)
+    };
+    produce(bench.broker(), healthy).end().1.unwrap();
+    produce(bench.broker(), producer(1)).end().1.unwrap();
+
+    // On PostgreSQL, a crash counts only if its record reaches the database in time.
+    for _ in 0..20 {
+        if bench.broker().queue(QUEUE)["ready"] == 0 {
+            break;
+        }
+        let mut holder = Reader::open(bench.broker(), "healthy", 1).unwrap();
+        holder.take(1).unwrap();
+
+        forbid_core_dump(bench.broker());
+        ask(bench.broker(), "PUT", "/entry.dispatch.after_pick", "panic");
+        let taken = Reader::open(bench.broker(), QUEUE, 1).and_then(|mut reader| reader.take(1));
+        assert!(taken.is_err());
+        bench.killed();
+        bench.start();
+    }
+
+    let mut dead_letters = Reader::open(bench.broker(), "DLQ", 1).unwrap();
+    let dead = dead_letters.take(1).unwrap();
+    assert_eq!(dead[0].reason.as_deref(), Some("broker-crash"));
+    assert_eq!(bench.broker().queue("healthy")["ready"], 1);
+}
+
+#[test]
+fn a_crash_dead_letters_nothing_in_another_queue() {
+    crash_beside_a_healthy_message();
+}
+
+#[test]
+fn a_crash_dead_letters_nothing_in_another_queue_on_postgres() {
+    packhorse_crash::postgres::run_scenarios(&[crash_beside_a_healthy_message]);
 }
 
 #[test]
