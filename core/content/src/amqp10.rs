@@ -1,6 +1,8 @@
-//! AMQP 1.0 messages: what the broker reads on arrival, and what it puts in front of the content on delivery.
+//! AMQP 1.0 messages: what the broker reads on arrival, and what it puts in front of the content on
+//! delivery.
 //!
-//! The header and delivery annotations last one hop. Everything after them is content and is stored unchanged.
+//! The header and delivery annotations last one hop. Everything after them is content and is stored
+//! unchanged.
 
 mod fields;
 mod operator;
@@ -28,7 +30,7 @@ use packhorse_selector::Value;
 /// The application property that carries a duplicate id (`docs/guides/duplicate-ids.md`).
 pub(crate) const DUPLICATE_ID: &str = "_AMQ_DUPL_ID";
 const DUPLICATE_ID_BYTES: usize = 255;
-const DEFAULT_PRIORITY: u8 = 4;
+pub(crate) const DEFAULT_PRIORITY: u8 = 4;
 /// The property under which OpenWire consumers and selectors see the content type.
 pub(crate) const CONTENT_TYPE: &str = "content-type";
 /// The content types that JMS clients set for every bytes and object message.
@@ -41,15 +43,22 @@ const ORIGINAL_ADDRESS: &str = "x-opt-packhorse-original-address";
 const ORIGINAL_SEQUENCE: &str = "x-opt-packhorse-original-sequence";
 const DELIVERIES: &str = "x-opt-packhorse-deliveries";
 
+/// The values of `x-opt-jms-dest` and `x-opt-jms-reply-to` for topics.
+const JMS_TOPIC: i128 = 1;
+const JMS_TEMPORARY_TOPIC: i128 = 3;
+
 /// Returns the head of a message of format 0, and the offset at which its content starts.
 #[inline]
 pub fn read(view: &MessageView<'_>, default_durable: bool, arrived_ms: u64) -> (Head, usize) {
-    let (header, layout) = (view.header(), view.layout());
+    let header = view.header();
+    let layout = view.layout();
+
     // The JMS mapping omits a header of defaults, so there a missing header means non-persistent.
     let is_jms = || view.message_annotation("x-opt-jms-msg-type").is_some();
     let persistent = header
         .durable
         .unwrap_or_else(|| default_durable && (layout.has_header || !is_jms()));
+
     let mut head = opaque_head(0, persistent, arrived_ms);
     head.ttl_ms = header.ttl.unwrap_or(0);
     if header.durable == Some(true) {
@@ -59,47 +68,42 @@ pub fn read(view: &MessageView<'_>, default_durable: bool, arrived_ms: u64) -> (
         head.flags = head.flags.with(HeadFlags::GROUPED);
     }
     if let Some(priority) = header.priority {
-        (head.priority, head.flags) = (priority, head.flags.with(HeadFlags::PRIORITY_SAID));
+        head.priority = priority;
+        head.flags = head.flags.with(HeadFlags::PRIORITY_SAID);
     }
+
     let annotations = layout.message_annotations();
-    (
-        head,
-        if annotations.is_empty() {
-            layout.bare_start()
-        } else {
-            annotations.start
-        },
-    )
+    let content_start = if annotations.is_empty() {
+        layout.bare_start()
+    } else {
+        annotations.start
+    };
+    (head, content_start)
 }
 
-/// Returns whether a JMS client says that the message's `to` is a topic or a temporary topic, if it says anything.
+/// Returns whether a JMS client says that the message's `to` is a topic or a temporary topic, if it
+/// says anything.
 #[inline]
 pub fn is_for_topic(view: &MessageView<'_>) -> Option<bool> {
-    Some(matches!(
-        view.message_annotation("x-opt-jms-dest")?.as_integer()?,
-        1 | 3
-    ))
+    let kind = view.message_annotation("x-opt-jms-dest")?.as_integer()?;
+    Some(matches!(kind, JMS_TOPIC | JMS_TEMPORARY_TOPIC))
 }
 
 /// Returns what the message's `to` names.
 pub(crate) fn destination<'m>(view: &MessageView<'m>) -> Option<Target<'m>> {
-    Some(Target::parse(
-        view.properties().to.filter(|to| !to.is_empty())?,
-        is_for_topic(view) == Some(true),
-    ))
+    let address = view.properties().to.filter(|to| !to.is_empty())?;
+    Some(Target::parse(address, is_for_topic(view) == Some(true)))
 }
 
 pub(crate) fn reply_to<'m>(view: &MessageView<'m>) -> Option<Target<'m>> {
-    Some(Target::parse(
-        view.properties().reply_to.filter(|to| !to.is_empty())?,
-        replies_to_topic(view),
-    ))
+    let address = view.properties().reply_to.filter(|to| !to.is_empty())?;
+    Some(Target::parse(address, replies_to_topic(view)))
 }
 
 fn replies_to_topic(view: &MessageView<'_>) -> bool {
     view.message_annotation("x-opt-jms-reply-to")
         .and_then(|kind| kind.as_integer())
-        == Some(1)
+        == Some(JMS_TOPIC)
 }
 
 /// Returns the content type, unless it only repeats the JMS type of the message.
@@ -127,26 +131,28 @@ pub fn opaque_head(message_format: u32, persistent: bool, arrived_ms: u64) -> He
     }
 }
 
-/// Returns the `user-id` in a message of another format, or in its first part, if it reads like a standard message.
+/// Returns the `user-id` in a message of another format, or in its first part, if it reads like a
+/// standard message.
 pub fn opaque_user_id<'m>(bytes: &'m [u8], limits: &Limits) -> Option<&'m [u8]> {
-    let prefix = || MessageView::parse_prefix(bytes, None, limits).ok()?;
-    MessageView::parse(bytes, limits)
-        .ok()
-        .or_else(prefix)?
-        .properties()
-        .user_id
+    let view = match MessageView::parse(bytes, limits) {
+        Ok(view) => view,
+        Err(_) => MessageView::parse_prefix(bytes, None, limits).ok()??,
+    };
+    view.properties().user_id
 }
 
-/// Returns the id under which duplicates of the message are recognized. Fails if the id that it states has the wrong type
-/// or is too long.
+/// Returns the id under which duplicates of the message are recognized. Fails if the id that it
+/// states has the wrong type or is too long.
 #[inline]
 pub fn duplicate_id(view: &MessageView<'_>) -> Result<Option<DuplicateId>, Error> {
     Ok(stated_duplicate_id(view)?.map(|stated| renew_for_dead_letter(view, stated)))
 }
 
-/// Gives a dead letter that an application sends again another id, because its queue still remembers the stated one.
+/// Gives a dead letter that an application sends again another id, because its queue still
+/// remembers the stated one.
 ///
-/// The new id differs for each death: an AMQP client keeps the annotation, and other clients send a new message id.
+/// The new id differs for each death: an AMQP client keeps the annotation, and other clients send a
+/// new message id.
 #[inline(never)]
 fn renew_for_dead_letter(view: &MessageView<'_>, stated: DuplicateId) -> DuplicateId {
     let sequence = view
@@ -165,7 +171,8 @@ fn renew_for_dead_letter(view: &MessageView<'_>, stated: DuplicateId) -> Duplica
     DuplicateId::of(&[&stated.0[..], &sequence, message_id.as_bytes()].concat())
 }
 
-/// Returns the duplicate id that the application gave the message. Fails if that has the wrong type or is too long.
+/// Returns the duplicate id that the application gave the message. Fails if that has the wrong type
+/// or is too long.
 #[inline]
 pub(crate) fn stated_duplicate_id(view: &MessageView<'_>) -> Result<Option<DuplicateId>, Error> {
     let Some(value) = view
@@ -174,6 +181,7 @@ pub(crate) fn stated_duplicate_id(view: &MessageView<'_>) -> Result<Option<Dupli
     else {
         return Ok(None);
     };
+
     match value.data() {
         Data::Null => Ok(None),
         Data::String(text) | Data::Symbol(text) => checked_duplicate_id(Some(text.as_bytes())),
@@ -190,6 +198,7 @@ pub(crate) fn checked_duplicate_id(bytes: Option<&[u8]>) -> Result<Option<Duplic
             format!("application property {DUPLICATE_ID} must {rule}"),
         )
     };
+
     let bytes = bytes.ok_or_else(|| invalid("be a string or a binary"))?;
     if bytes.len() > DUPLICATE_ID_BYTES {
         return Err(invalid(&format!(
@@ -197,10 +206,11 @@ pub(crate) fn checked_duplicate_id(bytes: Option<&[u8]>) -> Result<Option<Duplic
             bytes.len()
         )));
     }
+
     Ok(Some(DuplicateId::of(bytes)))
 }
 
-/// What the front of a message is made from, beside its content.
+/// The state of a delivery from which [`put_front`] writes the sections in front of the content.
 #[derive(Clone, Debug)]
 pub struct Front {
     /// The message's head.
@@ -211,13 +221,17 @@ pub struct Front {
     pub overlay: Option<Box<Overlay>>,
     /// Set if a plain bridge forwards the message.
     pub stamp: Option<Box<Stamp>>,
-    /// The consumer ignores the annotations of the JMS mapping, so a reply-to must say itself that it is a topic.
+    /// The consumer ignores the annotations of the JMS mapping, so a reply-to must say itself that
+    /// it is a topic.
     pub qualifies_reply_to: bool,
 }
 
-/// Appends what goes out in front of a message's content, and tells how much of the content it replaces: a header, and the
-/// annotations and properties if they have changed. `content` may be the first part of `whole` bytes. `None`: more of it is needed,
-/// which cannot be with [`Limits::message_head_bytes`] of it.
+/// Appends the sections that precede a message's content in a delivery: a header, and the
+/// annotations and properties if they have changed. Returns how many bytes at the start of the
+/// content they replace.
+///
+/// `content` may be the first part of `whole` bytes. Returns `None` if that part is too short,
+/// which cannot happen with [`Limits::message_head_bytes`] of it.
 #[inline]
 pub fn put_front(
     out: &mut Vec<u8>,
@@ -240,26 +254,39 @@ pub fn put_front(
     if let Some(stamp) = stamp {
         return stamp.put(out, front, content, whole, now_ms, limits);
     }
+
     let header = Header {
-        durable: head.flags.has(HeadFlags::DURABLE_SAID).then_some(true),
+        durable: if head.flags.has(HeadFlags::DURABLE_SAID) {
+            Some(true)
+        } else {
+            None
+        },
         priority: head.stated_priority(),
         ttl: times::remaining_ttl(head, now_ms),
         first_acquirer: None,
-        delivery_count: (deliveries > 0).then_some(deliveries),
+        delivery_count: if deliveries > 0 {
+            Some(deliveries)
+        } else {
+            None
+        },
     };
-    let added = overlay
+
+    let encoded_added = overlay
         .as_deref()
         .map(overlay_annotations)
         .filter(|map| !map.is_empty());
-    let added = added
+    let added = encoded_added
         .as_ref()
         .and_then(|map| Map::from_encoded(map, limits).ok());
+    // These bytes are the descriptor of the message annotations.
     let has_annotations = || matches!(content, [0x00, 0x53, 0x72, ..]);
     let reply_to = if *qualifies_reply_to && has_annotations() {
         qualified_reply_to(content)
     } else {
         None
     };
+
+    // Usually the content goes out unchanged, and need not be parsed.
     if added.is_none()
         && !has_stale_expiry(head)
         && reply_to.is_none()
@@ -271,7 +298,8 @@ pub fn put_front(
         }
         return Some(0);
     }
-    // Content was checked when it came; where there is none, there are no annotations either.
+
+    // The content was validated on arrival. Empty content has no annotations.
     let current = match whole {
         0 => None,
         _ => Some(MessageView::parse_prefix(content, Some(whole), limits).ok()??),
@@ -279,6 +307,7 @@ pub fn put_front(
     if header != Header::default() {
         header.encode(out);
     }
+
     match added {
         Some(added) => message::merge_annotations(
             out,
@@ -287,17 +316,26 @@ pub fn put_front(
         ),
         None => out.extend_from_slice(current.map_or(&[], |view| view.message_annotations_bytes())),
     }
+
+    // Write the properties anew if their expiry time or reply-to changes.
     let drops_expiry =
         |view: &MessageView<'_>| has_stale_expiry(head) && view.layout().has_expiry_time();
-    if let Some(view) = current.filter(|view| drops_expiry(view) || reply_to.is_some()) {
+    if let Some(view) = current
+        && (drops_expiry(&view) || reply_to.is_some())
+    {
         let stored = view.properties();
-        let absolute_expiry_time = stored.absolute_expiry_time.filter(|_| !drops_expiry(&view));
+        let absolute_expiry_time = if drops_expiry(&view) {
+            None
+        } else {
+            stored.absolute_expiry_time
+        };
         Properties {
             absolute_expiry_time,
             reply_to: reply_to.as_deref().or(stored.reply_to),
             ..stored
         }
         .encode(out);
+
         let next = view.layout().application_properties();
         return Some(if next.is_empty() {
             view.layout().body_start()
@@ -305,17 +343,24 @@ pub fn put_front(
             next.start
         });
     }
+
     Some(current.map_or(0, |view| view.layout().message_annotations().end))
 }
 
 /// Returns the address of a topic that the reply-to names only with the help of an annotation.
 #[inline(never)]
 fn qualified_reply_to(content: &[u8]) -> Option<String> {
-    let view = Some(MessageView::stored(content)).filter(replies_to_topic)?;
-    let name = view
-        .properties()
-        .reply_to
-        .filter(|text| !text.is_empty() && Target::parse(text, true).name == *text)?;
+    let view = MessageView::stored(content);
+    if !replies_to_topic(&view) {
+        return None;
+    }
+
+    let name = view.properties().reply_to?;
+    let has_prefix = || Target::parse(name, true).name != name;
+    if name.is_empty() || has_prefix() {
+        return None;
+    }
+
     Some(format!("topic://{name}"))
 }
 
@@ -331,7 +376,8 @@ pub(crate) fn letter_annotation<'a>(letter: &'a DeadLetter, name: &str) -> Optio
     })
 }
 
-/// Annotations added before, with later ones merged over them: both and the answer are encoded maps.
+/// Merges the `later` annotations over the `earlier` ones. The arguments and the result are encoded
+/// maps.
 pub fn merge_annotations(earlier: &[u8], later: &[u8]) -> Bytes {
     let limits = Limits::default();
     let (Ok(old), Ok(new)) = (
@@ -340,8 +386,10 @@ pub fn merge_annotations(earlier: &[u8], later: &[u8]) -> Bytes {
     ) else {
         return Bytes::copy_from_slice(later);
     };
+
     let mut section = Vec::new();
     message::merge_annotations(&mut section, Some(old), &new);
+
     // The section's descriptor is not part of the map.
     let mut descriptor = Vec::new();
     codec::put_descriptor(
@@ -351,31 +399,32 @@ pub fn merge_annotations(earlier: &[u8], later: &[u8]) -> Bytes {
     Bytes::from(section).slice(descriptor.len()..)
 }
 
-/// The annotations that an overlay adds, as an encoded map; empty = none.
+/// Returns the annotations that an overlay adds, as an encoded map, or no bytes if it adds none.
 fn overlay_annotations(overlay: &Overlay) -> Bytes {
     let Some(letter) = &overlay.dead_letter else {
         return overlay.annotations.clone();
     };
+
     let mut out = Vec::new();
     ValueWriter::map(&mut out, |map| {
-        let mut pair = |key: &str, put: &dyn Fn(&mut Vec<u8>)| {
-            codec::put_symbol(map.next(), key);
-            put(map.next());
-        };
-        pair(REASON, &|out| {
-            codec::put_string(out, letter.reason.as_str())
-        });
+        codec::put_symbol(map.next(), REASON);
+        codec::put_string(map.next(), letter.reason.as_str());
+
         if !letter.detail.is_empty() {
-            pair(DETAIL, &|out| codec::put_string(out, &letter.detail));
+            codec::put_symbol(map.next(), DETAIL);
+            codec::put_string(map.next(), &letter.detail);
         }
-        pair(ORIGINAL_ADDRESS, &|out| {
-            codec::put_string(out, letter.address.as_str())
-        });
-        pair(ORIGINAL_SEQUENCE, &|out| {
-            codec::put_ulong(out, letter.sequence)
-        });
-        pair(DELIVERIES, &|out| codec::put_uint(out, letter.deliveries));
+
+        codec::put_symbol(map.next(), ORIGINAL_ADDRESS);
+        codec::put_string(map.next(), letter.address.as_str());
+
+        codec::put_symbol(map.next(), ORIGINAL_SEQUENCE);
+        codec::put_ulong(map.next(), letter.sequence);
+
+        codec::put_symbol(map.next(), DELIVERIES);
+        codec::put_uint(map.next(), letter.deliveries);
     });
+
     if overlay.annotations.is_empty() {
         Bytes::from(out)
     } else {

@@ -1,4 +1,5 @@
-//! The fields of a stored message under their JMS names, with the values that a Qpid JMS consumer would see.
+//! The fields of a stored message under their JMS names, with the values that a Qpid JMS consumer
+//! would see.
 
 use super::{CONTENT_TYPE, reply_to, shown_content_type, times};
 use crate::openwire::property_text;
@@ -29,18 +30,16 @@ fn property<'a>(view: &MessageView<'a>, name: &str) -> Value<'a> {
         None if name.starts_with("x-") => {
             view.message_annotation(name).map_or(Value::Null, convert)
         }
-        None => text(if name == CONTENT_TYPE {
-            shown_content_type(view)
-        } else {
-            None
-        }),
+        None if name == CONTENT_TYPE => text(shown_content_type(view)),
+        None => Value::Null,
     }
 }
 
-/// Returns what the content says. It is null for the fields that come from elsewhere.
+/// Returns a field of the content. Fields that come from the head or the queue are null.
 pub(crate) fn field<'a>(view: &MessageView<'a>, field: Field<'_>) -> Value<'a> {
     let properties = || view.properties();
     let timestamp = || properties().creation_time.unwrap_or(0);
+
     match field {
         Field::Property(name) => property(view, name),
         Field::MessageId => properties()
@@ -59,13 +58,10 @@ pub(crate) fn field<'a>(view: &MessageView<'a>, field: Field<'_>) -> Value<'a> {
             reply_to(view).map_or(Value::Null, |target| Value::Text(target.jms_name().into()))
         }
         Field::GroupId => text(properties().group_id),
-        Field::GroupSequence => Value::Integer(
-            properties()
-                .group_sequence
-                .unwrap_or(0)
-                .cast_signed()
-                .into(),
-        ),
+        Field::GroupSequence => {
+            let sequence = properties().group_sequence.unwrap_or(0);
+            Value::Integer(sequence.cast_signed().into())
+        }
         Field::UserId => {
             let id = properties().user_id.filter(|id| !id.is_empty());
             id.map_or(Value::Null, |id| Value::Text(String::from_utf8_lossy(id)))
@@ -90,6 +86,7 @@ fn text(text: Option<&str>) -> Value<'_> {
     text.map_or(Value::Null, |text| Value::Text(text.into()))
 }
 
+/// Converts an AMQP value to a selector's value.
 fn convert(value: codec::Value<'_>) -> Value<'_> {
     match value.data() {
         Data::Null => Value::Null,
@@ -106,6 +103,7 @@ fn convert(value: codec::Value<'_>) -> Value<'_> {
     }
 }
 
+/// Returns a message id in the notation of the AMQP JMS mapping.
 pub(crate) fn jms_message_id(id: MessageId<'_>) -> Cow<'_, str> {
     match id {
         MessageId::String(id) if !id.starts_with("ID:") => format!("ID:AMQP_NO_PREFIX:{id}").into(),
@@ -113,11 +111,14 @@ pub(crate) fn jms_message_id(id: MessageId<'_>) -> Cow<'_, str> {
     }
 }
 
+/// Returns a correlation id in the notation of the AMQP JMS mapping. Unlike a message id, a string
+/// needs no `ID:`.
 pub(crate) fn jms_correlation_id(id: MessageId<'_>) -> Cow<'_, str> {
     let looks_typed = |id: &str| {
         id.strip_prefix("ID:")
-            .is_some_and(|id| ID_TYPES.iter().any(|t| id.starts_with(t)))
+            .is_some_and(|id| ID_TYPES.iter().any(|prefix| id.starts_with(prefix)))
     };
+
     match id {
         MessageId::String(id) if looks_typed(id) => format!("ID:AMQP_STRING:{id}").into(),
         MessageId::String(id) => id.into(),
@@ -133,29 +134,32 @@ pub(crate) fn jms_correlation_id(id: MessageId<'_>) -> Cow<'_, str> {
     }
 }
 
-/// Parses the JMS notation of an AMQP id, so that a requester finds its own message id in the reply.
+/// Parses the JMS notation of an AMQP id, so that a requester finds its own message id in the
+/// reply.
 pub(crate) fn typed_id<'a>(id: &'a str, binary: &'a mut Vec<u8>) -> Option<MessageId<'a>> {
-    let unhex = |hex: &str| -> Option<Vec<u8>> {
+    let decode_hex = |hex: &str| -> Option<Vec<u8>> {
         (0..hex.len())
             .step_by(2)
             .map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok())
             .collect()
     };
+
     match id.strip_prefix("ID:AMQP_")?.split_once(':')? {
         ("NO_PREFIX" | "STRING", text) => Some(MessageId::String(text)),
         ("ULONG", number) => number.parse().ok().map(MessageId::Ulong),
-        ("UUID", uuid) => unhex(&uuid.replace('-', ""))?
+        ("UUID", uuid) => decode_hex(&uuid.replace('-', ""))?
             .try_into()
             .ok()
             .map(MessageId::Uuid),
         ("BINARY", hex) => {
-            *binary = unhex(hex)?;
+            *binary = decode_hex(hex)?;
             Some(MessageId::Binary(binary))
         }
         _ => None,
     }
 }
 
+/// Formats a UUID with its hyphens, after `prefix`.
 pub(crate) fn uuid(prefix: &str, bytes: [u8; 16]) -> Cow<'static, str> {
     let mut text = format!("{prefix}{:032x}", u128::from_be_bytes(bytes));
     for at in [20, 16, 12, 8] {

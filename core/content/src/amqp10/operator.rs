@@ -10,12 +10,14 @@ use packhorse_amqp10::message::MessageView;
 use packhorse_model::{ContentFormat, Head, HeadFlags, Overlay};
 
 impl StoredMessage<'_> {
-    /// Returns what was read as an AMQP 1.0 consumer would get it, but without the annotations of a dead letter.
+    /// Returns what was read as an AMQP 1.0 consumer would get it, but without the annotations of a
+    /// dead letter.
     pub fn encoded(&self) -> Option<Vec<u8>> {
         if self.head.format != ContentFormat::Amqp10 {
             return self.as_amqp10().encoded();
         }
-        let (content, mut out) = (self.content.as_ref()?, Vec::new());
+
+        let content = self.content.as_ref()?;
         let overlay = Some(Box::new(Overlay {
             dead_letter: None,
             ..self.overlay.clone()
@@ -30,6 +32,8 @@ impl StoredMessage<'_> {
         if self.head.persistent() {
             front.head.flags = front.head.flags.with(HeadFlags::DURABLE_SAID);
         }
+
+        let mut out = Vec::new();
         let replaced = put_front(
             &mut out,
             &front,
@@ -54,10 +58,10 @@ impl NewMessage {
                 .map_err(|error| format!("the message is invalid: {error}"))?;
             read_times(&view, &mut opaque_head(0, true, 0), 0).map_err(|error| error.text)?;
         }
-        let (encoded, format) = (encoded.into(), ContentFormat::Amqp10);
+
         Ok(NewMessage {
-            encoded,
-            format,
+            encoded: encoded.into(),
+            format: ContentFormat::Amqp10,
             message_format,
             deliveries: 0,
             delay_ms: None,
@@ -72,10 +76,11 @@ impl NewMessage {
 
     /// Returns the part that a queue stores as content.
     pub fn content(&self) -> Bytes {
-        self.split(0, 0).1
+        let (_head, content) = self.split(0, 0);
+        content
     }
 
-    /// Returns the sender that the message names, or nothing.
+    /// Returns the user id in the message, which is empty if there is none.
     pub fn user_id(&self) -> &[u8] {
         match self.openwire() {
             Some(message) => openwire::user_id(&message).unwrap_or_default(),
@@ -90,15 +95,16 @@ impl NewMessage {
             head.delay_by(self.delay_ms.unwrap_or(0));
             return (head, self.encoded.clone());
         }
-        let (0, Ok(view)) = (
-            self.message_format,
-            MessageView::parse(&self.encoded, &Limits::default()),
-        ) else {
-            return (
-                opaque_head(self.message_format, true, broker_ms),
-                self.encoded.clone(),
-            );
+
+        let parsed = MessageView::parse(&self.encoded, &Limits::default());
+        let view = match parsed {
+            Ok(view) if self.message_format == 0 => view,
+            _ => {
+                let head = opaque_head(self.message_format, true, broker_ms);
+                return (head, self.encoded.clone());
+            }
         };
+
         let (mut head, start) = read(&view, false, broker_ms);
         if let Some(delay_ms) = self.delay_ms {
             read_expiry(&view, &mut head, wall_ms);

@@ -1,4 +1,5 @@
-//! The duplicate id that a plain bridge puts on a message, so that its destination can recognize a resend.
+//! The duplicate id that a plain bridge puts on a message, so that its destination can recognize a
+//! resend.
 
 use super::times::DELIVERY_DELAY;
 use super::{DUPLICATE_ID, Front, merge_annotations, put_front};
@@ -10,8 +11,8 @@ use packhorse_model::{BrokerId, EntryKey, Head, HeadFlags};
 
 const ANNOTATION: &str = "x-opt-packhorse-duplicate-id";
 const PREFIX: &str = "packhorse:";
-/// Where a producer's own id goes. The destination may have seen that id before, if the message came from there, and
-/// would then drop the only copy.
+/// Where a producer's own id goes. The destination may have seen that id before, if the message
+/// came from there, and would then drop the only copy.
 const ORIGINAL_ID: &str = "_PACKHORSE_ORIG_DUPL_ID";
 
 /// A duplicate id that identifies an entry of one broker.
@@ -21,7 +22,8 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    /// The time tells messages apart that got the same sequence number in a restored data directory.
+    /// Makes the id of an entry. It includes the arrival time, because a restored data directory
+    /// reuses sequence numbers.
     #[cold]
     pub fn new(broker: BrokerId, entry: EntryKey, head: &Head) -> Box<Stamp> {
         let id = format!(
@@ -32,7 +34,8 @@ impl Stamp {
         Box::new(Stamp { id })
     }
 
-    /// As [`put_front`]. The id goes into an annotation, and into the property that Artemis and Packhorse check.
+    /// As [`put_front`]. The id goes into an annotation, and into the property that Artemis and
+    /// Packhorse check.
     #[cold]
     pub(super) fn put(
         &self,
@@ -52,20 +55,14 @@ impl Stamp {
         if front.head.persistent() {
             front.head.flags = front.head.flags.with(HeadFlags::DURABLE_SAID);
         }
+
         let Ok(Some(view)) = MessageView::parse_prefix(content, Some(whole), limits) else {
-            return put_front(
-                out,
-                &Front {
-                    overlay: None,
-                    ..front
-                },
-                content,
-                whole,
-                now_ms,
-                limits,
-            );
+            front.overlay = None;
+            return put_front(out, &front, content, whole, now_ms, limits);
         };
-        let (overlay, mut annotation) = (front.overlay.get_or_insert_default(), Vec::new());
+
+        let overlay = front.overlay.get_or_insert_default();
+        let mut annotation = Vec::new();
         ValueWriter::map(&mut annotation, |map| {
             codec::put_symbol(map.next(), ANNOTATION);
             codec::put_string(map.next(), &self.id);
@@ -77,39 +74,40 @@ impl Stamp {
         });
         overlay.annotations = merge_annotations(&overlay.annotations, &annotation);
         let replaced = put_front(out, &front, content, whole, now_ms, limits)?;
-        let original = view.application_property(DUPLICATE_ID);
-        let original = original
+
+        // Keep the id that a producer has set, but not the stamp of an earlier bridge.
+        let original = view
+            .application_property(DUPLICATE_ID)
             .filter(|id| !id.is_null() && id.as_text().is_none_or(|id| !id.starts_with(PREFIX)));
         let has = |name| {
             view.application_property(name)
                 .is_some_and(|value| !value.is_null())
         };
+        // A job id keeps the destination from applying the delay again.
         let needs_job_id = has(schedule::DELAY) && !has(schedule::JOB_ID);
         let is_replaced = |key: &str| {
             key == DUPLICATE_ID
                 || (key == ORIGINAL_ID && original.is_some())
                 || (key == schedule::JOB_ID && needs_job_id)
         };
-        let (section, body) = (
-            view.layout().application_properties(),
-            view.layout().body_start(),
-        );
-        let section = if section.is_empty() {
-            body..body
-        } else {
-            section
-        };
+
+        // Copy the content up to the application properties, and write those anew.
+        let mut section = view.layout().application_properties();
+        if section.is_empty() {
+            let body_start = view.layout().body_start();
+            section = body_start..body_start;
+        }
         out.extend_from_slice(&content[replaced..section.start]);
         codec::put_descriptor(out, Section::ApplicationProperties.code().into());
         ValueWriter::map(out, |map| {
             let properties = view.application_properties().unwrap_or_default();
-            for (key, value) in properties
-                .iter()
-                .filter(|(key, _)| !key.as_text().is_some_and(is_replaced))
-            {
-                codec::put_value(map.next(), &key);
-                codec::put_value(map.next(), &value);
+            for (key, value) in properties.iter() {
+                if !key.as_text().is_some_and(is_replaced) {
+                    codec::put_value(map.next(), &key);
+                    codec::put_value(map.next(), &value);
+                }
             }
+
             if let Some(id) = &original {
                 codec::put_string(map.next(), ORIGINAL_ID);
                 codec::put_value(map.next(), id);
@@ -121,6 +119,7 @@ impl Stamp {
             codec::put_string(map.next(), DUPLICATE_ID);
             codec::put_string(map.next(), &self.id);
         });
+
         Some(section.end)
     }
 }

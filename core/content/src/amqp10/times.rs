@@ -1,5 +1,5 @@
-//! The delivery and expiry times that a message states. They become broker time on arrival, so that later changes of
-//! the wall clock do not affect them.
+//! The delivery and expiry times that a message states. They become broker time on arrival, so that
+//! later changes of the wall clock do not affect them.
 
 use crate::schedule;
 use crate::{Error, ErrorKind};
@@ -10,30 +10,36 @@ use packhorse_model::{Head, HeadFlags};
 pub(crate) const DELIVERY_TIME: &str = "x-opt-delivery-time";
 pub(super) const DELIVERY_DELAY: &str = "x-opt-delivery-delay";
 
-/// Adds the message's absolute expiry time and its delay to the head that it got at the wall-clock time `wall_ms`.
+/// Adds the message's absolute expiry time and its delay to the head that it got at the wall-clock
+/// time `wall_ms`.
 #[inline]
 pub fn read_times(view: &MessageView<'_>, head: &mut Head, wall_ms: i64) -> Result<(), Error> {
     if view.layout().has_expiry_time() {
         read_expiry(view, head, wall_ms);
     }
+
     let has_key = |map: Option<Map<'_>>, prefix: &str| {
+        let Some(map) = map else { return false };
         let has_prefix = |key: &str| key.starts_with(prefix);
-        map.is_some_and(|map| {
-            map.items().len() > prefix.len()
-                && map
-                    .iter()
-                    .any(|(key, _)| key.as_text().is_some_and(has_prefix))
-        })
+
+        // A map that is shorter than the prefix needs no search.
+        map.items().len() > prefix.len()
+            && map
+                .iter()
+                .any(|(key, _)| key.as_text().is_some_and(has_prefix))
     };
     if has_key(view.message_annotations(), schedule::ANNOTATION_PREFIX)
         || has_key(view.application_properties(), schedule::PREFIX)
     {
-        head.delay_by(u64::try_from(delay_ms(view, wall_ms)?).unwrap_or(0));
+        let delay_ms = delay_ms(view, wall_ms)?;
+        head.delay_by(u64::try_from(delay_ms).unwrap_or(0));
     }
+
     Ok(())
 }
 
-/// Returns how long a message that is sent at `wall_ms` asks to be delayed. Annotations override the property.
+/// Returns how long a message that is sent at `wall_ms` asks to be delayed. Annotations override
+/// the property.
 #[cold]
 fn delay_ms(view: &MessageView<'_>, wall_ms: i64) -> Result<i64, Error> {
     let schedule = schedule::Schedule::of_amqp10(view)?;
@@ -41,6 +47,8 @@ fn delay_ms(view: &MessageView<'_>, wall_ms: i64) -> Result<i64, Error> {
         Some(at_ms) => at_ms.saturating_sub(wall_ms),
         None => millis(view, DELIVERY_DELAY)?.unwrap_or(schedule.delay_ms.cast_signed()),
     };
+
+    // The broker notices a repeating message by its delay, so it must have one.
     Ok(if schedule.repeats() {
         delay_ms.max(1)
     } else {
@@ -55,11 +63,8 @@ pub(crate) fn delivery_time(view: &MessageView<'_>, timestamp: i64) -> i64 {
 
 #[inline]
 pub(super) fn read_expiry(view: &MessageView<'_>, head: &mut Head, wall_ms: i64) {
-    expire_at(
-        head,
-        view.properties().absolute_expiry_time.unwrap_or(0),
-        wall_ms,
-    );
+    let stated_ms = view.properties().absolute_expiry_time.unwrap_or(0);
+    expire_at(head, stated_ms, wall_ms);
 }
 
 /// Applies an expiry time that the content states. Clients send 0 for a message that never expires.
@@ -68,16 +73,20 @@ pub(crate) fn expire_at(head: &mut Head, stated_ms: i64, wall_ms: i64) {
     if stated_ms <= 0 {
         return;
     }
-    let at_ms = head
-        .arrived_ms
-        .saturating_add_signed(stated_ms.saturating_sub(wall_ms).max(0));
+
+    let remaining_ms = stated_ms.saturating_sub(wall_ms).max(0);
+    let at_ms = head.arrived_ms.saturating_add_signed(remaining_ms);
+
     head.flags = head.flags.with(HeadFlags::ABSOLUTE_EXPIRY);
     if head.ttl_ms == 0 {
         head.flags = head.flags.with(HeadFlags::TTL_IMPLIED);
     }
+
+    // If the header has a time to live too, the earlier time applies.
     head.expire_at(head.expires_ms().map_or(at_ms, |by_ttl| by_ttl.min(at_ms)));
 }
 
+/// Reads an annotation that is a number of milliseconds.
 fn millis(view: &MessageView<'_>, annotation: &str) -> Result<Option<i64>, Error> {
     let Some(value) = view
         .message_annotation(annotation)
@@ -85,6 +94,7 @@ fn millis(view: &MessageView<'_>, annotation: &str) -> Result<Option<i64>, Error
     else {
         return Ok(None);
     };
+
     let millis = match value.data() {
         Data::Double(millis) if millis.is_finite() => Some(millis.ceil() as i64),
         Data::String(text) => text.trim().parse().ok(),
@@ -92,25 +102,32 @@ fn millis(view: &MessageView<'_>, annotation: &str) -> Result<Option<i64>, Error
             .as_integer()
             .map(|millis| i64::try_from(millis).unwrap_or(i64::MAX)),
     };
-    millis.map(Some).ok_or_else(|| {
-        let value = format!("{value:?}");
-        let text = format!(
-            "message annotation {annotation} must be a number of milliseconds, got {value:.60}"
-        );
-        Error::new(ErrorKind::Invalid, text)
-    })
+    if millis.is_some() {
+        return Ok(millis);
+    }
+
+    let value = format!("{value:?}");
+    let text = format!(
+        "message annotation {annotation} must be a number of milliseconds, got {value:.60}"
+    );
+    Err(Error::new(ErrorKind::Invalid, text))
 }
 
-/// Returns the `ttl` for the header of a delivery. It is at least 1, because 0 would mean that it never expires.
+/// Returns the `ttl` for the header of a delivery. It is at least 1, because 0 would mean that it
+/// never expires.
 #[inline]
 pub(super) fn remaining_ttl(head: &Head, now_ms: u64) -> Option<u32> {
-    let at_ms = head
-        .expires_ms()
-        .filter(|_| !head.flags.has(HeadFlags::TTL_IMPLIED))?;
-    Some(u32::try_from(at_ms.saturating_sub(now_ms).max(1)).unwrap_or(u32::MAX))
+    let at_ms = head.expires_ms()?;
+    if head.flags.has(HeadFlags::TTL_IMPLIED) {
+        return None;
+    }
+
+    let remaining_ms = at_ms.saturating_sub(now_ms).max(1);
+    Some(u32::try_from(remaining_ms).unwrap_or(u32::MAX))
 }
 
-/// Returns whether the content states an expiry time that no longer applies. Clients would discard such a dead letter.
+/// Returns whether the content states an expiry time that no longer applies. Clients would discard
+/// such a dead letter.
 #[inline]
 pub(crate) fn has_stale_expiry(head: &Head) -> bool {
     head.flags.has(HeadFlags::ABSOLUTE_EXPIRY) && head.ttl_ms == 0
