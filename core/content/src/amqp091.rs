@@ -20,7 +20,8 @@ const EXCHANGE: &str = "x-exchange";
 const ROUTING_KEY: &str = "x-routing-key";
 /// The annotation with the encoded properties and headers that have no exact counterpart.
 const EXTRAS: &str = "x-opt-amqp091";
-/// The queue for direct replies. With a dot and the name of a temporary queue, it is the routing key of that queue.
+/// The queue for direct replies. With a dot and the name of a temporary queue, it is the routing
+/// key of that queue.
 pub const DIRECT_REPLY_TO: &str = "amq.rabbitmq.reply-to";
 
 /// Where a message was published.
@@ -39,8 +40,10 @@ pub fn queue_of(key: &str) -> &str {
         .unwrap_or(key)
 }
 
+/// Returns the properties and headers in the annotation [`EXTRAS`].
 fn extras<'a>(view: &MessageView<'a>) -> Option<Properties<'a>> {
-    Properties::decode(&mut view.message_annotation(EXTRAS)?.as_binary()?).ok()
+    let mut encoded = view.message_annotation(EXTRAS)?.as_binary()?;
+    Properties::decode(&mut encoded).ok()
 }
 
 #[cfg(test)]
@@ -59,7 +62,9 @@ mod tests {
             ("raw", Value::String(b"\xff")),
             ("t", Value::Table(Table(&nested))),
         ];
-        let (mixed, repeated) = (Table::encode(mixed), nested.repeat(2));
+        let mixed = Table::encode(mixed);
+        let repeated = nested.repeat(2);
+
         for (headers, text, timestamp) in [
             (&mixed, &b"a"[..], 7),
             (&repeated, b"\xff", u64::MAX),
@@ -82,15 +87,14 @@ mod tests {
                 app_id: text,
                 cluster_id: text,
             };
+
             for properties in [all, Properties::default()] {
-                let (envelope, mut buffers, mut content) = (
-                    Envelope {
-                        exchange: "e",
-                        key: "k",
-                    },
-                    Buffers::default(),
-                    Vec::new(),
-                );
+                let envelope = Envelope {
+                    exchange: "e",
+                    key: "k",
+                };
+                let mut buffers = Buffers::default();
+                let mut content = Vec::new();
                 let incoming = Incoming {
                     envelope,
                     properties,
@@ -99,6 +103,7 @@ mod tests {
                 };
                 let head = incoming.encode(&mut buffers, &mut content).unwrap().head;
                 content.push(b'x');
+
                 let message = Outgoing::whole(
                     Delivery {
                         head: &head,

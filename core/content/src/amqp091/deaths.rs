@@ -15,12 +15,13 @@ const MAX_ENTRIES: usize = 64;
 /// For the same reason, an entry lists only so many keys of the header `CC`, and none that is too long to match.
 const MAX_COPY_KEYS: usize = 16;
 const MAX_KEY_BYTES: usize = 255;
-const FIRST: [&str; 3] = [
+/// The headers that describe the first and the last death: its queue, reason and exchange.
+const FIRST_DEATH_HEADERS: [&str; 3] = [
     "x-first-death-queue",
     "x-first-death-reason",
     "x-first-death-exchange",
 ];
-const LAST: [&str; 3] = [
+const LAST_DEATH_HEADERS: [&str; 3] = [
     "x-last-death-queue",
     "x-last-death-reason",
     "x-last-death-exchange",
@@ -36,8 +37,8 @@ pub struct Death<'a> {
     pub message: (Envelope<'a>, Properties<'a>),
     /// Milliseconds since 1970.
     pub wall_ms: u64,
-    /// The broker has put the message into this queue as a dead letter. As in RabbitMQ 4, a message that a client has
-    /// published begins a new history, whatever its headers say.
+    /// The broker has put the message into this queue as a dead letter. As in RabbitMQ 4, a message
+    /// that a client has published begins a new history, whatever its headers say.
     pub continues_history: bool,
     /// The queue has no routing key that replaces those of the message.
     pub keeps_routing_keys: bool,
@@ -54,11 +55,9 @@ pub fn deaths(headers: Table<'_>) -> impl Iterator<Item = (&str, &str, Table<'_>
             let Value::Table(entry) = entry else {
                 return None;
             };
-            Some((
-                entry.get("queue")?.as_text()?,
-                entry.get("reason")?.as_text()?,
-                entry,
-            ))
+            let queue = entry.get("queue")?.as_text()?;
+            let reason = entry.get("reason")?.as_text()?;
+            Some((queue, reason, entry))
         })
 }
 
@@ -75,7 +74,8 @@ impl Death<'_> {
     /// Returns the headers that may describe earlier deaths.
     fn earlier_headers(&self) -> Table<'_> {
         if self.continues_history {
-            self.message.1.headers.unwrap_or_default()
+            let (_, properties) = self.message;
+            properties.headers.unwrap_or_default()
         } else {
             Table::default()
         }
@@ -96,47 +96,41 @@ impl Death<'_> {
         out
     }
 
+    /// Returns the items of the new `x-death` array: this death, and then the earlier ones.
     fn history(&self, view: &MessageView<'_>) -> Vec<u8> {
         let (from, properties) = self.message;
-        let keys = self.shown_keys(view);
-        let mut out = Vec::new();
 
         // A repeated death only counts, and its entry keeps describing the first one.
         let (same, others): (Vec<_>, Vec<_>) = deaths(self.earlier_headers())
-            .partition(|(queue, reason, _)| (*queue, *reason) == (self.queue, self.reason_name()));
-        let earlier = |name| same.first()?.2.get(name);
+            .partition(|(queue, reason, _)| *queue == self.queue && *reason == self.reason_name());
+        let earlier = |name| {
+            let (.., entry) = same.first()?;
+            entry.get(name)
+        };
+
+        let keys = self.shown_keys(view);
+        let earlier_count = earlier("count").and_then(Value::as_integer).unwrap_or(0);
+        let time = earlier("time").unwrap_or(Value::Timestamp(self.wall_ms / 1000));
+        let exchange = earlier("exchange").unwrap_or(from.exchange.into());
+        let routing_keys = earlier("routing-keys").unwrap_or(Value::Array(Array(&keys)));
         let fields = [
-            (
-                "count",
-                Value::I64(
-                    earlier("count")
-                        .and_then(Value::as_integer)
-                        .unwrap_or(0)
-                        .saturating_add(1),
-                ),
-            ),
+            ("count", Value::I64(earlier_count.saturating_add(1))),
             ("reason", self.reason_name().into()),
             ("queue", self.queue.into()),
-            (
-                "time",
-                earlier("time").unwrap_or(Value::Timestamp(self.wall_ms / 1000)),
-            ),
-            (
-                "exchange",
-                earlier("exchange").unwrap_or(from.exchange.into()),
-            ),
-            (
-                "routing-keys",
-                earlier("routing-keys").unwrap_or(Value::Array(Array(&keys))),
-            ),
+            ("time", time),
+            ("exchange", exchange),
+            ("routing-keys", routing_keys),
         ];
         let expiration = earlier("original-expiration")
             .or(properties.expiration.map(Value::String))
             .map(|value| ("original-expiration", value));
-        Value::Table(Table(&Table::encode(fields.into_iter().chain(expiration)))).put(&mut out);
-        others
-            .into_iter()
-            .for_each(|(.., entry)| Value::Table(entry).put(&mut out));
+        let latest = Table::encode(fields.into_iter().chain(expiration));
+
+        let mut out = Vec::new();
+        Value::Table(Table(&latest)).put(&mut out);
+        for (.., entry) in others {
+            Value::Table(entry).put(&mut out);
+        }
         out
     }
 
@@ -150,11 +144,13 @@ impl Death<'_> {
             priority: shown.priority,
             ..Properties::default()
         });
-        let is_first = self.earlier_headers().get(FIRST[0]).is_none();
+
+        // These headers are replaced. The duplicate id is dropped.
+        let is_first = self.earlier_headers().get(FIRST_DEATH_HEADERS[0]).is_none();
         let names = if is_first {
-            [FIRST, LAST].concat()
+            [FIRST_DEATH_HEADERS, LAST_DEATH_HEADERS].concat()
         } else {
-            LAST.to_vec()
+            LAST_DEATH_HEADERS.to_vec()
         };
         let is_kept =
             |name: &str| name != HEADER && name != amqp10::DUPLICATE_ID && !names.contains(&name);
@@ -163,17 +159,17 @@ impl Death<'_> {
             .unwrap_or_default()
             .iter()
             .filter(|(name, _)| is_kept(name));
-        let (headers, mut extras, mut out) = (
-            Table::encode(kept.chain([(HEADER, Value::Array(Array(&history)))])),
-            Vec::new(),
-            Vec::new(),
-        );
+        let headers = Table::encode(kept.chain([(HEADER, Value::Array(Array(&history)))]));
+
+        let mut extras = Vec::new();
         Properties {
             headers: Some(Table(&headers)),
             expiration: None,
             ..old
         }
         .encode(&mut extras);
+
+        let mut out = Vec::new();
 
         // A replaced routing key ends the others, although the header `CC` stays.
         let hidden = keys::hidden(&view);
@@ -191,14 +187,12 @@ impl Death<'_> {
             ..view.properties()
         }
         .encode(&mut out);
+
         codec::put_descriptor(&mut out, Section::ApplicationProperties.code().into());
         ValueWriter::map(&mut out, |map| {
             copy_entries(map, view.application_properties(), is_kept);
-            for (name, text) in names.iter().zip(
-                [self.queue, self.reason_name(), from.exchange]
-                    .iter()
-                    .cycle(),
-            ) {
+            let values = [self.queue, self.reason_name(), from.exchange];
+            for (name, text) in names.iter().zip(values.iter().cycle()) {
                 codec::put_string(map.next(), name);
                 codec::put_string(map.next(), text);
             }

@@ -10,6 +10,7 @@ use packhorse_amqp10::message::{self, MessageView, Section};
 use packhorse_amqp091::{Properties, Table, Value};
 use packhorse_model::{Head, HeadFlags, MAX_DURATION_MS};
 
+/// The AMQP 1.0 constructor of a binary with a 32-bit length.
 const BINARY32: u8 = 0xb0;
 
 /// A message whose body is about to arrive.
@@ -24,16 +25,19 @@ pub struct Incoming<'a> {
     pub broker_ms: u64,
 }
 
-fn millis(seconds: u64) -> Option<i64> {
+fn seconds_to_millis(seconds: u64) -> Option<i64> {
     i64::try_from(seconds).ok()?.checked_mul(1000)
 }
 
 /// Takes a property that is text, and leaves any other.
 fn take_text<'a>(property: &mut Option<&'a [u8]>, must_be_ascii: bool) -> Option<&'a str> {
-    str::from_utf8((*property)?)
-        .ok()
-        .filter(|text| !must_be_ascii || text.is_ascii())
-        .inspect(|_| *property = None)
+    let text = str::from_utf8((*property)?).ok()?;
+    if must_be_ascii && !text.is_ascii() {
+        return None;
+    }
+
+    *property = None;
+    Some(text)
 }
 
 /// Returns whether a header can be an application property.
@@ -41,7 +45,7 @@ fn is_simple(value: Value<'_>) -> bool {
     match value {
         Value::Table(_) | Value::Array(_) | Value::Decimal(..) => false,
         Value::String(_) => value.as_text().is_some(),
-        Value::Timestamp(seconds) => millis(seconds).is_some(),
+        Value::Timestamp(seconds) => seconds_to_millis(seconds).is_some(),
         _ => true,
     }
 }
@@ -60,7 +64,7 @@ fn put_simple(out: &mut Vec<u8>, value: Value<'_>) {
         Value::F64(value) => codec::put_double(out, value),
         Value::Bytes(value) => codec::put_binary(out, value),
 
-        Value::Timestamp(seconds) if let Some(at_ms) = millis(seconds) => {
+        Value::Timestamp(seconds) if let Some(at_ms) = seconds_to_millis(seconds) => {
             codec::put_timestamp(out, at_ms)
         }
         _ if let Some(text) = value.as_text() => codec::put_string(out, text),
@@ -68,7 +72,8 @@ fn put_simple(out: &mut Vec<u8>, value: Value<'_>) {
     }
 }
 
-/// Writes the annotations. `others` keep their extras unless there are new ones.
+/// Writes the message annotations: the envelope, `extras`, and then `others`. If `extras` is
+/// `None`, those in `others` are kept.
 pub(super) fn put_annotations(
     out: &mut Vec<u8>,
     to: Envelope<'_>,
@@ -92,31 +97,36 @@ pub(super) fn put_annotations(
 
 /// Returns AMQP 1.0 content with the envelope that its address stands for.
 pub fn readdress(content: &[u8], to: Envelope<'_>) -> Vec<u8> {
-    let (view, mut out) = (MessageView::stored(content), Vec::new());
+    let view = MessageView::stored(content);
+
+    let mut out = Vec::new();
     put_annotations(&mut out, to, None, view.message_annotations());
     out.extend_from_slice(&content[view.layout().bare_start()..]);
     out
 }
 
 impl Incoming<'_> {
-    /// A time to live of 0 asks for delivery only to a consumer that is ready. This is how long that may take.
+    /// A time to live of 0 asks for delivery only to a consumer that is ready. This is how long
+    /// that may take.
     pub const IMMEDIATE_MS: u64 = 100;
 
     /// Replaces `out` with the content that precedes the bytes of the body.
     pub fn encode(&self, buffers: &mut Buffers, out: &mut Vec<u8>) -> Result<Arrival, Error> {
-        let (head, mut duplicate_id) = (self.head()?, None);
+        let head = self.head()?;
         self.put_fields(buffers, is_simple, out);
-        if self
-            .properties
-            .headers
-            .is_some_and(|headers| !headers.0.is_empty())
+
+        let mut duplicate_id = None;
+        if let Some(headers) = self.properties.headers
+            && !headers.0.is_empty()
         {
             match MessageView::parse(out, &Limits::default()) {
                 Ok(view) => duplicate_id = amqp10::duplicate_id(&view)?,
-                // Unlike application properties, a table may repeat a name.
+                // Unlike application properties, a table may repeat a name. Then all headers go
+                // into the extras.
                 Err(_) => self.put_fields(buffers, |_| false, out),
             }
         }
+
         codec::put_descriptor(out, Section::Data.code().into());
         out.push(BINARY32);
         out.extend_from_slice(&self.length.to_be_bytes());
@@ -124,40 +134,45 @@ impl Incoming<'_> {
     }
 
     fn head(&self) -> Result<Head, Error> {
-        let mut head =
-            amqp10::opaque_head(0, self.properties.delivery_mode == Some(2), self.broker_ms);
+        let is_persistent = self.properties.delivery_mode == Some(2);
+        let mut head = amqp10::opaque_head(0, is_persistent, self.broker_ms);
         if head.persistent() {
             head.flags = head.flags.with(HeadFlags::DURABLE_SAID);
         }
         if let Some(priority) = self.properties.priority {
-            (head.priority, head.flags) = (priority, head.flags.with(HeadFlags::PRIORITY_SAID));
+            head.priority = priority;
+            head.flags = head.flags.with(HeadFlags::PRIORITY_SAID);
         }
+
         if let Some(text) = self.properties.expiration.map(String::from_utf8_lossy) {
-            let ttl_ms = text.parse().ok().filter(|ms| *ms <= MAX_DURATION_MS).ok_or_else(|| {
-                Error::new(
-                    ErrorKind::Invalid,
-                    format!("invalid expiration '{text:.40}': must be 0 to {MAX_DURATION_MS} milliseconds"),
-                )
-            })?;
-            head.expire_at(
-                head.arrived_ms
-                    + if ttl_ms == 0 {
-                        Incoming::IMMEDIATE_MS
-                    } else {
-                        ttl_ms
-                    },
-            );
+            let ttl_ms = match text.parse() {
+                Ok(0) => Incoming::IMMEDIATE_MS,
+                Ok(ttl_ms) if ttl_ms <= MAX_DURATION_MS => ttl_ms,
+                _ => {
+                    let text = format!(
+                        "invalid expiration '{text:.40}': must be 0 to {MAX_DURATION_MS} milliseconds"
+                    );
+                    return Err(Error::new(ErrorKind::Invalid, text));
+                }
+            };
+            head.expire_at(head.arrived_ms + ttl_ms);
         }
+
         Ok(head)
     }
 
+    /// Replaces `out` with the sections before the body. Headers that pass `is_mapped` become
+    /// application properties, and the others go into the extras.
     fn put_fields(
         &self,
         Buffers { table, other }: &mut Buffers,
         is_mapped: fn(Value<'_>) -> bool,
         out: &mut Vec<u8>,
     ) {
-        [&mut *table, other, out].into_iter().for_each(Vec::clear);
+        table.clear();
+        other.clear();
+        out.clear();
+
         if let Some(headers) = self.properties.headers
             && headers.get("BCC").is_some()
         {
@@ -171,16 +186,22 @@ impl Incoming<'_> {
                 .iter()
                 .filter(|(name, _)| *name != "BCC")
         };
-        headers()
-            .filter(|(_, value)| !is_mapped(*value))
-            .for_each(|(name, value)| value.put_entry(name, table));
-        let (mut extras, mut binary_id) = (
-            Properties {
-                headers: self.properties.headers.and(Some(Table(table))),
-                ..self.properties
-            },
-            Vec::new(),
-        );
+        for (name, value) in headers() {
+            if !is_mapped(value) {
+                value.put_entry(name, table);
+            }
+        }
+
+        // Each property that AMQP 1.0 can hold is taken out of the extras.
+        let mut extras = Properties {
+            headers: self.properties.headers.and(Some(Table(table))),
+            ..self.properties
+        };
+        let creation_time = extras.timestamp.and_then(seconds_to_millis);
+        if creation_time.is_some() {
+            extras.timestamp = None;
+        }
+        let mut binary_id = Vec::new();
         let properties = codec::Properties {
             message_id: take_text(&mut extras.message_id, false).map(MessageId::String),
             user_id: extras.user_id.take(),
@@ -190,15 +211,14 @@ impl Incoming<'_> {
                 .map(|text| correlation_id(text, &mut binary_id)),
             content_type: take_text(&mut extras.content_type, true),
             content_encoding: take_text(&mut extras.content_encoding, true),
-            creation_time: extras
-                .timestamp
-                .and_then(millis)
-                .inspect(|_| extras.timestamp = None),
+            creation_time,
             ..Default::default()
         };
+
         extras.encode(other);
         put_annotations(out, self.envelope, Some(other), None);
         properties.encode(out);
+
         let mut mapped = headers().filter(|(_, value)| is_mapped(*value)).peekable();
         if mapped.peek().is_some() {
             codec::put_descriptor(out, Section::ApplicationProperties.code().into());

@@ -79,7 +79,8 @@ impl Mark {
 
 /// Returns the content of a delayed message, or its first part, as its consumers get it.
 ///
-/// As RabbitMQ's plugin does, it negates [`DELAY_HEADER`], so that no exchange delays the message again.
+/// As RabbitMQ's plugin does, it negates [`DELAY_HEADER`], so that no exchange delays the message
+/// again.
 pub fn end_delay(content: &[u8], delay_ms: u64) -> Vec<u8> {
     let content = Mark::DelayedRoute.replace(content, None);
     let view = MessageView::stored(&content);

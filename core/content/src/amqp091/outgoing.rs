@@ -8,6 +8,7 @@ use packhorse_amqp10::codec::{Data, MessageId};
 use packhorse_amqp091::{Properties, Table, Value};
 use packhorse_model::Temporary;
 
+/// The maximum length of a short string in AMQP 0-9-1.
 const MAX_SHORT_BYTES: usize = 255;
 const DELIVERY_COUNT: &str = "x-delivery-count";
 
@@ -37,13 +38,25 @@ fn put_header(name: &str, data: Data<'_>, out: &mut Vec<u8>) {
         Data::String(text) | Data::Symbol(text) => text.into(),
         Data::Null => Value::Void,
         other => {
-            return property_text(other)
-                .as_deref()
-                .map_or(Value::Void, Value::from)
-                .put_entry(name, out);
+            let text = property_text(other);
+            let value = text.as_deref().map_or(Value::Void, Value::from);
+            value.put_entry(name, out);
+            return;
         }
     };
     value.put_entry(name, out);
+}
+
+/// Appends the routing key by which the default exchange reaches a reply-to address.
+fn put_reply_to(address: &str, out: &mut Vec<u8>) {
+    let name = address
+        .strip_prefix("queue://")
+        .or(address.strip_prefix("/queues/"))
+        .unwrap_or(address);
+    if Temporary::parse(name).is_some() {
+        out.extend(DIRECT_REPLY_TO.bytes().chain([b'.']));
+    }
+    out.extend_from_slice(name.as_bytes());
 }
 
 /// Returns how a consumer of `queue` sees a message.
@@ -52,27 +65,29 @@ pub fn describe<'a>(
     queue: &'a str,
     buffers: &'a mut Buffers,
 ) -> (Envelope<'a>, Properties<'a>) {
-    let (
-        Outgoing {
-            view,
-            properties: stored,
-            delivery,
-            ..
-        },
-        Buffers { table, other },
-    ) = (message, buffers);
+    let Outgoing {
+        view,
+        properties: stored,
+        delivery,
+        ..
+    } = message;
+    let Buffers { table, other } = buffers;
+
+    // A message from another protocol has no extras.
     let extras = extras(view).unwrap_or_else(|| Properties {
-        delivery_mode: Some(1 + u8::from(delivery.head.persistent())),
+        delivery_mode: Some(if delivery.head.persistent() { 2 } else { 1 }),
         priority: delivery.head.stated_priority(),
         ..Properties::default()
     });
+
     let unmapped = extras.headers.unwrap_or_default();
     table.clear();
     for (name, value) in view.application_properties().unwrap_or_default().iter() {
         let Some(name) = name.as_text() else { continue };
         let is_outdated = match name {
             DELIVERY_COUNT => delivery.deliveries > 0,
-            // Nothing else marks a dead letter in this protocol, so its queue would take it for a duplicate if it came back.
+            // Nothing else marks a dead letter in this protocol, so its queue would take it for a
+            // duplicate if it came back.
             DUPLICATE_ID => message.is_dead_letter(),
             _ => false,
         };
@@ -85,44 +100,40 @@ pub fn describe<'a>(
         Value::I64(delivery.deliveries.into()).put_entry(DELIVERY_COUNT, table);
     }
 
+    // The ids and the reply-to are written one after the other into one buffer.
     other.clear();
-    let [message_id, correlation_id] = [
-        (stored.message_id, "x-message-id"),
-        (stored.correlation_id, "x-correlation-id"),
-    ]
-    .map(|(id, header)| {
-        let (text, start) = (
-            if let MessageId::String(text) = id? {
-                text.into()
-            } else {
-                jms_correlation_id(id?)
-            },
-            other.len(),
-        );
+    let mut put_id = |id: Option<MessageId<'_>>, header: &str| {
+        let text = match id? {
+            MessageId::String(text) => text.into(),
+            id => jms_correlation_id(id),
+        };
+        // An id that is too long for its property goes into a header.
         if text.len() > MAX_SHORT_BYTES {
             Value::from(&*text).put_entry(header, table);
             return None;
         }
+
+        let start = other.len();
         other.extend_from_slice(text.as_bytes());
         Some(start..other.len())
-    });
-    let reply_to = stored.reply_to.map(|text| {
-        let (name, start) = (
-            text.strip_prefix("queue://")
-                .or(text.strip_prefix("/queues/"))
-                .unwrap_or(text),
-            other.len(),
-        );
-        if Temporary::parse(name).is_some() {
-            other.extend(DIRECT_REPLY_TO.bytes().chain([b'.']));
-        }
-        other.extend_from_slice(name.as_bytes());
+    };
+    let message_id = put_id(stored.message_id, "x-message-id");
+    let correlation_id = put_id(stored.correlation_id, "x-correlation-id");
+    let reply_to = stored.reply_to.map(|address| {
+        let start = other.len();
+        put_reply_to(address, other);
         start..other.len()
     });
     let [message_id, correlation_id, reply_to] =
         [message_id, correlation_id, reply_to].map(|range| other.get(range?));
+
+    let has_headers = extras.headers.is_some() || !table.is_empty();
     let properties = Properties {
-        headers: (extras.headers.is_some() || !table.is_empty()).then_some(Table(table)),
+        headers: if has_headers {
+            Some(Table(table))
+        } else {
+            None
+        },
         content_type: message
             .content_type()
             .map(str::as_bytes)
@@ -143,12 +154,11 @@ pub fn describe<'a>(
         user_id: stored.user_id,
         ..extras
     };
+
     let text = |name| view.message_annotation(name)?.as_text();
-    (
-        Envelope {
-            exchange: text(EXCHANGE).unwrap_or_default(),
-            key: text(ROUTING_KEY).unwrap_or(queue),
-        },
-        properties,
-    )
+    let envelope = Envelope {
+        exchange: text(EXCHANGE).unwrap_or_default(),
+        key: text(ROUTING_KEY).unwrap_or(queue),
+    };
+    (envelope, properties)
 }
