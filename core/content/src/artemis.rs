@@ -11,7 +11,8 @@ pub use outgoing::Outgoing;
 
 use packhorse_artemis::kind;
 
-/// Holds the Core type of a message whose body is stored unchanged, because no AMQP value can represent it exactly.
+/// Holds the Core type of a message whose body is stored unchanged, because no AMQP value can
+/// represent it exactly.
 const RAW_KIND: &str = "x-opt-packhorse-core-type";
 const MESSAGE_TYPE: &str = "x-opt-jms-msg-type";
 /// The index is the value of [`MESSAGE_TYPE`].
@@ -35,11 +36,25 @@ pub struct Buffers {
 
 /// Reads a UUID in its canonical form.
 pub fn parse_uuid(text: &str) -> Option<u128> {
-    let digit = |number: u128, (at, byte): (usize, u8)| match (at, byte) {
-        (8 | 13 | 18 | 23, _) => (byte == b'-').then_some(number),
-        (_, b'0'..=b'9') => Some(number << 4 | u128::from(byte - b'0')),
-        (_, b'a'..=b'f') => Some(number << 4 | u128::from(byte - b'a' + 10)),
-        _ => None,
-    };
-    (text.len() == 36).then(|| text.bytes().enumerate().try_fold(0, digit))?
+    if text.len() != 36 {
+        return None;
+    }
+
+    let mut number = 0;
+    for (at, byte) in text.bytes().enumerate() {
+        if matches!(at, 8 | 13 | 18 | 23) {
+            if byte != b'-' {
+                return None;
+            }
+            continue;
+        }
+
+        let digit = match byte {
+            b'0'..=b'9' => byte - b'0',
+            b'a'..=b'f' => byte - b'a' + 10,
+            _ => return None,
+        };
+        number = number << 4 | u128::from(digit);
+    }
+    Some(number)
 }

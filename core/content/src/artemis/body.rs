@@ -9,6 +9,7 @@ use packhorse_amqp10::message::{
 use packhorse_artemis::{Properties, PropertyWriter, Text, Value, Wire, kind, put_text};
 use packhorse_openwire::{MessageKind, Primitive};
 
+/// The AMQP constructors of a string with an 8-bit and a 32-bit length.
 const STRING8: u8 = 0xa1;
 const STRING32: u8 = 0xb1;
 
@@ -30,14 +31,18 @@ pub(crate) fn put_amqp10(out: &mut Vec<u8>, value: Value<'_>) -> bool {
             return character.is_some();
         }
         Value::Text(text) => {
-            // A code unit becomes at most three bytes.
+            // A code unit becomes at most three bytes, so 85 units fit an 8-bit length.
             let front: &[u8] = if text.count_units() <= 85 {
                 &[STRING8, 0]
             } else {
                 &[STRING32, 0, 0, 0, 0]
             };
             out.extend_from_slice(front);
-            let (start, width, is_exact) = (out.len(), front.len() - 1, text.append_to(out));
+            let start = out.len();
+            let is_exact = text.append_to(out);
+
+            // The length is known only now.
+            let width = front.len() - 1;
             let length = ((out.len() - start) as u32).to_be_bytes();
             out[start - width..start].copy_from_slice(&length[4 - width..]);
             return is_exact;
@@ -48,18 +53,20 @@ pub(crate) fn put_amqp10(out: &mut Vec<u8>, value: Value<'_>) -> bool {
 
 /// Appends a body as an AMQP section. Returns `None` if that would not hold exactly the same.
 pub(super) fn to_amqp10(kind: u8, mut body: &[u8], out: &mut Vec<u8>) -> Option<()> {
-    let (input, mut is_exact) = (&mut body, true);
+    let input = &mut body;
+    let mut is_exact = true;
+
     match kind {
         kind::PLAIN => {}
         kind::BYTES => write_data(out, std::mem::take(input)),
-        kind::OBJECT => write_data(
-            out,
-            if input.is_empty() {
+        kind::OBJECT => {
+            let object = if input.is_empty() {
                 NULL_OBJECT
             } else {
                 Wire::get(input).ok()?
-            },
-        ),
+            };
+            write_data(out, object);
+        }
         kind::TEXT => {
             let text = if input.is_empty() {
                 None
@@ -76,12 +83,12 @@ pub(super) fn to_amqp10(kind: u8, mut body: &[u8], out: &mut Vec<u8>) -> Option<
             } else {
                 Properties::get(input).ok()?
             };
-            let items = entries
-                .iter()
-                .flat_map(|(key, value)| [Value::Text(key), value]);
             write_value(out, |out| {
                 ValueWriter::map(out, |map| {
-                    items.for_each(|item| is_exact &= put_amqp10(map.next(), item))
+                    for (key, value) in entries.iter() {
+                        is_exact &= put_amqp10(map.next(), Value::Text(key));
+                        is_exact &= put_amqp10(map.next(), value);
+                    }
                 })
             });
         }
@@ -92,17 +99,26 @@ pub(super) fn to_amqp10(kind: u8, mut body: &[u8], out: &mut Vec<u8>) -> Option<
         }),
         _ => return None,
     }
-    (is_exact && input.is_empty()).then_some(())
+
+    if is_exact && input.is_empty() {
+        Some(())
+    } else {
+        None
+    }
 }
 
-/// Returns false if no AMQP value holds the item exactly.
+/// Converts the next item of a stream message. Returns false if no AMQP value holds the item
+/// exactly.
 pub(crate) fn stream_item_to_amqp10(
     input: &mut &[u8],
     out: &mut Vec<u8>,
 ) -> Result<bool, packhorse_artemis::Error> {
     if input[0] != Value::TEXT {
-        return Value::get(input).map(|value| value != Value::Null && put_amqp10(out, value));
+        let value = Value::get(input)?;
+        return Ok(value != Value::Null && put_amqp10(out, value));
     }
+
+    // Unlike a string in a map, one in a stream message may be null.
     *input = &input[1..];
     match Option::<String>::get(input)? {
         Some(text) => codec::put_string(out, &text),
@@ -111,6 +127,7 @@ pub(crate) fn stream_item_to_amqp10(
     Ok(true)
 }
 
+/// Converts the value of a [`Scalar::Typed`].
 fn typed(value: Primitive<'_>) -> Value<'_> {
     match value {
         Primitive::Boolean(value) => Value::Boolean(value),
@@ -138,20 +155,18 @@ pub(super) fn put_entry(map: &mut PropertyWriter<'_>, name: &str, value: Scalar<
 
 /// Returns the Core type and body. A body that fits no type becomes bytes, in its AMQP encoding.
 pub(super) fn from_amqp10<'a>(view: &MessageView<'a>, out: &'a mut Vec<u8>) -> (u8, &'a [u8]) {
-    let stated = view
-        .message_annotation(MESSAGE_TYPE)
-        .and_then(|code| KINDS.get(usize::try_from(code.as_integer()?).ok()?));
-    let (stated, is_object) = (
-        stated.copied().unwrap_or(kind::PLAIN),
-        binary_kind(view) == MessageKind::Object,
-    );
+    let stated = stated_kind(view).unwrap_or(kind::PLAIN);
+    let is_object = binary_kind(view) == MessageKind::Object;
     let mut parts = view.body().filter_map(|section| match section {
         BodySection::Data(bytes) => Some(bytes),
         BodySection::Value(value) => value.as_binary(),
         BodySection::Sequence(_) => None,
     });
+
     out.clear();
-    let converted = match (parts.next(), parts.next(), view.body().next()) {
+    let first_part = parts.next();
+    let second_part = parts.next();
+    let converted = match (first_part, second_part, view.body().next()) {
         (Some(NULL_OBJECT), None, _) if is_object => Some(kind::OBJECT),
         (Some(bytes), None, _)
             if stated == kind::TEXT
@@ -161,15 +176,17 @@ pub(super) fn from_amqp10<'a>(view: &MessageView<'a>, out: &'a mut Vec<u8>) -> (
         }
         (Some(bytes), None, _) if !is_object => return (kind::BYTES, bytes),
         (Some(first), second, _) => {
-            [first]
-                .into_iter()
-                .chain(second)
-                .chain(parts)
-                .for_each(|part| out.extend_from_slice(part));
-            if is_object {
-                out.splice(..0, (out.len() as u32).to_be_bytes());
+            for part in [first].into_iter().chain(second).chain(parts) {
+                out.extend_from_slice(part);
             }
-            Some(if is_object { kind::OBJECT } else { kind::BYTES })
+            if is_object {
+                // An object follows its length.
+                let length = out.len() as u32;
+                out.splice(..0, length.to_be_bytes());
+                Some(kind::OBJECT)
+            } else {
+                Some(kind::BYTES)
+            }
         }
         (.., Some(BodySection::Value(value))) if !value.is_null() => match value.data() {
             Data::String(text) | Data::Symbol(text) => Some(put_body_text(out, text)),
@@ -178,33 +195,31 @@ pub(super) fn from_amqp10<'a>(view: &MessageView<'a>, out: &'a mut Vec<u8>) -> (
             _ => None,
         },
         (.., Some(BodySection::Sequence(_))) => {
-            let lists = view.body().filter_map(|s| {
-                if let BodySection::Sequence(list) = s {
-                    Some(list)
-                } else {
-                    None
-                }
+            let lists = view.body().filter_map(|section| match section {
+                BodySection::Sequence(list) => Some(list),
+                _ => None,
             });
             put_stream(out, lists.flat_map(|list| list.iter()))
         }
-        _ => {
-            return (
-                stated,
-                if matches!(stated, kind::TEXT | kind::MAP) {
-                    &[0]
-                } else {
-                    &[]
-                },
-            );
-        }
+        // There is no body. Core marks an absent text or map with a zero byte.
+        _ if matches!(stated, kind::TEXT | kind::MAP) => return (stated, &[0]),
+        _ => return (stated, &[]),
     };
-    converted.map_or(
-        (kind::BYTES, &view.bytes()[view.layout().body_start()..]),
-        |kind| (kind, &out[..]),
-    )
+
+    match converted {
+        Some(kind) => (kind, &out[..]),
+        None => (kind::BYTES, &view.bytes()[view.layout().body_start()..]),
+    }
+}
+
+/// Returns the Core type for the JMS type that the producer has stated.
+fn stated_kind(view: &MessageView<'_>) -> Option<u8> {
+    let code = view.message_annotation(MESSAGE_TYPE)?.as_integer()?;
+    KINDS.get(usize::try_from(code).ok()?).copied()
 }
 
 fn put_body_text(out: &mut Vec<u8>, text: &str) -> u8 {
+    // The text is present.
     true.put(out);
     put_text(out, &[text]);
     kind::TEXT
@@ -215,11 +230,10 @@ fn put_map(out: &mut Vec<u8>, map: codec::Map<'_>) -> Option<u8> {
     for (key, value) in map.iter() {
         put_entry(&mut writer, key.as_text()?, body_scalar(value.data())?);
     }
-    out.splice(
-        ..0,
-        [1].into_iter()
-            .chain((map.iter().count() as u32).to_be_bytes()),
-    );
+
+    // The entries follow a byte that marks the map as present, and their count.
+    let count = map.iter().count() as u32;
+    out.splice(..0, [1].into_iter().chain(count.to_be_bytes()));
     Some(kind::MAP)
 }
 

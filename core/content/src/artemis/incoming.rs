@@ -19,11 +19,8 @@ const MAX_INFLATED_BYTES: usize = 1 << 20;
 
 /// Returns the broker's name for a temporary destination that a client has named `alias`.
 pub fn temporary_name(alias: &str, is_topic: bool, home: BrokerId) -> QueueName {
-    Temporary::name(
-        is_topic,
-        home,
-        u128::from_be_bytes(DuplicateId::of(alias.as_bytes()).0),
-    )
+    let nonce = u128::from_be_bytes(DuplicateId::of(alias.as_bytes()).0);
+    Temporary::name(is_topic, home, nonce)
 }
 
 /// A message's header, and what its connection adds to it.
@@ -68,21 +65,20 @@ fn reserved_index(name: Text<'_>) -> Option<usize> {
 impl<'a> Reserved<'a> {
     fn of(header: &Header<'a>) -> Reserved<'a> {
         let mut values = [None; _];
-        for (name, value) in header
-            .properties
-            .iter()
-            .filter(|(_, value)| *value != Value::Null)
-        {
-            reserved_index(name)
-                .into_iter()
-                .for_each(|index| values[index] = Some(value));
+        for (name, value) in header.properties.iter() {
+            if value != Value::Null
+                && let Some(index) = reserved_index(name)
+            {
+                values[index] = Some(value);
+            }
         }
         Reserved(values)
     }
 
     #[inline]
     fn get(&self, name: &str) -> Option<Value<'a>> {
-        self.0[property::RESERVED.iter().position(|known| *known == name)?]
+        let index = property::RESERVED.iter().position(|known| *known == name)?;
+        self.0[index]
     }
 
     #[inline]
@@ -95,23 +91,21 @@ impl<'a> Reserved<'a> {
         let Some(value) = self.get(name) else {
             return Ok(None);
         };
-        Ok(Some(
-            value
-                .as_text()
-                .ok_or_else(|| wrong_type(name, "a string", value))?
-                .read(buffer),
-        ))
+        match value.as_text() {
+            Some(text) => Ok(Some(text.read(buffer))),
+            None => Err(wrong_type(name, "a string", value)),
+        }
     }
 
     #[inline]
     fn integer(&self, name: &str) -> Result<Option<i64>, Error> {
-        self.get(name)
-            .map(|value| {
-                value
-                    .as_integer()
-                    .ok_or_else(|| wrong_type(name, "an integer", value))
-            })
-            .transpose()
+        let Some(value) = self.get(name) else {
+            return Ok(None);
+        };
+        match value.as_integer() {
+            Some(number) => Ok(Some(number)),
+            None => Err(wrong_type(name, "an integer", value)),
+        }
     }
 }
 
@@ -154,7 +148,8 @@ impl Incoming<'_> {
         Ok(Some((arrival, start)))
     }
 
-    /// As [`Incoming::encode`], but leaves out the body, and returns the importer for its `length` bytes.
+    /// As [`Incoming::encode`], but leaves out the body, and returns the importer for its `length`
+    /// bytes.
     pub fn import(
         &self,
         length: u64,
@@ -175,11 +170,8 @@ impl Incoming<'_> {
             length,
             is_compressed: reserved.is_compressed(),
         };
-        Ok((
-            arrival,
-            start,
-            Importer::core(body, fields, raw_fields, self.limits),
-        ))
+        let importer = Importer::core(body, fields, raw_fields, self.limits);
+        Ok((arrival, start, importer))
     }
 
     /// Checks an AMQP message. Also returns the offset at which its content starts.
@@ -189,39 +181,40 @@ impl Incoming<'_> {
             .map_err(|error| invalid(format!("the message cannot be stored: {error}")))?;
         let (mut head, start) = amqp10::read(&view, self.header.durable, self.broker_ms);
         amqp10::read_times(&view, &mut head, self.wall_ms)?;
-        // As on Artemis, a dead letter that is sent back keeps its id, and so fails its transaction.
-        Ok((
-            Arrival {
-                head,
-                duplicate_id: amqp10::stated_duplicate_id(&view)?,
-            },
-            start,
-        ))
+
+        // As on Artemis, a dead letter that is sent back keeps its id, and so fails its
+        // transaction.
+        let duplicate_id = amqp10::stated_duplicate_id(&view)?;
+        Ok((Arrival { head, duplicate_id }, start))
     }
 
-    /// Returns `None` if the result would exceed [`MAX_INFLATED_BYTES`].
+    /// Decompresses a body. Returns `None` if the result would exceed [`MAX_INFLATED_BYTES`].
     #[cold]
     fn inflate(&self, mut input: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         let mut inflater = Inflater::default();
         let mut out = Vec::new();
         while out.len() <= MAX_INFLATED_BYTES {
-            let before = (input.len(), out.len());
+            let input_before = input.len();
+            let output_before = out.len();
             let is_end = inflater
                 .inflate(&mut input, &mut out, CHUNK_BYTES as usize)
                 .map_err(|_| incomplete_zlib())?;
+
             if out.len() as u64 > self.limits.body_bytes {
                 return Err(body_too_large(self.limits.body_bytes, out.len() as u64));
             }
             if is_end {
                 return Ok(Some(out));
             }
-            if before == (input.len(), out.len()) {
+            if input.len() == input_before && out.len() == output_before {
                 return Err(incomplete_zlib());
             }
         }
         Ok(None)
     }
 
+    /// Replaces `out` with the sections that precede the body. With `is_raw`, they describe a body
+    /// that is stored as bytes, and record its Core type.
     fn put_fields(
         &self,
         reserved: &Reserved<'_>,
@@ -229,51 +222,49 @@ impl Incoming<'_> {
         buffers: &mut Buffers,
         out: &mut Vec<u8>,
     ) -> Result<(), Error> {
-        let (
-            header,
-            [
-                id,
-                reply_to,
-                correlation,
-                subject,
-                group,
-                user,
-                content_type,
-            ],
-        ) = (self.header, &mut buffers.texts);
-        let (kind, mut temporary) = (if is_raw { kind::BYTES } else { header.kind }, None);
+        let header = self.header;
+        let [
+            id_buffer,
+            reply_to_buffer,
+            correlation_buffer,
+            subject_buffer,
+            group_buffer,
+            user_buffer,
+            content_type_buffer,
+        ] = &mut buffers.texts;
+        let kind = if is_raw { kind::BYTES } else { header.kind };
+
+        let mut temporary = None;
         let reply_to = reserved
-            .text(property::REPLY_TO, reply_to)?
+            .text(property::REPLY_TO, reply_to_buffer)?
             .map(|text| self.reply_to(text, &mut temporary));
         let delivery_time = reserved
             .integer(property::DELIVERY_TIME)?
             .filter(|at_ms| *at_ms > 0);
+
+        let kind_code = KINDS.iter().position(|known| *known == kind);
+        let raw_kind = if is_raw {
+            Some(header.kind.cast_signed())
+        } else {
+            None
+        };
         let codes = [
-            (
-                MESSAGE_TYPE,
-                KINDS
-                    .iter()
-                    .position(|known| *known == kind)
-                    .map(|code| code as i8),
-            ),
+            (MESSAGE_TYPE, kind_code.map(|code| code as i8)),
             ("x-opt-jms-dest", Some(self.to.jms_kind())),
             ("x-opt-jms-reply-to", reply_to.map(Target::jms_kind)),
-            (RAW_KIND, is_raw.then_some(header.kind.cast_signed())),
+            (RAW_KIND, raw_kind),
         ];
+
         out.clear();
-        message::write_header(
-            out,
-            Some(header.durable),
-            Some(header.priority).filter(|it| *it != 4),
-            None,
-            None,
-            None,
-        );
+        let priority = if header.priority == amqp10::DEFAULT_PRIORITY {
+            None
+        } else {
+            Some(header.priority)
+        };
+        message::write_header(out, Some(header.durable), priority, None, None, None);
         message::write_annotations(out, |map| {
-            for (key, code) in codes
-                .into_iter()
-                .filter_map(|(key, code)| Some((key, code?)))
-            {
+            for (key, code) in codes {
+                let Some(code) = code else { continue };
                 codec::put_symbol(map.next(), key);
                 codec::put_byte(map.next(), code);
             }
@@ -282,24 +273,25 @@ impl Incoming<'_> {
                 codec::put_long(map.next(), at_ms);
             }
         });
+
         let content_type = reserved
-            .text(property::CONTENT_TYPE, content_type)?
+            .text(property::CONTENT_TYPE, content_type_buffer)?
             .filter(|text| text.is_ascii());
         let fields = Properties {
             message_id: header
                 .uuid
-                .map(|uuid| MessageId::String(message_id(uuid, id))),
+                .map(|uuid| MessageId::String(message_id(uuid, id_buffer))),
             user_id: self
                 .user
-                .or(reserved.text(property::USER_ID, user)?)
+                .or(reserved.text(property::USER_ID, user_buffer)?)
                 .map(str::as_bytes),
             to: Some(self.to.name),
-            subject: reserved.text(property::TYPE, subject)?,
+            subject: reserved.text(property::TYPE, subject_buffer)?,
             reply_to: reply_to.map(|target| target.name),
             correlation_id: match reserved.get(property::CORRELATION_ID) {
                 Some(Value::Bytes(bytes)) => Some(MessageId::Binary(bytes)),
                 _ => reserved
-                    .text(property::CORRELATION_ID, correlation)?
+                    .text(property::CORRELATION_ID, correlation_buffer)?
                     .map(|text| correlation_id(text, &mut buffers.properties)),
             },
             content_type: match kind {
@@ -311,13 +303,14 @@ impl Incoming<'_> {
             },
             absolute_expiry_time: Some(header.expiration).filter(|at_ms| *at_ms > 0),
             creation_time: Some(header.timestamp).filter(|at_ms| *at_ms != 0),
-            group_id: reserved.text(property::GROUP_ID, group)?,
+            group_id: reserved.text(property::GROUP_ID, group_buffer)?,
             group_sequence: reserved
                 .integer(property::GROUP_SEQUENCE)?
                 .map(|number| number as u32),
             ..Properties::default()
         };
         fields.encode(out);
+
         let mut others = header
             .properties
             .iter()
@@ -325,22 +318,29 @@ impl Incoming<'_> {
             .peekable();
         if others.peek().is_some() {
             codec::put_descriptor(out, Section::ApplicationProperties.code().into());
-            let items = others.flat_map(|(name, value)| [Value::Text(name), value]);
             ValueWriter::map(out, |map| {
-                items.for_each(|item| _ = put_amqp10(map.next(), item))
+                // A property is stored even if its conversion is not exact.
+                for (name, value) in others {
+                    put_amqp10(map.next(), Value::Text(name));
+                    put_amqp10(map.next(), value);
+                }
             });
         }
         Ok(())
     }
 
+    /// Parses a reply-to. `temporary` receives the broker's name for a temporary destination.
     fn reply_to<'t>(&self, text: &'t str, temporary: &'t mut Option<QueueName>) -> Target<'t> {
         let prefixed = PREFIXES
             .iter()
             .enumerate()
             .find_map(|(code, prefix)| Some((code, text.strip_prefix(prefix)?)));
         let (code, mut name) = prefixed.unwrap_or((0, text));
+
+        // The code is an index into `PREFIXES`.
         let is_topic = code % 2 == 1;
-        if code >= 2 && Temporary::parse(name).is_none() {
+        let is_temporary = code >= 2;
+        if is_temporary && Temporary::parse(name).is_none() {
             name = temporary
                 .insert(temporary_name(name, is_topic, self.home))
                 .as_str();
@@ -349,10 +349,13 @@ impl Incoming<'_> {
     }
 }
 
+/// Formats a UUID as a JMS message id, in `out`.
 fn message_id(uuid: u128, out: &mut Vec<u8>) -> &str {
     b"ID:"[..].clone_into(out);
     for (index, byte) in uuid.to_be_bytes().into_iter().enumerate() {
-        out.extend(matches!(index, 4 | 6 | 8 | 10).then_some(b'-'));
+        if matches!(index, 4 | 6 | 8 | 10) {
+            out.push(b'-');
+        }
         out.extend([byte >> 4, byte & 0xf].map(|digit| b"0123456789abcdef"[usize::from(digit)]));
     }
     str::from_utf8(out).expect("the id is ASCII")

@@ -17,9 +17,9 @@ use packhorse_model::{DuplicateId, HeadFlags};
 use packhorse_openwire::MessageKind;
 
 /// The properties of a dead letter.
-const LETTER: [&str; 3] = ["_AMQ_ORIG_ADDRESS", "_AMQ_ORIG_QUEUE", FAILURE_CAUSE];
+const DEAD_LETTER_PROPERTIES: [&str; 3] = ["_AMQ_ORIG_ADDRESS", "_AMQ_ORIG_QUEUE", FAILURE_CAUSE];
 
-/// What a Core message is made from, beside the content.
+/// The state of a delivery from which a Core message is made, in addition to the content.
 pub struct Outgoing<'a> {
     /// The message's head and history.
     pub delivery: Delivery<'a>,
@@ -41,12 +41,14 @@ impl Outgoing<'_> {
         buffers: &'b mut Buffers,
         body: &'b mut Vec<u8>,
     ) -> Message<'b> {
-        let parsed = (self.delivery.head.message_format == 0)
-            .then(|| MessageView::stored_whole(content, &Limits::default()));
-        let (view, (kind, body)) = match parsed {
-            Some(Ok(view)) => (view, body::from_amqp10(&view, body)),
-            _ => (MessageView::stored(&[]), (kind::BYTES, content)),
+        let (view, (kind, body)) = if self.delivery.head.message_format == 0
+            && let Ok(view) = MessageView::stored_whole(content, &Limits::default())
+        {
+            (view, body::from_amqp10(&view, body))
+        } else {
+            (MessageView::stored(&[]), (kind::BYTES, content))
         };
+
         Message {
             body,
             header: self.header(&view, kind, None, buffers),
@@ -63,51 +65,43 @@ impl Outgoing<'_> {
             MessageKind::Stream => kind::STREAM,
             MessageKind::Bytes | MessageKind::Blob => kind::BYTES,
         };
-        self.header(
-            &MessageView::stored(&outline.fields),
-            kind,
-            Some(outline.length),
-            buffers,
-        )
+        let view = MessageView::stored(&outline.fields);
+        self.header(&view, kind, Some(outline.length), buffers)
     }
 
+    /// Makes the header. `streamed_length` is the length of a body that follows in chunks.
     fn header<'b>(
         &self,
         view: &MessageView<'_>,
         kind: u8,
-        large: Option<u64>,
+        streamed_length: Option<u64>,
         buffers: &'b mut Buffers,
     ) -> Header<'b> {
-        let (Delivery { head, overlay, .. }, fields) = (self.delivery, view.properties());
+        let Delivery { head, overlay, .. } = self.delivery;
+        let fields = view.properties();
+
         let mut map = PropertyWriter::new(&mut buffers.properties);
         self.put_headers(view, &fields, &mut map);
         self.put_properties(view, &mut map);
-        large
-            .into_iter()
-            .for_each(|length| map.put(property::LARGE_SIZE, Value::Long(length.cast_signed())));
-        let uuid = fields.message_id.map(|id| match id {
-            MessageId::String(text)
-                if let Some(uuid) = text.strip_prefix("ID:").and_then(parse_uuid) =>
-            {
-                uuid
-            }
-            _ => {
-                let text = jms_message_id(id);
-                map.put_text(property::NATIVE_ID, &[&text]);
-                u128::from_be_bytes(if let MessageId::Uuid(uuid) = id {
-                    uuid
-                } else {
-                    DuplicateId::of(text.as_bytes()).0
-                })
-            }
-        });
+        if let Some(length) = streamed_length {
+            map.put(property::LARGE_SIZE, Value::Long(length.cast_signed()));
+        }
+        let uuid = fields.message_id.map(|id| convert_message_id(id, &mut map));
+
+        // A wildcard subscriber learns the message's own topic.
         let is_pattern = self.source.is_topic && self.source.name.contains(['*', '#', '>']);
-        let topic = is_pattern
-            .then(|| derived::annotated_topic(overlay).or_else(|| amqp10::destination(view)))
-            .flatten();
-        let raw_kind = (kind == kind::BYTES)
-            .then(|| view.message_annotation(RAW_KIND)?.as_integer())
-            .flatten();
+        let topic = if is_pattern {
+            derived::annotated_topic(overlay).or_else(|| amqp10::destination(view))
+        } else {
+            None
+        };
+        let raw_kind = if kind == kind::BYTES {
+            view.message_annotation(RAW_KIND)
+                .and_then(|value| value.as_integer())
+        } else {
+            None
+        };
+
         Header {
             id: self.id,
             address: Some(Text::new(
@@ -128,41 +122,38 @@ impl Outgoing<'_> {
         }
     }
 
+    /// Writes the JMS headers that Core carries as reserved properties.
     fn put_headers(
         &self,
         view: &MessageView<'_>,
         fields: &codec::Properties<'_>,
         map: &mut PropertyWriter<'_>,
     ) {
-        map.put(
-            property::ROUTING_TYPE,
-            Value::Byte(if self.source.is_topic {
-                MULTICAST
-            } else {
-                ANYCAST
-            }),
-        );
-        let texts = [
-            (property::TYPE, fields.subject),
-            (property::GROUP_ID, fields.group_id),
-            (
-                property::USER_ID,
-                fields
-                    .user_id
-                    .filter(|id| !id.is_empty())
-                    .and_then(|id| str::from_utf8(id).ok()),
-            ),
-            (
-                property::CONTENT_TYPE,
-                fields
-                    .content_type
-                    .and_then(|_| amqp10::shown_content_type(view)),
-            ),
-        ];
-        texts.into_iter().for_each(|(name, text)| {
-            text.into_iter()
-                .for_each(|text| map.put_text(name, &[text]))
-        });
+        let routing_type = if self.source.is_topic {
+            MULTICAST
+        } else {
+            ANYCAST
+        };
+        map.put(property::ROUTING_TYPE, Value::Byte(routing_type));
+
+        if let Some(subject) = fields.subject {
+            map.put_text(property::TYPE, &[subject]);
+        }
+        if let Some(group) = fields.group_id {
+            map.put_text(property::GROUP_ID, &[group]);
+        }
+        if let Some(user) = fields.user_id
+            && !user.is_empty()
+            && let Ok(user) = str::from_utf8(user)
+        {
+            map.put_text(property::USER_ID, &[user]);
+        }
+        if fields.content_type.is_some()
+            && let Some(content_type) = amqp10::shown_content_type(view)
+        {
+            map.put_text(property::CONTENT_TYPE, &[content_type]);
+        }
+
         match fields.correlation_id {
             Some(MessageId::Binary(bytes)) => {
                 map.put(property::CORRELATION_ID, Value::Bytes(bytes))
@@ -171,13 +162,17 @@ impl Outgoing<'_> {
             Some(id) => map.put_text(property::CORRELATION_ID, &[&jms_correlation_id(id)]),
             None => {}
         }
-        if let Some(target) = fields.reply_to.and_then(|_| amqp10::reply_to(view)) {
+
+        if fields.reply_to.is_some()
+            && let Some(target) = amqp10::reply_to(view)
+        {
             let name = (self.alias_of)(target.name).unwrap_or(target.name);
             map.put_text(
                 property::REPLY_TO,
                 &[PREFIXES[target.jms_kind() as usize], name],
             );
         }
+
         if let Some(number) = fields.group_sequence {
             map.put(property::GROUP_SEQUENCE, Value::Int(number.cast_signed()));
         }
@@ -201,25 +196,43 @@ impl Outgoing<'_> {
                 queue,
                 derived::failure_cause(letter),
             ];
-            LETTER
-                .into_iter()
-                .zip(values)
-                .for_each(|(name, value)| map.put_text(name, &[value]));
+            for (name, value) in DEAD_LETTER_PROPERTIES.into_iter().zip(values) {
+                map.put_text(name, &[value]);
+            }
         }
-        // Otherwise a producer could claim another user's name, or make the client skip or misread the message.
+
+        // These application properties are left out. Otherwise a producer could claim another
+        // user's name, or make the client skip or misread the message.
         let is_taken = |name: &&str| {
             property::RESERVED.contains(name)
                 || *name == "JMSXUserID"
-                || letter.is_some() && LETTER.contains(name)
+                || letter.is_some() && DEAD_LETTER_PROPERTIES.contains(name)
         };
         for (name, value) in view.application_properties().unwrap_or_default().iter() {
             if let Some(name) = name.as_text().filter(|name| !is_taken(name)) {
-                put_entry(
-                    map,
-                    name,
-                    body_scalar(value.data()).unwrap_or_else(|| property_scalar(value.data())),
-                );
+                let value =
+                    body_scalar(value.data()).unwrap_or_else(|| property_scalar(value.data()));
+                put_entry(map, name, value);
             }
         }
     }
+}
+
+/// Returns the UUID by which Core identifies a message. An id that is not of the form `ID:<uuid>`
+/// also goes into a property.
+fn convert_message_id(id: MessageId<'_>, map: &mut PropertyWriter<'_>) -> u128 {
+    if let MessageId::String(text) = id
+        && let Some(uuid) = text.strip_prefix("ID:").and_then(parse_uuid)
+    {
+        return uuid;
+    }
+
+    let text = jms_message_id(id);
+    map.put_text(property::NATIVE_ID, &[&text]);
+
+    let bytes = match id {
+        MessageId::Uuid(uuid) => uuid,
+        _ => DuplicateId::of(text.as_bytes()).0,
+    };
+    u128::from_be_bytes(bytes)
 }
