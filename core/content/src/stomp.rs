@@ -11,7 +11,8 @@ pub use outgoing::{Delivery, Outgoing};
 
 use packhorse_model::Temporary;
 
-/// Returns whether a header has a meaning of its own, so that it is a property in neither direction.
+/// Returns whether a header has a meaning of its own, so that it is a property in neither
+/// direction.
 fn is_reserved(name: &str) -> bool {
     const RESERVED: &[&str] = &[
         "ack",
@@ -52,7 +53,8 @@ pub struct Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    /// What precedes the name of another connection's temporary queue and topic, as in ActiveMQ Classic.
+    /// What precedes the name of another connection's temporary queue and topic, as in ActiveMQ
+    /// Classic.
     const REMOTE: [&'static str; 2] = ["/remote-temp-queue/", "/remote-temp-topic/"];
     const PREFIXES: [[&'static str; 2]; 4] = [
         ["/queue/", "/topic/"],
@@ -80,28 +82,24 @@ impl<'a> Target<'a> {
 
     /// Returns the destination as an OpenWire client prints it, which is how selectors see it.
     pub(crate) fn jms_name(self) -> String {
-        [
-            ["queue://", "topic://", "temp-queue://", "temp-topic://"][self.jms_kind() as usize],
-            self.name,
-        ]
-        .concat()
+        const SCHEMES: [&str; 4] = ["queue://", "topic://", "temp-queue://", "temp-topic://"];
+        [SCHEMES[self.jms_kind() as usize], self.name].concat()
     }
 
-    /// Returns the value of `x-opt-jms-dest` and `x-opt-jms-reply-to`.
+    /// Returns the value of `x-opt-jms-dest` and `x-opt-jms-reply-to`: 0 for a queue, 1 for a
+    /// topic, and 2 and 3 for temporary ones.
     pub(crate) fn jms_kind(self) -> i8 {
-        Temporary::parse(self.name)
-            .map_or(self.is_topic.into(), |parts| 2 + i8::from(parts.is_topic))
+        match Temporary::parse(self.name) {
+            Some(temporary) => 2 + i8::from(temporary.is_topic),
+            None => i8::from(self.is_topic),
+        }
     }
 }
 
 impl std::fmt::Display for Target<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let prefixes = [Target::PREFIXES[0], Target::REMOTE];
-        write!(
-            f,
-            "{}{}",
-            prefixes.as_flattened()[self.jms_kind() as usize],
-            self.name
-        )
+        let prefix = prefixes.as_flattened()[self.jms_kind() as usize];
+        write!(f, "{prefix}{}", self.name)
     }
 }

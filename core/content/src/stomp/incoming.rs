@@ -64,7 +64,8 @@ pub struct Incoming<'a> {
     pub default_durable: bool,
     /// The sender's name, if the broker adds it.
     pub user: Option<&'a str>,
-    /// The result of [`super::transform`], if that was applied. After a success, the body is the encoded map.
+    /// The result of [`super::transform`], if that was applied. After a success, the body is the
+    /// encoded map.
     pub transformed: Option<Result<(), String>>,
     /// Broker time, in milliseconds.
     pub broker_ms: u64,
@@ -80,6 +81,7 @@ impl Incoming<'_> {
             .flag("persistent")
             .unwrap_or(self.default_durable);
         let priority = self.frame.value("priority", "a number from 0 to 9")?;
+
         out.clear();
         message::write_header(out, Some(durable), priority, None, None, None);
         self.put_annotations(body, self.delay_ms()?, out);
@@ -103,6 +105,7 @@ impl Incoming<'_> {
             (Section::Data, BINARY32)
         };
         codec::put_descriptor(out, section.code().into());
+        // A transformed body is an encoded map, which has its own constructor.
         if self.transformed != Some(Ok(())) {
             out.push(constructor);
             out.extend_from_slice(&body.length.to_be_bytes());
@@ -116,18 +119,18 @@ impl Incoming<'_> {
             _ if body.is_text => TEXT_MESSAGE,
             _ => BYTES_MESSAGE,
         };
-        let always = [
-            ("x-opt-jms-msg-type", message_type),
-            ("x-opt-jms-dest", self.to.jms_kind()),
-        ];
-        let reply_to = self
-            .reply_to
-            .map(|target| ("x-opt-jms-reply-to", target.jms_kind()));
+
         message::write_annotations(out, |map| {
-            for (key, value) in always.into_iter().chain(reply_to) {
+            let mut put_code = |key, code| {
                 codec::put_symbol(map.next(), key);
-                codec::put_byte(map.next(), value);
+                codec::put_byte(map.next(), code);
+            };
+            put_code("x-opt-jms-msg-type", message_type);
+            put_code("x-opt-jms-dest", self.to.jms_kind());
+            if let Some(reply_to) = self.reply_to {
+                put_code("x-opt-jms-reply-to", reply_to.jms_kind());
             }
+
             if delay_ms > 0 {
                 codec::put_symbol(map.next(), amqp10::DELIVERY_TIME);
                 codec::put_long(map.next(), self.wall_ms.saturating_add_unsigned(delay_ms));
@@ -165,13 +168,13 @@ impl Incoming<'_> {
     fn put_application_properties(&self, out: &mut Vec<u8>) {
         let is_mapped =
             |name, value: &str| is_reserved(name) || name == "content-type" && value.is_ascii();
-        let error = self
-            .transformed
-            .as_ref()
-            .and_then(|result| result.as_ref().err());
-        let error = error
-            .filter(|_| self.frame.get(TRANSFORMATION_ERROR).is_none())
-            .map(|text| (TRANSFORMATION_ERROR, text.as_str()));
+        let error = match &self.transformed {
+            Some(Err(text)) if self.frame.get(TRANSFORMATION_ERROR).is_none() => {
+                Some((TRANSFORMATION_ERROR, text.as_str()))
+            }
+            _ => None,
+        };
+
         let mut properties = self
             .frame
             .headers()
@@ -190,21 +193,22 @@ impl Incoming<'_> {
     }
 
     fn delay_ms(&self) -> Result<u64, Error> {
-        if !self
+        let is_scheduled = self
             .frame
             .headers()
-            .any(|(name, _)| name.starts_with(schedule::PREFIX))
-        {
+            .any(|(name, _)| name.starts_with(schedule::PREFIX));
+        if !is_scheduled {
             return Ok(0);
         }
-        Ok(
-            schedule::Schedule::read("header", |name| self.frame.get(name).map(Into::into))?
-                .head_delay_ms(),
-        )
+
+        let schedule =
+            schedule::Schedule::read("header", |name| self.frame.get(name).map(Into::into))?;
+        Ok(schedule.head_delay_ms())
     }
 }
 
-/// Gives an id that is not a string its type back, if the text is exactly how a `MESSAGE` frame shows that id.
+/// Gives an id that is not a string its type back, if the text is exactly how a `MESSAGE` frame
+/// shows that id.
 pub(crate) fn correlation_id<'a>(text: &'a str, binary: &'a mut Vec<u8>) -> MessageId<'a> {
     let is_exact = |id: &MessageId<'_>| {
         !matches!(id, MessageId::String(_)) && amqp10::jms_correlation_id(*id) == text

@@ -1,4 +1,5 @@
-//! Map messages as JSON, in the form of ActiveMQ Classic: `{"map":{"entry":[{"string":"count","int":5}]}}`.
+//! Map messages as JSON, in the form of ActiveMQ Classic:
+//! `{"map":{"entry":[{"string":"count","int":5}]}}`.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -14,7 +15,8 @@ pub(super) const NAME: &str = "jms-map-json";
 /// Parsed JSON takes many times the memory of its text.
 const MAX_BYTES: usize = 1 << 20;
 
-/// A list of one item is written without brackets, and an empty element as an empty string.
+/// Returns the items of a list. Classic writes a list of one item without brackets, and an empty
+/// element as an empty string.
 fn items(value: &Value) -> &[Value] {
     match value {
         Value::Array(items) => items,
@@ -29,10 +31,14 @@ fn text(value: &Value) -> String {
         .map_or_else(|| value.to_string(), String::from)
 }
 
+/// Appends the AMQP value of the named type. Returns `None` if the type is unknown or the text is
+/// no such value.
 fn put_value(out: &mut Vec<u8>, kind: &str, text: &str) -> Option<()> {
     fn put<T: FromStr>(out: &mut Vec<u8>, text: &str, put: fn(&mut Vec<u8>, T)) -> Option<()> {
-        text.parse().ok().map(|value| put(out, value))
+        put(out, text.parse().ok()?);
+        Some(())
     }
+
     match kind {
         "string" => codec::put_string(out, text),
         "null" => codec::put_null(out),
@@ -52,7 +58,10 @@ fn put_value(out: &mut Vec<u8>, kind: &str, text: &str) -> Option<()> {
     Some(())
 }
 
+/// Returns the name and the encoded value of a map entry.
 fn read_entry(entry: &Value) -> Option<(String, Vec<u8>)> {
+    // The name is the first string. Exactly one value follows: a second string, or a field that is
+    // named after its type.
     let (name, more) = items(&entry["string"]).split_first()?;
     let others = entry
         .as_object()?
@@ -60,14 +69,17 @@ fn read_entry(entry: &Value) -> Option<(String, Vec<u8>)> {
         .filter(|(kind, _)| *kind != "string");
     let mut values = more
         .iter()
-        .map(|it| ("string", it))
-        .chain(others.map(|(kind, it)| (kind.as_str(), it)));
-    let ((kind, value), mut out) = (
-        values.next().filter(|_| values.next().is_none())?,
-        Vec::new(),
-    );
+        .map(|value| ("string", value))
+        .chain(others.map(|(kind, value)| (kind.as_str(), value)));
+    let (kind, value) = values.next()?;
+    if values.next().is_some() {
+        return None;
+    }
     let [value] = items(value) else { return None };
-    put_value(&mut out, kind, &text(value)).map(|()| (text(name), out))
+
+    let mut encoded = Vec::new();
+    put_value(&mut encoded, kind, &text(value))?;
+    Some((text(name), encoded))
 }
 
 /// Returns why the named transformation cannot apply to a text of this length, if it cannot.
@@ -83,24 +95,29 @@ pub fn check_transformation(name: &str, length: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// Applies the named transformation to the text of a `SEND`. Returns an encoded AMQP map, or why there is none.
+/// Applies the named transformation to the text of a `SEND`. Returns an encoded AMQP map, or why
+/// there is none.
 pub fn transform(name: &str, body: &[u8]) -> Result<Vec<u8>, String> {
     check_transformation(name, body.len() as u64)?;
 
     let document: Value =
         serde_json::from_slice(body).map_err(|error| format!("invalid JSON: {error}"))?;
-    let only = |value: &'_ Value, key| {
+    let has_only_key = |value: &'_ Value, key| {
         value
             .as_object()
-            .is_some_and(|it| it.keys().all(|other| other == key))
+            .is_some_and(|object| object.keys().all(|other| other == key))
     };
+
     let maps = items(&document["map"]);
     if maps.is_empty()
-        || !only(&document, "map")
-        || !maps.iter().all(|map| map == "" || only(map, "entry"))
+        || !has_only_key(&document, "map")
+        || !maps
+            .iter()
+            .all(|map| map == "" || has_only_key(map, "entry"))
     {
         return Err(r#"a map must have the form {"map":{"entry":[...]}}"#.into());
     }
+
     let read = |entry| {
         read_entry(entry).ok_or_else(|| format!("invalid map entry {:.100}", entry.to_string()))
     };
@@ -109,6 +126,7 @@ pub fn transform(name: &str, body: &[u8]) -> Result<Vec<u8>, String> {
         .flat_map(|map| items(&map["entry"]))
         .map(read)
         .collect::<Result<_, _>>()?;
+
     let mut out = Vec::new();
     ValueWriter::map(&mut out, |map| {
         for (name, value) in &entries {
@@ -125,7 +143,7 @@ pub(super) fn unsupported(name: &str) -> String {
     )
 }
 
-/// Returns `None` if the map has a key or a value that JMS does not allow.
+/// Formats a map as JSON. Returns `None` if it has a key or a value that JMS does not allow.
 pub(super) fn write(map: Map<'_>) -> Option<String> {
     let entry = |(name, value): (codec::Value<'_>, codec::Value<'_>)| {
         let name = json!(name.as_text()?);
@@ -134,24 +152,25 @@ pub(super) fn write(map: Map<'_>) -> Option<String> {
                 return Some(json!({ "string": [name, text] }).to_string());
             }
             Data::Null => ("null", json!("")),
-            Data::Boolean(it) => ("boolean", json!(it)),
-            Data::Char(it) => ("char", json!(it)),
-            Data::Byte(it) => ("byte", json!(it)),
-            Data::Short(it) => ("short", json!(it)),
-            Data::Int(it) => ("int", json!(it)),
-            Data::Float(it) => ("float", format!("{it:?}").parse().ok()?),
-            Data::Double(it) => ("double", format!("{it:?}").parse().ok()?),
+            Data::Boolean(flag) => ("boolean", json!(flag)),
+            Data::Char(character) => ("char", json!(character)),
+            Data::Byte(number) => ("byte", json!(number)),
+            Data::Short(number) => ("short", json!(number)),
+            Data::Int(number) => ("int", json!(number)),
+            Data::Float(number) => ("float", format!("{number:?}").parse().ok()?),
+            Data::Double(number) => ("double", format!("{number:?}").parse().ok()?),
             Data::Binary(bytes) => ("byte-array", json!(STANDARD.encode(bytes))),
             _ => ("long", json!(i64::try_from(value.as_integer()?).ok()?)),
         };
         // The name must come first.
         Some(format!(r#"{{"string":{name},"{kind}":{value}}}"#))
     };
-    Some(
-        match &map.iter().map(entry).collect::<Option<Vec<_>>>()?[..] {
-            [] => r#"{"map":""}"#.into(),
-            [only] => format!(r#"{{"map":{{"entry":{only}}}}}"#),
-            entries => format!(r#"{{"map":{{"entry":[{}]}}}}"#, entries.join(",")),
-        },
-    )
+
+    let entries: Vec<String> = map.iter().map(entry).collect::<Option<_>>()?;
+    let json = match &entries[..] {
+        [] => r#"{"map":""}"#.into(),
+        [only] => format!(r#"{{"map":{{"entry":{only}}}}}"#),
+        entries => format!(r#"{{"map":{{"entry":[{}]}}}}"#, entries.join(",")),
+    };
+    Some(json)
 }

@@ -17,6 +17,7 @@ use std::borrow::Cow;
 /// The content type of a body that is neither text nor bytes, and so keeps its encoding.
 const ENCODED: &str = "application/amqp";
 
+/// How the body is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Text,
@@ -24,7 +25,7 @@ enum Kind {
     Encoded,
 }
 
-/// What a `MESSAGE` frame is made from, beside the content.
+/// The state of a delivery from which a `MESSAGE` frame is made, in addition to the content.
 #[derive(Clone, Copy, Debug)]
 pub struct Delivery<'a> {
     /// The message's head.
@@ -52,12 +53,14 @@ pub struct Outgoing<'a> {
 impl<'a> Outgoing<'a> {
     /// Describes a message, given all of its content in the AMQP 1.0 format.
     pub fn whole(delivery: Delivery<'a>, content: &'a [u8]) -> Outgoing<'a> {
-        let parsed = (delivery.head.message_format == 0)
-            .then(|| MessageView::stored_whole(content, &Limits::default()));
-        let (view, (kind, body)) = match parsed {
-            Some(Ok(view)) => (view, read_body(&view)),
-            _ => (MessageView::stored(&[]), (Kind::Bytes, content.into())),
+        let (view, (kind, body)) = if delivery.head.message_format == 0
+            && let Ok(view) = MessageView::stored_whole(content, &Limits::default())
+        {
+            (view, read_body(&view))
+        } else {
+            (MessageView::stored(&[]), (Kind::Bytes, content.into()))
         };
+
         Outgoing {
             delivery,
             view,
@@ -69,7 +72,8 @@ impl<'a> Outgoing<'a> {
         }
     }
 
-    /// Describes a message without its body, given the first part of its content. Only AMQP 1.0 content has fields.
+    /// Describes a message without its body, given the first part of its content. Only AMQP 1.0
+    /// content has fields.
     pub fn fields(head: &'a Head, start: &'a [u8]) -> Outgoing<'a> {
         let view = MessageView::stored(if crate::is_standard(head) { start } else { &[] });
         let delivery = Delivery {
@@ -107,7 +111,8 @@ impl<'a> Outgoing<'a> {
         }
     }
 
-    /// Applies the transformation that the subscription or else the message asks for. Text and bytes stay as they are.
+    /// Applies the transformation that the subscription or else the message asks for. Text and
+    /// bytes stay as they are.
     pub fn transform(&mut self, wanted: Option<&str>) {
         if self.kind != Kind::Encoded && self.properties.content_type != Some(amqp10::JAVA_OBJECT) {
             return;
@@ -117,12 +122,14 @@ impl<'a> Outgoing<'a> {
         else {
             return;
         };
+
         if matches!(name, json_map::NAME | "jms-json")
             && self.unread == 0
             && let Some(BodySection::Value(value)) = self.view.body().next()
             && let Some(json) = value.as_map().and_then(json_map::write)
         {
-            (self.kind, self.body) = (Kind::Text, json.into_bytes().into());
+            self.kind = Kind::Text;
+            self.body = json.into_bytes().into();
             self.transformed = Some((TRANSFORMATION, json_map::NAME.into()));
         } else {
             self.transformed = Some((TRANSFORMATION_ERROR, json_map::unsupported(name)));
@@ -169,67 +176,59 @@ impl<'a> Outgoing<'a> {
 
     /// Returns where replies go.
     pub fn reply_to(&self) -> Option<Target<'a>> {
-        self.properties
-            .reply_to
-            .and_then(|_| amqp10::reply_to(&self.view))
+        // The parsed properties spare most messages the search of the annotations.
+        self.properties.reply_to?;
+        amqp10::reply_to(&self.view)
     }
 
-    /// Writes the headers that do not depend on the connection. `wall_offset_ms` turns broker time into wall-clock time.
+    /// Writes the headers that do not depend on the connection. `wall_offset_ms` turns broker time
+    /// into wall-clock time.
     pub fn put_headers(&self, frame: &mut FrameWriter<'_>, wall_offset_ms: i64) {
-        let (
-            Delivery {
-                head,
-                deliveries,
-                overlay,
-            },
-            properties,
-        ) = (self.delivery, &self.properties);
+        let Delivery {
+            head,
+            deliveries,
+            overlay,
+        } = self.delivery;
+        let properties = &self.properties;
         let stated_expiry = properties.absolute_expiry_time.unwrap_or(0).max(0);
         let letter = overlay.and_then(|overlay| overlay.dead_letter.as_ref());
-        let has_length = self.kind != Kind::Text || self.unread > 0 || self.body.contains(&0);
+
+        // Clients take a body without a length for text, which ends at the first NUL.
+        let needs_length = self.kind != Kind::Text || self.unread > 0 || self.body.contains(&0);
+        if needs_length {
+            frame.header("content-length", self.body.len() as u64 + self.unread);
+            if self.kind == Kind::Text {
+                frame.header("amq-msg-type", "text");
+            }
+        }
+
         let content_type = self.content_type();
+        let is_persistent = head.persistent() || head.flags.has(HeadFlags::DURABLE_SAID);
+        let expires = derived::expiration(head, stated_expiry, wall_offset_ms);
         frame
-            .optional(
-                "content-length",
-                has_length.then_some(self.body.len() as u64 + self.unread),
-            )
-            .optional(
-                "amq-msg-type",
-                (has_length && self.kind == Kind::Text).then_some("text"),
-            )
             .optional("content-type", content_type)
-            .header(
-                "persistent",
-                head.persistent() || head.flags.has(HeadFlags::DURABLE_SAID),
-            )
+            .header("persistent", is_persistent)
             .header("priority", head.shown_priority().min(9))
             .header("timestamp", properties.creation_time.unwrap_or(0))
-            .header(
-                "expires",
-                derived::expiration(head, stated_expiry, wall_offset_ms),
-            )
-            .optional("redelivered", (deliveries > 0).then_some(true))
-            .optional(
-                "JMSXDeliveryCount",
-                (deliveries > 0).then_some(u64::from(deliveries) + 1),
-            )
+            .header("expires", expires);
+        if deliveries > 0 {
+            frame
+                .header("redelivered", true)
+                .header("JMSXDeliveryCount", u64::from(deliveries) + 1);
+        }
+
+        // A message in a group always has a sequence number.
+        let group_sequence = properties
+            .group_sequence
+            .or(properties.group_id.and(Some(0)));
+        let user_id = properties.user_id.filter(|id| !id.is_empty());
+        frame
             .optional("correlation-id", properties.correlation_id.map(id_text))
             .optional("type", properties.subject)
             .optional("JMSXGroupID", properties.group_id)
-            .optional(
-                "JMSXGroupSeq",
-                properties
-                    .group_sequence
-                    .or(properties.group_id.map(|_| 0))
-                    .map(u32::cast_signed),
-            )
-            .optional(
-                "JMSXUserID",
-                properties
-                    .user_id
-                    .filter(|id| !id.is_empty())
-                    .map(String::from_utf8_lossy),
-            );
+            .optional("JMSXGroupSeq", group_sequence.map(u32::cast_signed))
+            .optional("JMSXUserID", user_id.map(String::from_utf8_lossy));
+
         if let Some(letter) = letter {
             frame.header(
                 "original-destination",
@@ -242,14 +241,11 @@ impl<'a> Outgoing<'a> {
         if let Some((name, value)) = &self.transformed {
             frame.header(name, value);
         }
+
+        // Application properties must not repeat or replace the headers above.
+        let transformation_header = self.transformed.as_ref().map(|(name, _)| *name);
         let is_written = |name: &str| match name {
-            _ if self
-                .transformed
-                .as_ref()
-                .is_some_and(|(written, _)| *written == name) =>
-            {
-                true
-            }
+            _ if transformation_header == Some(name) => true,
             CONTENT_TYPE => content_type.is_some(),
             "original-destination" | FAILURE_CAUSE | ORIGINAL_EXPIRATION => letter.is_some(),
             _ => name.is_empty() || is_reserved(name),
@@ -289,19 +285,13 @@ fn read_body<'a>(view: &MessageView<'a>) -> (Kind, Cow<'a, [u8]>) {
                 return (Kind::Bytes, bytes.into());
             }
             _ => {
-                return (
-                    Kind::Encoded,
-                    view.bytes()[view.layout().body_start()..].into(),
-                );
+                let encoded = &view.bytes()[view.layout().body_start()..];
+                return (Kind::Encoded, encoded.into());
             }
         }
     }
-    (
-        if view.layout().body_kind() == Some(Section::Data) {
-            Kind::Bytes
-        } else {
-            Kind::Text
-        },
-        joined,
-    )
+
+    let has_data = view.layout().body_kind() == Some(Section::Data);
+    let kind = if has_data { Kind::Bytes } else { Kind::Text };
+    (kind, joined)
 }
