@@ -1,4 +1,5 @@
-//! OpenWire messages: what the broker reads on arrival, and how it stores them (`docs/formats/openwire.md`).
+//! OpenWire messages: what the broker reads on arrival, and how it stores them
+//! (`docs/formats/openwire.md`).
 
 mod fields;
 mod from_amqp10;
@@ -35,10 +36,11 @@ const ORIGINAL_USER_ID: &str = "originalUserID";
 /// Validates a message that arrives now, and returns its head. The body is not examined.
 pub fn read(message: &Message<'_>, broker_ms: u64, wall_ms: i64) -> Result<Head, Error> {
     let advised = message.data_structure.map(|info| info.destination);
-    [message.reply_to, message.original_destination, advised]
-        .into_iter()
-        .flatten()
-        .try_for_each(check_destination)?;
+    let destinations = [message.reply_to, message.original_destination, advised];
+    for destination in destinations.into_iter().flatten() {
+        check_destination(destination)?;
+    }
+
     let mut head = head(message, broker_ms, wall_ms);
     head.delay_by(delay_ms(message.properties()?)?);
     Ok(head)
@@ -56,19 +58,22 @@ pub(crate) fn head(message: &Message<'_>, broker_ms: u64, wall_ms: i64) -> Head 
     if message.group_id.is_some() {
         head.flags = head.flags.with(HeadFlags::GROUPED);
     }
+
     let priority = message.priority.clamp(0, 9).cast_unsigned();
     if priority != head.priority {
-        (head.priority, head.flags) = (priority, head.flags.with(HeadFlags::PRIORITY_SAID));
+        head.priority = priority;
+        head.flags = head.flags.with(HeadFlags::PRIORITY_SAID);
     }
+
     amqp10::expire_at(&mut head, message.expiration, wall_ms);
     head
 }
 
 fn delay_ms(properties: Map<'_>) -> Result<u64, Error> {
-    if !properties
+    let is_scheduled = properties
         .iter()
-        .any(|(name, _)| name.as_bytes().starts_with(schedule::PREFIX.as_bytes()))
-    {
+        .any(|(name, _)| name.as_bytes().starts_with(schedule::PREFIX.as_bytes()));
+    if !is_scheduled {
         return Ok(0);
     }
     Ok(schedule::Schedule::of_openwire(properties)?.head_delay_ms())
@@ -76,23 +81,26 @@ fn delay_ms(properties: Map<'_>) -> Result<u64, Error> {
 
 /// Returns `JMSDeliveryTime`, which OpenWire does not transmit.
 pub(crate) fn delivery_time(message: &Message<'_>) -> i64 {
-    message
-        .timestamp
-        .saturating_add_unsigned(delay_ms(message.properties().unwrap_or_default()).unwrap_or(0))
+    let properties = message.properties().unwrap_or_default();
+    let delay_ms = delay_ms(properties).unwrap_or(0);
+    message.timestamp.saturating_add_unsigned(delay_ms)
 }
 
 /// Returns a destination that is neither temporary nor named in modified UTF-8.
 pub(crate) fn target(destination: Destination<'_>) -> Option<Target<'_>> {
-    let name = str::from_utf8(destination.name.as_bytes())
-        .ok()
-        .filter(|_| !is_temporary(destination.kind))?;
+    let name = str::from_utf8(destination.name.as_bytes()).ok()?;
+    if is_temporary(destination.kind) {
+        return None;
+    }
+
     Some(Target {
         name,
         is_topic: destination.kind == DestinationKind::Topic,
     })
 }
 
-/// Refuses a name that makes a Java consumer fail while it decodes the frame, and so lose its connection.
+/// Refuses a name that makes a Java consumer fail while it decodes the frame, and so lose its
+/// connection.
 fn check_destination(destination: Destination<'_>) -> Result<(), Error> {
     let name = destination.name.to_str();
     let is_blank = |name: &str| name.bytes().all(|byte| byte <= b' ');
@@ -103,6 +111,7 @@ fn check_destination(destination: Destination<'_>) -> Result<(), Error> {
     let has_escaped_options = name
         .split_once('?')
         .is_some_and(|(_, options)| options.contains('%'));
+
     if is_blank(&name) || has_blank_part || has_escaped_options {
         return Err(invalid(format!(
             "{:?} is not a valid OpenWire destination",
@@ -112,10 +121,11 @@ fn check_destination(destination: Destination<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the id under which duplicates of the message are recognized. Fails if the id that it states has the wrong type
-/// or is too long.
+/// Returns the id under which duplicates of the message are recognized. Fails if the id that it
+/// states has the wrong type or is too long.
 ///
-/// A dead letter that an application sends again has none, because its queue still remembers the stated one.
+/// A dead letter that an application sends again has none, because its queue still remembers the
+/// stated one.
 pub fn duplicate_id(message: &Message<'_>) -> Result<Option<DuplicateId>, Error> {
     let stated = stated_duplicate_id(message)?;
     if stated.is_some() && message.properties()?.get(FAILURE_CAUSE).is_some() {
@@ -124,7 +134,8 @@ pub fn duplicate_id(message: &Message<'_>) -> Result<Option<DuplicateId>, Error>
     Ok(stated)
 }
 
-/// Returns the duplicate id that the application gave the message. Fails if that has the wrong type or is too long.
+/// Returns the duplicate id that the application gave the message. Fails if that has the wrong type
+/// or is too long.
 pub(crate) fn stated_duplicate_id(message: &Message<'_>) -> Result<Option<DuplicateId>, Error> {
     match message.properties()?.get(DUPLICATE_ID) {
         None | Some(Primitive::Null) => Ok(None),
@@ -144,7 +155,8 @@ pub fn user_id<'m>(message: &Message<'m>) -> Option<&'m [u8]> {
         .map(Text::as_bytes)
 }
 
-/// Returns the message with its user id moved to an ordinary property, for which the broker does not vouch.
+/// Returns the message with its user id moved to an ordinary property, which the broker does not
+/// verify.
 #[cold]
 pub fn with_unverified_user_id<'m>(
     message: &Message<'m>,
@@ -157,6 +169,7 @@ pub fn with_unverified_user_id<'m>(
     if let Some(user) = user_id(message) {
         properties.put(ORIGINAL_USER_ID, Primitive::String(Text::from_bytes(user)?));
     }
+
     Ok(Message {
         user_id: None,
         marshalled_properties: Some(out),
@@ -164,10 +177,11 @@ pub fn with_unverified_user_id<'m>(
     })
 }
 
-/// Appends the part of the stored form that precedes `message.content`. Fails if that part is too large.
+/// Appends the part of the stored form that precedes `message.content`. Fails if that part is too
+/// large.
 ///
-/// A client's name for a temporary destination means something only at its broker. If the message has such a reply-to,
-/// the unused field `cluster` records that broker.
+/// A client's name for a temporary destination means something only at its broker. If the message
+/// has such a reply-to, the unused field `cluster` records that broker.
 pub fn store_fields(
     message: &Message<'_>,
     broker: BrokerId,
@@ -178,10 +192,8 @@ pub fn store_fields(
         .reply_to
         .is_some_and(|reply_to| is_temporary(reply_to.kind))
     {
-        let (home, mut buffer) = (
-            format!("{:032x}", u128::from_be_bytes(broker.0)),
-            Vec::new(),
-        );
+        let home = format!("{:032x}", u128::from_be_bytes(broker.0));
+        let mut buffer = Vec::new();
         let cluster = Array::new(
             &mut buffer,
             [wire::BrokerId {
@@ -196,6 +208,7 @@ pub fn store_fields(
     } else {
         message.store_fields(out);
     }
+
     check_fields_length(out.len() - start)
 }
 
@@ -210,22 +223,27 @@ fn check_fields_length(bytes: usize) -> Result<(), Error> {
 
 /// Returns the broker's name for a stored message's reply-to, if that is temporary.
 pub(crate) fn temporary_reply_to(message: &Message<'_>) -> Option<QueueName> {
-    let home = u128::from_str_radix(&message.cluster?.iter().next()?.value.to_str(), 16).ok()?;
+    // `store_fields` has recorded the home broker in this field.
+    let home = message.cluster?.iter().next()?;
+    let home = u128::from_str_radix(&home.value.to_str(), 16).ok()?;
     temporary_name(message.reply_to?, BrokerId(home.to_be_bytes()))
 }
 
-/// Returns the broker's name for a destination that a client of `home` has named, if that is temporary.
+/// Returns the broker's name for a destination that a client of `home` has named, if that is
+/// temporary.
 pub fn temporary_name(destination: Destination<'_>, home: BrokerId) -> Option<QueueName> {
-    let name = is_temporary(destination.kind).then(|| destination.name.to_str())?;
+    if !is_temporary(destination.kind) {
+        return None;
+    }
+
+    let name = destination.name.to_str();
     if Temporary::parse(&name).is_some() {
         return QueueName::new(&name).ok();
     }
+
     let nonce = u128::from_be_bytes(DuplicateId::of(name.as_bytes()).0);
-    Some(Temporary::name(
-        destination.kind == DestinationKind::TempTopic,
-        home,
-        nonce,
-    ))
+    let is_topic = destination.kind == DestinationKind::TempTopic;
+    Some(Temporary::name(is_topic, home, nonce))
 }
 
 fn is_temporary(kind: DestinationKind) -> bool {

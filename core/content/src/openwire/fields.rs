@@ -6,7 +6,8 @@ use packhorse_openwire::{Map, Message, Primitive, Text};
 use packhorse_selector::{Field, Value};
 
 pub(crate) struct MessageFields<'a> {
-    /// Decoded again for each header, because most selectors read only properties and a decoded message is large.
+    /// Decoded again for each header, because most selectors read only properties and a decoded
+    /// message is large.
     start: &'a [u8],
     properties: Map<'a>,
 }
@@ -21,12 +22,11 @@ impl<'a> MessageFields<'a> {
 
     /// Returns the destination, unless it is temporary or the message names an earlier one.
     pub(crate) fn destination(&self) -> Option<Target<'a>> {
-        target(
-            Message::from_stored(self.start)
-                .ok()
-                .filter(|message| message.original_destination.is_none())?
-                .destination,
-        )
+        let message = Message::from_stored(self.start).ok()?;
+        if message.original_destination.is_some() {
+            return None;
+        }
+        target(message.destination)
     }
 
     fn property(&self, name: &str) -> Value<'a> {
@@ -35,9 +35,8 @@ impl<'a> MessageFields<'a> {
             Some(Primitive::Boolean(value)) => Value::Bool(value),
             Some(Primitive::Float(number)) => Value::Float(number),
             Some(Primitive::Double(number)) => Value::Double(number),
-            Some(value) => value
-                .as_integer()
-                .map_or_else(|| Value::Text(values::display(value)), Value::Integer),
+            Some(value) if let Some(number) = value.as_integer() => Value::Integer(number),
+            Some(value) => Value::Text(values::display(value)),
         }
     }
 
@@ -45,25 +44,28 @@ impl<'a> MessageFields<'a> {
         Message::from_stored(self.start).map_or(Value::Null, read)
     }
 
-    /// Returns what the content says. It is null for the fields that come from elsewhere.
+    /// Returns a field of the content. Fields that come from the head or the queue are null.
     pub(crate) fn get(&self, field: Field<'_>) -> Value<'a> {
         match field {
             Field::Property(name) => self.property(name),
-            Field::MessageId => self.header(|m| displayed(m.message_id)),
-            Field::CorrelationId => self.header(|m| text(m.correlation_id)),
-            Field::Timestamp => self.header(|m| Value::Integer(m.timestamp)),
-            Field::DeliveryTime => self.header(|m| Value::Integer(delivery_time(&m))),
-            Field::Type => self.header(|m| text(m.jms_type)),
-            Field::Expiration => self.header(|m| Value::Integer(m.expiration)),
-            Field::Destination => {
-                self.header(|m| displayed(m.original_destination.unwrap_or(m.destination)))
+            Field::MessageId => self.header(|message| displayed(message.message_id)),
+            Field::CorrelationId => self.header(|message| text(message.correlation_id)),
+            Field::Timestamp => self.header(|message| Value::Integer(message.timestamp)),
+            Field::DeliveryTime => self.header(|message| Value::Integer(delivery_time(&message))),
+            Field::Type => self.header(|message| text(message.jms_type)),
+            Field::Expiration => self.header(|message| Value::Integer(message.expiration)),
+            Field::Destination => self.header(|message| {
+                displayed(message.original_destination.unwrap_or(message.destination))
+            }),
+            Field::ReplyTo => {
+                self.header(|message| message.reply_to.map_or(Value::Null, displayed))
             }
-            Field::ReplyTo => self.header(|m| m.reply_to.map_or(Value::Null, displayed)),
-            Field::GroupId => self.header(|m| text(m.group_id)),
-            Field::GroupSequence => self.header(|m| Value::Integer(m.group_sequence.into())),
-            Field::UserId => {
-                self.header(|m| text(user_id(&m).and_then(|id| Text::from_bytes(id).ok())))
+            Field::GroupId => self.header(|message| text(message.group_id)),
+            Field::GroupSequence => {
+                self.header(|message| Value::Integer(message.group_sequence.into()))
             }
+            Field::UserId => self
+                .header(|message| text(user_id(&message).and_then(|id| Text::from_bytes(id).ok()))),
             Field::DeliveryMode | Field::Priority | Field::Redelivered | Field::DeliveryCount => {
                 Value::Null
             }

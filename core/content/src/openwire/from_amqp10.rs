@@ -29,57 +29,61 @@ pub(super) struct Buffers {
     pub(super) body: Vec<u8>,
 }
 
+/// Converts a message, given all of its content. The result borrows from the content and from
+/// `buffers`.
 pub(super) fn convert<'a>(
     source: &Source<'a>,
     content: &'a [u8],
-    to: &'a mut Buffers,
+    buffers: &'a mut Buffers,
 ) -> Result<Message<'a>, Error> {
-    let (head, view) = (source.head, parse(source.head.message_format, content)?);
+    let head = source.head;
+    let view = parse(head.message_format, content)?;
     let fields = view.properties();
+
     let id = fields
         .message_id
-        .map(|id| keep(&mut to.message_id, &jms_message_id(id)));
-    let generated = derived::generated_id(source.broker, source.entry, head, &mut to.producer);
+        .map(|id| copy_into(&mut buffers.message_id, &jms_message_id(id)));
+    let generated = derived::generated_id(source.broker, source.entry, head, &mut buffers.producer);
     let message_id = MessageId {
-        text_view: field("message-id", id)?,
+        text_view: checked_field("message-id", id)?,
         ..generated
     };
     let correlation_id = fields
         .correlation_id
-        .map(|id| keep(&mut to.correlation_id, &jms_correlation_id(id)));
+        .map(|id| copy_into(&mut buffers.correlation_id, &jms_correlation_id(id)));
+
     let address = |address: Option<&str>, annotation, buffer| {
-        let hint = annotated(&view, annotation, &DESTINATION_KINDS);
+        let hint = annotated_kind(&view, annotation, &DESTINATION_KINDS);
         address
             .filter(|text| !text.is_empty())
             .map(|text| destination(text, hint, source.broker, buffer))
             .transpose()
     };
-    let (kind, content) = body(&view, source.strings, &mut to.body);
+    let (kind, content) = body(&view, source.strings, &mut buffers.body);
+    let user_id = fields
+        .user_id
+        .and_then(|id| str::from_utf8(id).ok())
+        .filter(|id| !id.is_empty());
+
     Ok(Message {
         kind,
         content,
         message_id,
         producer_id: message_id.producer_id,
-        destination: address(fields.to, DESTINATION_TYPE, &mut to.to)
+        destination: address(fields.to, DESTINATION_TYPE, &mut buffers.to)
             .unwrap_or(None)
             .unwrap_or(source.destination),
-        reply_to: address(fields.reply_to, REPLY_TO_TYPE, &mut to.reply_to)?,
-        correlation_id: field("correlation-id", correlation_id)?,
-        jms_type: field("subject", fields.subject)?,
-        user_id: field(
-            "user-id",
-            fields
-                .user_id
-                .and_then(|id| str::from_utf8(id).ok())
-                .filter(|id| !id.is_empty()),
-        )?,
-        group_id: field("group-id", fields.group_id)?,
+        reply_to: address(fields.reply_to, REPLY_TO_TYPE, &mut buffers.reply_to)?,
+        correlation_id: checked_field("correlation-id", correlation_id)?,
+        jms_type: checked_field("subject", fields.subject)?,
+        user_id: checked_field("user-id", user_id)?,
+        group_id: checked_field("group-id", fields.group_id)?,
         group_sequence: fields.group_sequence.unwrap_or(0).cast_signed(),
         persistent: head.persistent() || head.flags.has(HeadFlags::DURABLE_SAID),
         priority: head.shown_priority().min(9).cast_signed(),
         expiration: fields.absolute_expiry_time.unwrap_or(0).max(0),
         timestamp: fields.creation_time.unwrap_or(0),
-        marshalled_properties: properties(&view, source.strings, &mut to.properties)?,
+        marshalled_properties: properties(&view, source.strings, &mut buffers.properties)?,
         ..Message::default()
     })
 }
@@ -95,12 +99,13 @@ fn parse(message_format: u32, content: &[u8]) -> Result<MessageView<'_>, Error> 
     }
 }
 
-fn keep<'a>(buffer: &'a mut String, text: &str) -> &'a str {
+fn copy_into<'a>(buffer: &'a mut String, text: &str) -> &'a str {
     text.clone_into(buffer);
     buffer
 }
 
-fn field<'a>(name: &str, value: Option<&'a str>) -> Result<Option<Text<'a>>, Error> {
+/// Converts the text of a field. Fails if it is too long for OpenWire.
+fn checked_field<'a>(name: &str, value: Option<&'a str>) -> Result<Option<Text<'a>>, Error> {
     match value {
         Some(text) if !Text::from(text).fits_field() => Err(invalid(format!(
             "a {name} of {} bytes exceeds OpenWire's limit of {}",
@@ -111,14 +116,14 @@ fn field<'a>(name: &str, value: Option<&'a str>) -> Result<Option<Text<'a>>, Err
     }
 }
 
-fn annotated<T: Copy>(view: &MessageView<'_>, annotation: &str, kinds: &[T]) -> Option<T> {
-    kinds
-        .get(usize::try_from(view.message_annotation(annotation)?.as_integer()?).ok()?)
-        .copied()
+/// Returns the item of `kinds` whose index is the annotation's value.
+fn annotated_kind<T: Copy>(view: &MessageView<'_>, annotation: &str, kinds: &[T]) -> Option<T> {
+    let code = view.message_annotation(annotation)?.as_integer()?;
+    kinds.get(usize::try_from(code).ok()?).copied()
 }
 
-/// Converts an address. Another broker's temporary destination becomes an ordinary one, because a client refuses to
-/// send to a temporary destination that its own broker has not announced.
+/// Converts an address. Another broker's temporary destination becomes an ordinary one, because a
+/// client refuses to send to a temporary destination that its own broker has not announced.
 pub(super) fn destination<'a>(
     address: &str,
     hint: Option<DestinationKind>,
@@ -126,47 +131,56 @@ pub(super) fn destination<'a>(
     buffer: &'a mut String,
 ) -> Result<Destination<'a>, Error> {
     let parsed = Address::parse(address).ok();
-    let name = keep(
-        buffer,
-        parsed
-            .as_ref()
-            .map_or(address, |parsed| parsed.name().as_str()),
-    );
+    let name = parsed
+        .as_ref()
+        .map_or(address, |parsed| parsed.name().as_str());
+    let name = copy_into(buffer, name);
+
     let says_topic =
         matches!(parsed, Some(Address::Topic(_))) || hint == Some(DestinationKind::Topic);
-    let kind = match Temporary::parse(name)
-        .map_or((says_topic, false), |t| (t.is_topic, t.home == broker))
-    {
-        (false, false) => DestinationKind::Queue,
-        (true, false) => DestinationKind::Topic,
-        (false, true) => DestinationKind::TempQueue,
-        (true, true) => DestinationKind::TempTopic,
+    let kind = match Temporary::parse(name) {
+        Some(temporary) if temporary.home == broker && temporary.is_topic => {
+            DestinationKind::TempTopic
+        }
+        Some(temporary) if temporary.home == broker => DestinationKind::TempQueue,
+        Some(temporary) if temporary.is_topic => DestinationKind::Topic,
+        None if says_topic => DestinationKind::Topic,
+        _ => DestinationKind::Queue,
     };
+
     let destination = Destination {
         kind,
-        name: field("reply-to", Some(name))?.unwrap_or_default(),
+        name: checked_field("reply-to", Some(name))?.unwrap_or_default(),
     };
-    check_destination(destination).map(|()| destination)
+    check_destination(destination)?;
+    Ok(destination)
 }
 
+/// Returns the application properties and the content type as an OpenWire map, if there are any.
 fn properties<'a>(
     view: &MessageView<'_>,
     strings: Strings,
     out: &'a mut Vec<u8>,
 ) -> Result<Option<&'a [u8]>, Error> {
     let map = view.application_properties().unwrap_or_default();
-    let content_type = shown_content_type(view).filter(|_| map.get(CONTENT_TYPE).is_none());
+    let mut content_type = shown_content_type(view);
+    if content_type.is_some() && map.get(CONTENT_TYPE).is_some() {
+        content_type = None;
+    }
     if map.is_empty() && content_type.is_none() {
         return Ok(None);
     }
+
     out.clear();
     let mut writer = MapWriter::new(out);
     if let Some(text) = content_type {
         writer.put(CONTENT_TYPE, Primitive::String(text.into()));
     }
+
     for (name, value) in map.iter() {
         // An OpenWire consumer would take this property for the user id, which the broker checks.
-        if let Some(name) = field("property name", name.as_text())?.filter(|name| *name != USER_ID)
+        if let Some(name) =
+            checked_field("property name", name.as_text())?.filter(|name| *name != USER_ID)
         {
             strings.put(
                 &mut writer,
@@ -180,7 +194,7 @@ fn properties<'a>(
 
 /// Returns the JMS type that the producer has stated.
 pub(crate) fn stated_kind(view: &MessageView<'_>) -> Option<MessageKind> {
-    annotated(view, MESSAGE_TYPE, &MESSAGE_KINDS)
+    annotated_kind(view, MESSAGE_TYPE, &MESSAGE_KINDS)
 }
 
 /// Returns the JMS type for a body of bytes.
@@ -198,7 +212,10 @@ fn body<'a>(
     strings: Strings,
     out: &'a mut Vec<u8>,
 ) -> (MessageKind, Option<&'a [u8]>) {
-    let (hint, binary) = (stated_kind(view), binary_kind(view));
+    let hint = stated_kind(view);
+    let binary = binary_kind(view);
+
+    // `kind` is `None` if the conversion into `out` has failed.
     out.clear();
     let (kind, encoded) = match view.body().next() {
         None => return (hint.unwrap_or_default(), None),
@@ -213,39 +230,36 @@ fn body<'a>(
             _ => (None, value.as_bytes()),
         },
         Some(BodySection::Sequence(_)) => {
-            let lists = view.body().filter_map(|s| {
-                if let BodySection::Sequence(list) = s {
-                    Some(list)
-                } else {
-                    None
-                }
+            let lists = view.body().filter_map(|section| match section {
+                BodySection::Sequence(list) => Some(list),
+                _ => None,
             });
-            (
-                put_stream(out, lists.flat_map(|list| list.iter())),
-                &view.bytes()[view.layout().body_start()..],
-            )
+            let kind = put_stream(out, lists.flat_map(|list| list.iter()));
+            (kind, &view.bytes()[view.layout().body_start()..])
         }
         Some(BodySection::Data(bytes)) if view.body().nth(1).is_none() => {
-            match (hint == Some(MessageKind::Text)).then(|| str::from_utf8(bytes)) {
-                Some(Ok(text)) => (Some(put_text(out, text)), bytes),
-                _ => return (binary, Some(bytes)),
+            if hint == Some(MessageKind::Text)
+                && let Ok(text) = str::from_utf8(bytes)
+            {
+                (Some(put_text(out, text)), bytes)
+            } else {
+                return (binary, Some(bytes));
             }
         }
         Some(BodySection::Data(_)) => {
-            let parts = view.body().filter_map(|s| {
-                if let BodySection::Data(bytes) = s {
-                    Some(bytes)
-                } else {
-                    None
+            for section in view.body() {
+                if let BodySection::Data(part) = section {
+                    out.extend_from_slice(part);
                 }
-            });
-            parts.for_each(|part| out.extend_from_slice(part));
+            }
             return (binary, Some(out));
         }
     };
-    kind.map_or((MessageKind::Bytes, Some(encoded)), |kind| {
-        (kind, Some(&out[..]))
-    })
+
+    match kind {
+        Some(kind) => (kind, Some(&out[..])),
+        None => (MessageKind::Bytes, Some(encoded)),
+    }
 }
 
 fn put_text(out: &mut Vec<u8>, text: &str) -> MessageKind {
@@ -266,27 +280,29 @@ fn put_stream<'v>(
 fn put_map(out: &mut Vec<u8>, map: codec::Map<'_>, strings: Strings) -> Option<MessageKind> {
     let mut writer = MapWriter::new(out);
     for (key, value) in map.iter() {
-        strings.put(
-            &mut writer,
-            map_key(key)?,
-            map_value(value.data(), &mut Vec::new())?.as_primitive(),
-        );
+        let key = map_key(key)?;
+        let mut nested = Vec::new();
+        let value = map_value(value.data(), &mut nested)?;
+        strings.put(&mut writer, key, value.as_primitive());
     }
     Some(MessageKind::Map)
 }
 
-/// Appends a value of a stream message, or of a map message with such strings. Returns `None` if it does not fit there.
+/// Appends a value of a stream message, or of a map message if `in_map` has the encoding of its
+/// strings. Returns `None` if such a message cannot hold the value.
 pub(crate) fn put_body_value(
     out: &mut Vec<u8>,
     data: Data<'_>,
     in_map: Option<Strings>,
 ) -> Option<()> {
     let mut nested = Vec::new();
-    match if in_map.is_some() {
+    let value = if in_map.is_some() {
         map_value(data, &mut nested)?
     } else {
         values::body_scalar(data)?
-    } {
+    };
+
+    match value {
         Scalar::Text(text) if in_map == Some(Strings::Standard) => {
             Primitive::encode_utf8(&text, out)
         }

@@ -19,24 +19,32 @@ const MAX_IMPORTED_BYTES: usize = 64 << 20;
 const DATA_SECTION: &[u8] = b"\x00\x53\x75\xb0";
 
 impl StoredMessage<'_> {
-    /// Returns the message with content in the AMQP 1.0 format. If the body of an OpenWire message is incomplete or
-    /// cannot be converted, the result is incomplete, and has the stored bytes as the start of its body.
+    /// Returns the message with content in the AMQP 1.0 format. If the body of an OpenWire message
+    /// is incomplete or cannot be converted, the result is incomplete, and has the stored bytes as
+    /// the start of its body.
     pub fn as_amqp10(&self) -> Cow<'_, Self> {
         if self.head.format == ContentFormat::Amqp10 {
             return Cow::Borrowed(self);
         }
+
         let message = self
             .content
             .as_ref()
             .and_then(|content| Message::from_stored(content).ok());
-        let whole = message
-            .filter(|_| self.is_complete())
-            .and_then(|m| convert(&m, MAX_INFLATED_BYTES).ok()?);
+        let whole = match &message {
+            Some(message) if self.is_complete() => {
+                convert(message, MAX_INFLATED_BYTES).ok().flatten()
+            }
+            _ => None,
+        };
+
+        // A preview lacks its last byte, which marks the result as incomplete.
         let missing = u64::from(whole.is_none());
         let content = whole.or_else(|| preview(&message?));
         let bytes = content
             .as_ref()
             .map_or(self.bytes, |content| content.len() as u64 + missing);
+
         let head = Head {
             format: ContentFormat::Amqp10,
             ..self.head
@@ -51,11 +59,15 @@ impl StoredMessage<'_> {
 
     /// Returns the input for [`NewMessage::from_openwire`], if this is a complete OpenWire message.
     pub fn openwire(&self) -> Option<Vec<u8>> {
-        let is_whole = self.head.format == ContentFormat::OpenWire && self.is_complete();
-        let mut message = Message::from_stored(self.content.as_ref().filter(|_| is_whole)?).ok()?;
+        if self.head.format != ContentFormat::OpenWire || !self.is_complete() {
+            return None;
+        }
+
+        let mut message = Message::from_stored(self.content.as_ref()?).ok()?;
         if has_stale_expiry(&self.head) {
             message.expiration = 0;
         }
+
         let mut stored = Vec::new();
         message.store(&mut stored);
         Some(stored)
@@ -64,7 +76,7 @@ impl StoredMessage<'_> {
 
 /// Returns the converted fields, and a data section that lacks its last byte.
 fn preview(message: &Message<'_>) -> Option<Bytes> {
-    let (content, mut out) = (message.content.unwrap_or_default(), Vec::new());
+    let content = message.content.unwrap_or_default();
     let start = match message.kind {
         MessageKind::Blob => message.blob.url.unwrap_or_default().as_bytes(),
         MessageKind::Text if !message.compressed => {
@@ -72,13 +84,17 @@ fn preview(message: &Message<'_>) -> Option<Bytes> {
         }
         _ => content,
     };
+
     // The start of a text may end inside a character.
     let decoded =
         (0..4).find_map(|cut| Text::from_bytes(&start[..start.len().saturating_sub(cut)]).ok());
-    let text = decoded
-        .filter(|_| message.kind == MessageKind::Text)
-        .map(Text::to_str);
+    let text = match decoded {
+        Some(text) if message.kind == MessageKind::Text => Some(text.to_str()),
+        _ => None,
+    };
     let start = text.as_deref().map_or(start, str::as_bytes);
+
+    let mut out = Vec::new();
     put_fields(&mut out, message).ok()?;
     out.extend_from_slice(DATA_SECTION);
     out.extend_from_slice(&u32::try_from(start.len() + 1).ok()?.to_be_bytes());
@@ -92,22 +108,17 @@ impl NewMessage {
     /// # Errors
     /// Why a producer could not send it.
     pub fn from_openwire(stored: Vec<u8>) -> Result<NewMessage, String> {
-        let checked = Message::from_stored(&stored)
-            .map_err(Error::from)
-            .and_then(|message| {
-                check_fields_length(stored.len() - message.content.unwrap_or_default().len())?;
-                read(&message, 0, 0)
-            });
-        let Head {
-            format,
-            message_format,
-            ..
-        } = checked.map_err(|error| error.text)?;
-        let encoded = stored.into();
+        let check = || -> Result<Head, Error> {
+            let message = Message::from_stored(&stored)?;
+            check_fields_length(stored.len() - message.content.unwrap_or_default().len())?;
+            read(&message, 0, 0)
+        };
+        let head = check().map_err(|error| error.text)?;
+
         Ok(NewMessage {
-            encoded,
-            format,
-            message_format,
+            encoded: stored.into(),
+            format: head.format,
+            message_format: head.message_format,
             deliveries: 0,
             delay_ms: None,
             dead_letter: None,
@@ -119,7 +130,9 @@ impl NewMessage {
         let Some(message) = self.openwire() else {
             return Some(self.encoded.to_vec());
         };
-        let (head, mut out) = (super::head(&message, 0, 0), Vec::new());
+
+        let head = super::head(&message, 0, 0);
+        let mut out = Vec::new();
         Header {
             durable: Some(head.persistent()),
             priority: Some(head.shown_priority()),
@@ -131,8 +144,11 @@ impl NewMessage {
     }
 
     pub(crate) fn openwire(&self) -> Option<Message<'_>> {
-        Message::from_stored(&self.encoded)
-            .ok()
-            .filter(|_| self.format == ContentFormat::OpenWire)
+        let message = Message::from_stored(&self.encoded).ok()?;
+        if self.format == ContentFormat::OpenWire {
+            Some(message)
+        } else {
+            None
+        }
     }
 }

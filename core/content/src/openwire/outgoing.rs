@@ -11,7 +11,7 @@ use packhorse_openwire::{Destination, DestinationKind, Map, MapWriter, Message, 
 /// A larger buffer is freed at the next delivery.
 const KEPT_BYTES: usize = 256 << 10;
 
-/// What a delivery is made from, beside the content.
+/// The state of a delivery from which an OpenWire message is made, in addition to the content.
 #[derive(Clone, Copy, Debug)]
 pub struct Source<'a> {
     /// The message's head.
@@ -40,7 +40,8 @@ pub struct Scratch {
     properties: Vec<u8>,
 }
 
-/// Returns the message to dispatch, given all of its content. The caller sets the counters of the delivery.
+/// Returns the message to dispatch, given all of its content. The caller sets the counters of the
+/// delivery.
 pub fn outgoing<'a>(
     source: &Source<'a>,
     content: &'a [u8],
@@ -49,10 +50,13 @@ pub fn outgoing<'a>(
     if scratch.converted.body.capacity() > KEPT_BYTES {
         *scratch = Scratch::default();
     }
+
     let mut message = match source.head.format {
         ContentFormat::OpenWire => Message::from_stored(content)?,
         ContentFormat::Amqp10 => from_amqp10::convert(source, content, &mut scratch.converted)?,
     };
+
+    // Another broker's temporary destination goes out under that broker's name for it.
     if let Some(name) = temporary_reply_to(&message)
         && Temporary::parse(name.as_str()).is_some_and(|temporary| temporary.home != source.broker)
     {
@@ -63,11 +67,12 @@ pub fn outgoing<'a>(
             &mut scratch.reply_to,
         )?);
     }
+
     message.cluster = None;
     message.broker_out_time = source.wall_ms;
-    message.broker_in_time = source
-        .wall_ms
-        .saturating_sub_unsigned(source.broker_ms.saturating_sub(source.head.arrived_ms));
+    let age_ms = source.broker_ms.saturating_sub(source.head.arrived_ms);
+    message.broker_in_time = source.wall_ms.saturating_sub_unsigned(age_ms);
+
     let letter = source
         .overlay
         .and_then(|overlay| overlay.dead_letter.as_deref());
@@ -75,7 +80,11 @@ pub fn outgoing<'a>(
         message.destination = destination(topic);
     }
     set_destination(&mut message, source.destination, letter);
-    let (needs_job_id, is_misread) = examine_properties(&message, source.strings);
+
+    let PropertyChanges {
+        needs_job_id,
+        is_misread,
+    } = examine_properties(&message, source.strings);
     if letter.is_some() || needs_job_id || is_misread {
         let properties = with_history(
             &message,
@@ -86,12 +95,17 @@ pub fn outgoing<'a>(
         )?;
         message.marshalled_properties = Some(properties);
     }
+
     let wall_offset_ms = source.wall_ms.saturating_sub_unsigned(source.broker_ms);
     message.expiration = derived::expiration(source.head, message.expiration, wall_offset_ms);
     Ok(message)
 }
 
-/// The client detects duplicates per destination, so the copies of a message in two queues must each name their own.
+/// Makes the consumed destination the message's own, and keeps an earlier one as its original
+/// destination.
+///
+/// The client detects duplicates per destination, so the copies of a message in two queues must
+/// each name their own.
 fn set_destination<'a>(
     message: &mut Message<'a>,
     consumed: Destination<'a>,
@@ -104,16 +118,24 @@ fn set_destination<'a>(
             .split('.')
             .any(|segment| matches!(segment, "*" | ">"))
     };
+
     if consumed.kind == DestinationKind::Topic && message.destination != consumed && is_wildcard() {
         message.destination.kind = DestinationKind::Topic;
         return;
     }
-    let sent_to = Some(std::mem::replace(&mut message.destination, consumed))
-        .filter(|to| to.name != consumed.name);
+
+    let stated = std::mem::replace(&mut message.destination, consumed);
+    let sent_to = if stated.name == consumed.name {
+        None
+    } else {
+        Some(stated)
+    };
+    let was_temporary = sent_to.is_some_and(|to| is_temporary(to.kind));
     let earlier = match letter {
-        Some(letter) if !sent_to.is_some_and(|to| is_temporary(to.kind)) => Some(destination(
-            derived::sent_to(letter.address.as_str(), sent_to.and_then(target)),
-        )),
+        Some(letter) if !was_temporary => {
+            let origin = derived::sent_to(letter.address.as_str(), sent_to.and_then(target));
+            Some(destination(origin))
+        }
         _ => sent_to,
     };
     let earlier = earlier.filter(|earlier| check_destination(*earlier).is_ok());
@@ -131,19 +153,31 @@ fn destination(Target { name, is_topic }: Target<'_>) -> Destination<'_> {
     }
 }
 
-/// Returns whether the properties need a job id, and whether the client would misread one of their strings.
-fn examine_properties(message: &Message<'_>, strings: Strings) -> (bool, bool) {
-    let (properties, mut is_scheduled, mut is_misread) =
-        (message.properties().unwrap_or_default(), false, false);
+/// The reasons to write the properties of a message anew.
+struct PropertyChanges {
+    /// See [`needs_job_id`].
+    needs_job_id: bool,
+    /// The client would misread one of the strings.
+    is_misread: bool,
+}
+
+fn examine_properties(message: &Message<'_>, strings: Strings) -> PropertyChanges {
+    let properties = message.properties().unwrap_or_default();
+    let mut is_scheduled = false;
+    let mut is_misread = false;
     for (name, value) in properties.iter() {
         is_scheduled |= name.as_bytes() == schedule::DELAY.as_bytes();
         is_misread |= strings.misreads(value);
     }
-    (is_scheduled && needs_job_id(properties), is_misread)
+
+    PropertyChanges {
+        needs_job_id: is_scheduled && needs_job_id(properties),
+        is_misread,
+    }
 }
 
-/// Returns whether forwarding the message would delay it again. Its head cannot tell, because a queue clears the delay
-/// when that ends.
+/// Returns whether forwarding the message would delay it again. Its head cannot tell, because a
+/// queue clears the delay when that ends.
 pub(super) fn needs_job_id(properties: Map<'_>) -> bool {
     let has = |name| {
         properties
@@ -153,8 +187,8 @@ pub(super) fn needs_job_id(properties: Map<'_>) -> bool {
     has(schedule::DELAY) && !has(schedule::JOB_ID)
 }
 
-/// Returns the properties in the client's encoding, with those that Classic adds to dead letters and to scheduled
-/// messages.
+/// Returns the properties in the client's encoding, with those that Classic adds to dead letters
+/// and to scheduled messages.
 #[cold]
 fn with_history<'a>(
     message: &Message<'_>,
@@ -172,6 +206,7 @@ fn with_history<'a>(
             _ => strings.put(&mut properties, name, value),
         }
     }
+
     if let Some(letter) = letter {
         strings.put(
             &mut properties,

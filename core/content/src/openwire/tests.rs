@@ -1,4 +1,5 @@
-//! The cases of conversion that JMS clients cannot produce or observe. `testing/interop` has the others.
+//! The cases of conversion that JMS clients cannot produce or observe. `testing/interop` has the
+//! others.
 
 use super::*;
 use crate as content;
@@ -47,19 +48,16 @@ fn written(write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 }
 
 fn stored(message: Message<'_>) -> Vec<u8> {
-    [
-        &written(|out| store_fields(&message, HOME, out).unwrap()),
-        message.content.unwrap_or_default(),
-    ]
-    .concat()
+    let fields = written(|out| store_fields(&message, HOME, out).unwrap());
+    [&fields, message.content.unwrap_or_default()].concat()
 }
 
 fn map(entries: &[(&str, Primitive<'_>)]) -> Vec<u8> {
     written(|out| {
         let mut map = MapWriter::new(out);
-        entries
-            .iter()
-            .for_each(|(key, value)| map.put(*key, *value));
+        for (key, value) in entries {
+            map.put(*key, *value);
+        }
     })
 }
 
@@ -72,12 +70,8 @@ fn with_properties(map: &[u8]) -> Message<'_> {
 }
 
 fn from_amqp<T>(content: &[u8], read: impl FnOnce(Message<'_>) -> T) -> Result<T, Error> {
-    outgoing(
-        &source(&amqp10::opaque_head(0, true, 0)),
-        content,
-        &mut Scratch::default(),
-    )
-    .map(read)
+    let head = amqp10::opaque_head(0, true, 0);
+    outgoing(&source(&head), content, &mut Scratch::default()).map(read)
 }
 
 #[test]
@@ -94,8 +88,10 @@ fn the_stored_form_of_the_first_release_is_readable() {
         &[0; 37],
         b"\0\0\0\x02hi",
     ];
+
     let converted = to_amqp10(&parts.concat()).unwrap();
     let view = MessageView::parse(&converted, &Limits::default()).unwrap();
+
     assert_eq!(
         (view.properties().message_id, view.properties().to),
         (Some(MessageId::String("ID:c:0:0:0")), Some("q"))
@@ -118,10 +114,14 @@ fn selectors_need_only_what_precedes_the_body() {
         group_id: Some("g".into()),
         ..with_properties(&properties)
     };
-    let (head, content) = (read(&message, 0, 0).unwrap(), stored(message));
-    let (start, whole) = (&content[..content.len() - 100], content.len() as u64);
+    let head = read(&message, 0, 0).unwrap();
+    let content = stored(message);
+    let start = &content[..content.len() - 100];
+    let whole = content.len() as u64;
+
     assert_eq!(content::fields_length(&content), Some(start.len()));
     assert_eq!(content::fields_length(&start[..start.len() - 1]), None);
+
     let selector = Selector::parse(
         "size = 3 AND JMSXGroupID = 'g' AND JMSXDeliveryCount = 3 AND other IS NULL",
     )
@@ -129,6 +129,7 @@ fn selectors_need_only_what_precedes_the_body() {
     assert!(
         selector.matches(&content::MessageFields::new(&head, start, whole).with_history(2, None))
     );
+
     assert!(head.flags.has(HeadFlags::GROUPED));
     assert_eq!(
         content::stored_user_id(&head, start, whole),
@@ -141,13 +142,12 @@ fn a_delay_is_a_number_or_a_string_and_applies_once() {
     let due = |entries: &[_]| {
         read(&with_properties(&map(entries)), 0, 0)
             .map(|head| head.due_ms())
-            .map_err(|e| e.text)
+            .map_err(|error| error.text)
     };
-    let [number, text, word] = [
-        Primitive::Int(50),
-        Primitive::String(" 50".into()),
-        Primitive::String("soon".into()),
-    ];
+    let number = Primitive::Int(50);
+    let text = Primitive::String(" 50".into());
+    let word = Primitive::String("soon".into());
+
     assert_eq!(
         [number, text].map(|delay| due(&[(schedule::DELAY, delay)])),
         [Ok(Some(51)), Ok(Some(51))]
@@ -161,6 +161,7 @@ fn a_delay_is_a_number_or_a_string_and_applies_once() {
             .unwrap_err()
             .contains("soon")
     );
+
     for name in [
         "AMQ_SCHEDULED_PERIOD",
         "AMQ_SCHEDULED_REPEAT",
@@ -174,19 +175,13 @@ fn a_delay_is_a_number_or_a_string_and_applies_once() {
 fn fields_that_would_harm_consumers_are_refused() {
     assert!(read(&with_properties(b"\0\0\0\x01"), 0, 0).is_err());
     for name in [" ", "a,topic://", "a?b=%"] {
-        assert!(
-            read(
-                &Message {
-                    reply_to: Some(queue(name)),
-                    ..Message::default()
-                },
-                0,
-                0
-            )
-            .is_err(),
-            "{name}"
-        );
+        let message = Message {
+            reply_to: Some(queue(name)),
+            ..Message::default()
+        };
+        assert!(read(&message, 0, 0).is_err(), "{name}");
     }
+
     let large = map(&[("large", Primitive::Bytes(&vec![0; 1 << 20]))]);
     assert!(
         store_fields(&with_properties(&large), HOME, &mut Vec::new())
@@ -199,14 +194,12 @@ fn fields_that_would_harm_consumers_are_refused() {
 #[test]
 fn a_reply_has_the_requests_id_with_its_type() {
     let strings = ["plain", "ID:jms", "ID:AMQP_ULONG:1"].map(MessageId::String);
-    for id in [
+    let typed = [
         MessageId::Ulong(7),
         MessageId::Uuid([0xab; 16]),
         MessageId::Binary(b"\0\xff"),
-    ]
-    .into_iter()
-    .chain(strings)
-    {
+    ];
+    for id in typed.into_iter().chain(strings) {
         let request = written(|out| {
             Properties {
                 message_id: Some(id),
@@ -231,10 +224,8 @@ fn a_reply_has_the_requests_id_with_its_type() {
 #[test]
 fn generated_ids_are_stable_distinct_and_short() {
     let id = |sequence, arrived_ms| {
-        let (head, mut scratch) = (
-            amqp10::opaque_head(0, false, arrived_ms),
-            Scratch::default(),
-        );
+        let head = amqp10::opaque_head(0, false, arrived_ms);
+        let mut scratch = Scratch::default();
         let source = Source {
             entry: EntryKey {
                 queue: QueueId(1),
@@ -246,6 +237,7 @@ fn generated_ids_are_stable_distinct_and_short() {
         assert!(id.producer_sequence_id < 1 << 31);
         id.to_string()
     };
+
     assert_eq!(id(1, 0), id(1, 0));
     assert!(![id(2, 0), id(1 + (1 << 31), 0), id(1, 1)].contains(&id(1, 0)));
 }
@@ -260,17 +252,17 @@ fn a_temporary_reply_to_names_its_home_at_other_brokers() {
         reply_to: Some(reply_to),
         ..Message::default()
     };
-    let (head, content, name) = (
-        head(&message, 0, 0),
-        stored(message),
-        temporary_name(reply_to, HOME).unwrap(),
-    );
+    let head = head(&message, 0, 0);
+    let content = stored(message);
+    let name = temporary_name(reply_to, HOME).unwrap();
+
     assert_eq!(
         MessageView::stored(&to_amqp10(&content).unwrap())
             .properties()
             .reply_to,
         Some(name.as_str())
     );
+
     for (broker, expected) in [(HOME, reply_to), (BrokerId([2; 16]), queue(name.as_str()))] {
         let source = Source {
             broker,
@@ -295,19 +287,16 @@ fn a_dead_letter_has_its_cause_and_origin_and_no_expiration() {
         expiration: 500,
         ..with_properties(&properties)
     };
-    let (head, content, mut scratch) = (
-        Head {
-            ttl_ms: 0,
-            ..head(&message, 0, 0)
-        },
-        stored(message),
-        Scratch::default(),
-    );
-    let (reason, address) = (Reason::Expired, QueueName::new("orders").unwrap());
+    let head = Head {
+        ttl_ms: 0,
+        ..head(&message, 0, 0)
+    };
+    let content = stored(message);
+
     let letter = DeadLetter {
-        reason,
+        reason: Reason::Expired,
         detail: String::new(),
-        address,
+        address: QueueName::new("orders").unwrap(),
         sequence: 0,
         deliveries: 0,
         leaving: false,
@@ -316,15 +305,14 @@ fn a_dead_letter_has_its_cause_and_origin_and_no_expiration() {
         dead_letter: Some(Box::new(letter)),
         ..Overlay::default()
     };
-    let sent = outgoing(
-        &Source {
-            overlay: Some(&overlay),
-            ..source(&head)
-        },
-        &content,
-        &mut scratch,
-    )
-    .unwrap();
+
+    let source = Source {
+        overlay: Some(&overlay),
+        ..source(&head)
+    };
+    let mut scratch = Scratch::default();
+    let sent = outgoing(&source, &content, &mut scratch).unwrap();
+
     assert_eq!(
         (sent.destination, sent.original_destination, sent.expiration),
         (queue("here"), Some(queue("orders")), 0)
@@ -366,19 +354,25 @@ fn unsigned_properties_widen_and_other_types_become_strings() {
 
 #[test]
 fn other_amqp_bodies_become_bytes() {
-    let body =
-        |content: Vec<u8>| from_amqp(&content, |m| (m.kind, m.content.unwrap().to_vec())).unwrap();
+    let body = |content: Vec<u8>| {
+        from_amqp(&content, |message| {
+            (message.kind, message.content.unwrap().to_vec())
+        })
+        .unwrap()
+    };
     let numeric_key = written(|out| {
         ValueWriter::map(out, |map| {
             (1..=2).for_each(|n| codec::put_int(map.next(), n))
         })
     });
+
     for value in [written(|out| codec::put_int(out, 7)), numeric_key] {
         assert_eq!(
             body(written(|out| write_value(out, |out| out.extend(&value)))),
             (MessageKind::Bytes, value)
         );
     }
+
     assert_eq!(
         body(written(|out| write_data(out, b"ab")).repeat(2)),
         (MessageKind::Bytes, b"abab".to_vec())
@@ -397,6 +391,7 @@ fn nested_maps_convert_in_both_directions() {
         content: Some(&outer),
         ..with_properties(&outer)
     }));
+
     from_amqp(&converted.unwrap(), |message| {
         assert_eq!(
             (message.kind, message.content),
@@ -426,6 +421,7 @@ fn what_the_other_protocol_cannot_carry_is_an_error() {
             .text
             .contains("subject of 70000 bytes")
     );
+
     assert!(
         outgoing(
             &source(&amqp10::opaque_head(9, true, 0)),
@@ -434,6 +430,7 @@ fn what_the_other_protocol_cannot_carry_is_an_error() {
         )
         .is_err()
     );
+
     for kind in [
         MessageKind::Blob,
         MessageKind::Text,

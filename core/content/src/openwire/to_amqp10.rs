@@ -1,4 +1,5 @@
-//! Converts a stored OpenWire message to the AMQP 1.0 message that a Qpid JMS producer would have sent.
+//! Converts a stored OpenWire message to the AMQP 1.0 message that a Qpid JMS producer would have
+//! sent.
 
 use super::mapping::*;
 use super::outgoing::needs_job_id;
@@ -39,6 +40,7 @@ pub(crate) fn blob_error() -> Error {
     invalid("only OpenWire consumers can receive a blob message".into())
 }
 
+/// Converts a whole message. Returns `None` if its body inflates to more than `max_inflated_bytes`.
 pub(super) fn convert(
     message: &Message<'_>,
     max_inflated_bytes: usize,
@@ -48,6 +50,7 @@ pub(super) fn convert(
         Err(packhorse_openwire::Error::InflatedTooLarge(_)) => return Ok(None),
         body => body?,
     };
+
     let mut out = Vec::with_capacity(message.window_size() as usize);
     put_fields(&mut out, message)?;
     match body {
@@ -60,15 +63,19 @@ pub(super) fn convert(
             });
         }
         Body::Map(map) => write_value(&mut out, |out| put_amqp10(out, Primitive::Map(map))),
-        Body::Stream(list) => write_sequence(&mut out, |to| {
-            list.iter().for_each(|item| put_amqp10(to.next(), item))
+        Body::Stream(list) => write_sequence(&mut out, |writer| {
+            for item in list.iter() {
+                put_amqp10(writer.next(), item);
+            }
         }),
         Body::Blob(_) => return Err(blob_error()),
     }
+
     checked(out).map(Some)
 }
 
-/// Readers of stored AMQP content rely on the checks that it passed on arrival, such as unique keys.
+/// Validates converted content. Its readers rely on the checks that AMQP content passes on arrival,
+/// such as unique keys.
 fn checked(out: Vec<u8>) -> Result<Bytes, Error> {
     MessageView::parse(&out, &Limits::default())
         .map_err(|error| invalid(format!("the message is not valid in AMQP 1.0: {error}")))?;
@@ -77,7 +84,9 @@ fn checked(out: Vec<u8>) -> Result<Bytes, Error> {
 
 /// Appends the sections that precede the body.
 pub(super) fn put_fields(out: &mut Vec<u8>, message: &Message<'_>) -> Result<(), Error> {
-    let (properties, mut is_scheduled, mut content_type) = (message.properties()?, false, None);
+    let properties = message.properties()?;
+    let mut is_scheduled = false;
+    let mut content_type = None;
     for (name, value) in properties.iter() {
         is_scheduled |= name.as_bytes() == schedule::DELAY.as_bytes();
         if [CONTENT_TYPE, CLASSIC_CONTENT_TYPE]
@@ -89,45 +98,42 @@ pub(super) fn put_fields(out: &mut Vec<u8>, message: &Message<'_>) -> Result<(),
                 .and_then(|text| str::from_utf8(text.as_bytes()).ok());
         }
     }
+
     let is_delayed = is_scheduled && needs_job_id(properties);
-    put_annotations(
-        out,
-        message,
-        (is_delayed && message.timestamp != 0).then(|| delivery_time(message)),
-    );
+    let delivery_time = if is_delayed && message.timestamp != 0 {
+        Some(delivery_time(message))
+    } else {
+        None
+    };
+    put_annotations(out, message, delivery_time);
     put_properties(out, message, content_type.filter(|text| text.is_ascii()));
-    put_application_properties(
-        out,
-        properties,
-        is_delayed
-            .then(|| message.message_id.to_string())
-            .as_deref(),
-    );
+
+    let job_id = if is_delayed {
+        Some(message.message_id.to_string())
+    } else {
+        None
+    };
+    put_application_properties(out, properties, job_id.as_deref());
     Ok(())
 }
 
 fn put_annotations(out: &mut Vec<u8>, message: &Message<'_>, delivery_time: Option<i64>) {
     let destination_code = |kind| DESTINATION_KINDS.iter().position(|known| *known == kind);
+    let kind_code = MESSAGE_KINDS
+        .iter()
+        .position(|known| *known == message.kind);
+    let reply_to_code = message
+        .reply_to
+        .and_then(|reply_to| destination_code(reply_to.kind));
     let codes = [
-        (
-            MESSAGE_TYPE,
-            MESSAGE_KINDS
-                .iter()
-                .position(|known| *known == message.kind),
-        ),
+        (MESSAGE_TYPE, kind_code),
         (DESTINATION_TYPE, destination_code(message.destination.kind)),
-        (
-            REPLY_TO_TYPE,
-            message
-                .reply_to
-                .and_then(|reply_to| destination_code(reply_to.kind)),
-        ),
+        (REPLY_TO_TYPE, reply_to_code),
     ];
+
     write_annotations(out, |map| {
-        for (key, code) in codes
-            .into_iter()
-            .filter_map(|(key, code)| Some((key, code?)))
-        {
+        for (key, code) in codes {
+            let Some(code) = code else { continue };
             codec::put_symbol(map.next(), key);
             codec::put_byte(map.next(), code as i8);
         }
@@ -139,21 +145,19 @@ fn put_annotations(out: &mut Vec<u8>, message: &Message<'_>, delivery_time: Opti
 }
 
 fn put_properties(out: &mut Vec<u8>, message: &Message<'_>, content_type: Option<&str>) {
-    let (message_id, temporary) = (message.message_id.to_string(), temporary_reply_to(message));
-    let reply_to = message.reply_to.map(|reply_to| reply_to.name);
-    let [to, reply_to, subject, correlation_id, group_id] = [
-        Some(message.destination.name),
-        reply_to,
-        message.jms_type,
-        message.correlation_id,
-        message.group_id,
-    ]
-    .map(|text| text.map(Text::to_str));
+    let message_id = message.message_id.to_string();
+    let temporary = temporary_reply_to(message);
+    let to = message.destination.name.to_str();
+    let reply_to = message.reply_to.map(|reply_to| reply_to.name.to_str());
+    let subject = message.jms_type.map(Text::to_str);
+    let correlation_id = message.correlation_id.map(Text::to_str);
+    let group_id = message.group_id.map(Text::to_str);
+
     let mut binary_id = Vec::new();
     let properties = Properties {
         message_id: Some(MessageId::String(&message_id)),
         user_id: user_id(message),
-        to: to.as_deref(),
+        to: Some(&to),
         subject: subject.as_deref(),
         reply_to: temporary
             .as_ref()
@@ -167,11 +171,11 @@ fn put_properties(out: &mut Vec<u8>, message: &Message<'_>, content_type: Option
             MessageKind::Bytes => content_type.or(Some(OCTET_STREAM)),
             _ => content_type,
         },
-        absolute_expiry_time: (message.expiration > 0).then_some(message.expiration),
-        creation_time: (message.timestamp != 0).then_some(message.timestamp),
+        // OpenWire has 0 for a number that is absent.
+        absolute_expiry_time: Some(message.expiration).filter(|at_ms| *at_ms > 0),
+        creation_time: Some(message.timestamp).filter(|at_ms| *at_ms != 0),
         group_id: group_id.as_deref(),
-        group_sequence: (message.group_sequence != 0)
-            .then_some(message.group_sequence.cast_unsigned()),
+        group_sequence: Some(message.group_sequence.cast_unsigned()).filter(|number| *number != 0),
         ..Properties::default()
     };
     properties.encode(out);
@@ -181,16 +185,18 @@ fn put_application_properties(out: &mut Vec<u8>, properties: Map<'_>, job_id: Op
     if properties.is_empty() {
         return;
     }
+
     codec::put_descriptor(out, Section::ApplicationProperties.code().into());
     ValueWriter::map(out, |map| {
         if let Some(id) = job_id {
             codec::put_string(map.next(), schedule::JOB_ID);
             codec::put_string(map.next(), id);
         }
-        for (name, value) in properties
-            .iter()
-            .filter(|(name, _)| job_id.is_none() || *name != schedule::JOB_ID)
-        {
+        for (name, value) in properties.iter() {
+            if job_id.is_some() && name == schedule::JOB_ID {
+                continue;
+            }
+
             codec::put_string(map.next(), &name.to_str());
             match value {
                 //= amqp10 3.2.5 (values are of simple types only)

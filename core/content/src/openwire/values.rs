@@ -5,8 +5,8 @@ use packhorse_amqp10::codec::{self, Data, ValueWriter};
 use packhorse_openwire::{MapWriter, Primitive, Text};
 use std::borrow::Cow;
 
-/// The encoding in which a client reads the strings of properties and map messages. The two differ in U+0000 and in
-/// characters beyond U+FFFF.
+/// The encoding in which a client reads the strings of properties and map messages. The two differ
+/// in U+0000 and in characters beyond U+FFFF.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Strings {
     /// What the protocol specifies. The .NET client throws an exception on anything else.
@@ -31,14 +31,15 @@ impl Strings {
 
     /// Returns whether a value is a string that the client would misread.
     pub(super) fn misreads(self, value: Primitive<'_>) -> bool {
-        let Some(bytes) = value
-            .as_text()
-            .map(Text::as_bytes)
-            .filter(|bytes| !bytes.is_ascii())
-        else {
+        let Some(bytes) = value.as_text().map(Text::as_bytes) else {
             return false;
         };
+        if bytes.is_ascii() {
+            return false;
+        }
+
         match self {
+            // Modified UTF-8 has no sequences of four bytes.
             Strings::Modified => bytes.iter().any(|byte| *byte >= 0xf0),
             Strings::Standard => str::from_utf8(bytes).is_err(),
         }
@@ -59,13 +60,15 @@ pub(crate) fn put_amqp10(out: &mut Vec<u8>, value: Primitive<'_>) {
         Primitive::Float(number) => codec::put_float(out, number),
         Primitive::String(text) => codec::put_string(out, &text.to_str()),
         Primitive::Bytes(bytes) => codec::put_binary(out, bytes),
-        Primitive::List(list) => ValueWriter::list(out, |to| {
-            list.iter().for_each(|item| put_amqp10(to.next(), item))
+        Primitive::List(list) => ValueWriter::list(out, |writer| {
+            for item in list.iter() {
+                put_amqp10(writer.next(), item);
+            }
         }),
-        Primitive::Map(map) => ValueWriter::map(out, |to| {
+        Primitive::Map(map) => ValueWriter::map(out, |writer| {
             for (key, value) in map.iter() {
-                codec::put_string(to.next(), &key.to_str());
-                put_amqp10(to.next(), value);
+                codec::put_string(writer.next(), &key.to_str());
+                put_amqp10(writer.next(), value);
             }
         }),
     }
@@ -89,10 +92,10 @@ pub(crate) fn display(value: Primitive<'_>) -> Cow<'_, str> {
         Primitive::Double(number) => format!("{number:?}"),
         Primitive::Float(number) => format!("{number:?}"),
         Primitive::Bytes(bytes) => hex(bytes),
-        Primitive::List(list) => format!(
-            "[{}]",
-            list.iter().map(display).collect::<Vec<_>>().join(", ")
-        ),
+        Primitive::List(list) => {
+            let items: Vec<_> = list.iter().map(display).collect();
+            format!("[{}]", items.join(", "))
+        }
         Primitive::Map(map) => {
             let entries: Vec<_> = map
                 .iter()
@@ -128,7 +131,8 @@ pub(crate) fn body_scalar(data: Data<'_>) -> Option<Scalar<'_>> {
     })
 }
 
-/// Converts the value of a property. Unsigned numbers widen, and the types that JMS lacks become strings.
+/// Converts the value of a property. Unsigned numbers widen, and the types that JMS lacks become
+/// strings.
 pub(crate) fn property(data: Data<'_>) -> Scalar<'_> {
     use Scalar::{Text, Typed};
     match data {
@@ -141,10 +145,10 @@ pub(crate) fn property(data: Data<'_>) -> Scalar<'_> {
         Data::Ubyte(number) => Typed(Primitive::Short(number.into())),
         Data::Ushort(number) => Typed(Primitive::Int(number.into())),
         Data::Uint(number) => Typed(Primitive::Long(number.into())),
-        Data::Ulong(number) => number.try_into().map_or_else(
-            |_| Text(number.to_string().into()),
-            |long| Typed(Primitive::Long(long)),
-        ),
+        Data::Ulong(number) => match i64::try_from(number) {
+            Ok(long) => Typed(Primitive::Long(long)),
+            Err(_) => Text(number.to_string().into()),
+        },
         Data::Float(number) => Typed(Primitive::Float(number)),
         Data::Double(number) => Typed(Primitive::Double(number)),
         Data::String(text) | Data::Symbol(text) => Text(text.into()),
@@ -179,25 +183,26 @@ fn hex(bytes: &[u8]) -> String {
         .collect()
 }
 
-/// Formats an IEEE 754 decimal in its binary integer encoding, so that `new BigDecimal(text)` reads a finite one.
+/// Formats an IEEE 754 decimal in its binary integer encoding, so that `new BigDecimal(text)` reads
+/// a finite one.
 fn decimal(bytes: &[u8], exponent_bits: usize, bias: i32) -> String {
     let bits = bytes
         .iter()
         .fold(0, |bits, &byte| (bits << 8) | u128::from(byte));
-    let low = |value: u128, count: usize| value & ((1 << count) - 1);
-    let (sign, width) = (
-        if bytes[0] < 0x80 { "" } else { "-" },
-        8 * bytes.len() - 1 - exponent_bits,
-    );
+    let low_bits = |value: u128, count: usize| value & ((1 << count) - 1);
+    let sign = if bytes[0] < 0x80 { "" } else { "-" };
+
+    // The five bits after the sign mark a special value, or a coefficient whose highest bits are
+    // implied.
+    let width = 8 * bytes.len() - 1 - exponent_bits;
     let (implied, width) = match (bytes[0] >> 2) & 0b11111 {
         0b11111 => return "NaN".into(),
         0b11110 => return format!("{sign}Infinity"),
         0b11000.. => (1 << width, width - 2),
         _ => (0, width),
     };
-    format!(
-        "{sign}{}E{}",
-        implied | low(bits, width),
-        low(bits >> width, exponent_bits) as i32 - bias
-    )
+
+    let coefficient = implied | low_bits(bits, width);
+    let exponent = low_bits(bits >> width, exponent_bits) as i32 - bias;
+    format!("{sign}{coefficient}E{exponent}")
 }
