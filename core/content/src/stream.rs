@@ -1,7 +1,9 @@
-//! Converts a large message chunk by chunk, so that a slow consumer holds only a chunk of it in memory.
+//! Converts a large message chunk by chunk, so that a slow consumer holds only a chunk of it in
+//! memory.
 //!
-//! Every protocol states the length of a body before the body. Where conversion changes that length, the content is read
-//! twice: the first pass validates and measures, and the second produces the chunks.
+//! Every protocol states the length of a body before the body. Where conversion changes that
+//! length, the content is read twice: the first pass validates and measures, and the second
+//! produces the chunks.
 
 mod amqp10;
 mod artemis;
@@ -42,7 +44,8 @@ pub enum Target {
 /// All of a converted message but its body.
 #[derive(Debug)]
 pub struct Outline {
-    /// Content without a body. It is in the stored format for an OpenWire consumer, and otherwise AMQP.
+    /// Content without a body. It is in the stored format for an OpenWire consumer, and otherwise
+    /// AMQP.
     pub fields: Bytes,
     /// For a STOMP consumer, `Map` and `Stream` both stand for a body in its AMQP encoding.
     pub kind: MessageKind,
@@ -96,6 +99,7 @@ impl Plan {
         }
     }
 
+    /// Sets the plan that applies if the body does not fit this one.
     fn or(self, fallback: Plan) -> Plan {
         Plan {
             fallback: Some(Box::new(fallback)),
@@ -104,15 +108,18 @@ impl Plan {
     }
 }
 
-/// Two passes in a row, for a Core map or stream: the first gives the body as AMQP, and the second recodes that.
+/// Two passes in a row, for a Core map or stream: the first gives the body as AMQP, and the second
+/// recodes that.
 #[derive(Debug)]
 struct Recoding {
     fields: Bytes,
-    /// The plan of the first pass, the length of its output, and the lengths within that.
+    /// The plan of the first pass.
     plan: Plan,
+    /// The length of the first pass's output.
     length: u64,
+    /// The lengths and counts within that output.
     lengths: Vec<u32>,
-    /// What the second pass takes the body for.
+    /// The type of body that the second pass tries to produce.
     kind: MessageKind,
     first: Pass,
     second: Pass,
@@ -149,7 +156,8 @@ pub struct Converter {
     total: u64,
     /// Where the next read starts.
     offset: u64,
-    /// Bytes of the next chunk that precede the input of the pass. Reads stay aligned with the checksums of the file.
+    /// Bytes of the next chunk that precede the input of the pass. Reads stay aligned with the
+    /// checksums of the file.
     skip: usize,
     stage: Stage,
 }
@@ -172,7 +180,8 @@ impl Converter {
         matches!(self.stage, Stage::Done)
     }
 
-    /// Returns the range of the stored content to push next. It is empty while earlier input lasts.
+    /// Returns the range of the stored content to push next. It is empty while earlier input is
+    /// still being decompressed.
     pub fn next_read(&self) -> Range<u64> {
         let has_backlog = match &self.stage {
             Stage::Measuring { pass, .. } | Stage::Sending(pass) => pass.has_backlog(),
@@ -188,33 +197,18 @@ impl Converter {
         }
     }
 
-    /// Takes the bytes of [`Converter::next_read`]. Fails, before anything is sent, if the message cannot be converted.
+    /// Takes the bytes of [`Converter::next_read`]. Fails, before anything is sent, if the message
+    /// cannot be converted.
     pub fn push(&mut self, chunk: &Bytes) -> Result<Progress, Error> {
         self.offset += chunk.len() as u64;
-        let (chunk, is_last) = (
-            chunk.slice(std::mem::take(&mut self.skip)..),
-            self.offset == self.total,
-        );
+        let skip = std::mem::take(&mut self.skip);
+        let chunk = chunk.slice(skip..);
+        let is_last = self.offset == self.total;
+
         match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::Fields(mut start) => {
                 start.extend_from_slice(&chunk);
-                let target = if self.target == Target::Core {
-                    Target::Stomp
-                } else {
-                    self.target
-                };
-                let planned = match self.head.format {
-                    ContentFormat::Amqp10 => amqp10::plan(&self.head, &start, self.total, target),
-                    ContentFormat::OpenWire => openwire::plan(&start, self.total, target)?,
-                };
-                match planned {
-                    Some((fields, plan)) if self.target == Target::Core => {
-                        return self.follow(fields, artemis::adapt(plan));
-                    }
-                    Some((fields, plan)) => return self.follow(fields, plan),
-                    None if is_last => return Err(pass::truncated()),
-                    None => self.stage = Stage::Fields(start),
-                }
+                self.plan_body(start, is_last)
             }
             Stage::Measuring {
                 fields,
@@ -222,43 +216,71 @@ impl Converter {
                 mut pass,
             } => match pass.push(chunk, is_last) {
                 Ok(_) if pass.is_done() => {
-                    return self.send(fields, plan, pass.written(), pass.into_lengths());
+                    self.start_sending(fields, plan, pass.written(), pass.into_lengths())
                 }
-                Ok(_) => self.stage = Stage::Measuring { fields, plan, pass },
-                Err(error) => return self.follow(fields, *plan.fallback.ok_or(error)?),
+                Ok(_) => {
+                    self.stage = Stage::Measuring { fields, plan, pass };
+                    Ok(Progress::Preparing)
+                }
+                Err(error) => {
+                    let fallback = plan.fallback.ok_or(error)?;
+                    self.start_plan(fields, *fallback)
+                }
             },
             Stage::Sending(mut pass) => {
                 let converted = pass.push(chunk, is_last)?;
                 if !pass.is_done() {
                     self.stage = Stage::Sending(pass);
                 }
-                return Ok(Progress::Chunk(converted.into()));
+                Ok(Progress::Chunk(converted.into()))
             }
-            Stage::MeasuringRecoded(recoding) => {
-                return Ok(self.measure_recoded(recoding, chunk, is_last));
-            }
+            Stage::MeasuringRecoded(recoding) => Ok(self.measure_recoded(recoding, chunk, is_last)),
             Stage::SendingRecoded(mut recoding) => {
                 let converted = recoding.push(chunk, is_last)?;
                 if !recoding.second.is_done() {
                     self.stage = Stage::SendingRecoded(recoding);
                 }
-                return Ok(Progress::Chunk(converted.into()));
+                Ok(Progress::Chunk(converted.into()))
             }
             Stage::Done => unreachable!("nothing is read after the last chunk"),
         }
-        Ok(Progress::Preparing)
     }
 
-    fn follow(&mut self, fields: Bytes, plan: Plan) -> Result<Progress, Error> {
-        if let Some(length) = plan.length {
-            return self.send(fields, plan, length, Vec::new());
+    /// Chooses the plan for the body, once `start` holds everything that precedes it.
+    fn plan_body(&mut self, start: Vec<u8>, is_last: bool) -> Result<Progress, Error> {
+        // The plan for a Core consumer is an adapted plan for a STOMP consumer.
+        let is_core = self.target == Target::Core;
+        let target = if is_core { Target::Stomp } else { self.target };
+        let planned = match self.head.format {
+            ContentFormat::Amqp10 => amqp10::plan(&self.head, &start, self.total, target),
+            ContentFormat::OpenWire => openwire::plan(&start, self.total, target)?,
+        };
+
+        match planned {
+            Some((fields, plan)) if is_core => self.start_plan(fields, artemis::adapt(plan)),
+            Some((fields, plan)) => self.start_plan(fields, plan),
+            None if is_last => Err(pass::truncated()),
+            None => {
+                self.stage = Stage::Fields(start);
+                Ok(Progress::Preparing)
+            }
         }
+    }
+
+    /// Starts to measure the result of a plan, or to send it if its length is known.
+    fn start_plan(&mut self, fields: Bytes, plan: Plan) -> Result<Progress, Error> {
+        if let Some(length) = plan.length {
+            return self.start_sending(fields, plan, length, Vec::new());
+        }
+
         let pass = self.begin_pass(&plan, None);
         self.stage = Stage::Measuring { fields, plan, pass };
         Ok(Progress::Preparing)
     }
 
-    fn send(
+    /// Starts the pass that produces the chunks. A Core map or stream is first measured again, in
+    /// its recoded form.
+    fn start_sending(
         &mut self,
         fields: Bytes,
         plan: Plan,
@@ -296,7 +318,8 @@ impl Converter {
         }))
     }
 
-    /// Tries the body as a map, and then as a stream. One that is neither arrives as bytes, in its AMQP encoding.
+    /// Tries the body as a map, and then as a stream. One that is neither arrives as bytes, in its
+    /// AMQP encoding.
     fn measure_recoded(
         &mut self,
         mut recoding: Box<Recoding>,
@@ -322,6 +345,7 @@ impl Converter {
             self.stage = Stage::SendingRecoded(recoding);
             return Progress::Ready(outline);
         }
+
         if recoding.kind == MessageKind::Map {
             recoding.kind = MessageKind::Stream;
             recoding.second = Pass::new(&[artemis::recoder(recoding.kind, &fields)], false, None);
@@ -337,6 +361,7 @@ impl Converter {
         })
     }
 
+    /// Returns a new pass, and moves the next read back to the start of the plan's input.
     fn begin_pass(&mut self, plan: &Plan, lengths: Option<Vec<u32>>) -> Pass {
         self.skip = (plan.start % CHUNK_BYTES) as usize;
         self.offset = plan.start - self.skip as u64;

@@ -22,6 +22,7 @@ pub(super) const LIST: &[u8] = b"\xd0";
 pub(super) const MAP: &[u8] = b"\xd1";
 pub(super) const NULL: &[u8] = b"\x40";
 
+/// The types of AMQP values that the conversion distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Type {
     Null,
@@ -36,22 +37,28 @@ pub(super) enum Type {
 /// What the first bytes of an encoded value say about it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Extent {
-    pub(super) of: Type,
+    pub(super) value_type: Type,
     /// The length of the constructor, size and count.
     header: usize,
+    /// The length of the whole value, with its header.
     length: u64,
+    /// The number of elements in a list, map or array.
     pub(super) count: u32,
 }
 
 impl Extent {
+    /// Reads the header of a value. Returns `None` if `bytes` ends inside it.
     fn read(bytes: &[u8]) -> Option<Extent> {
+        // Skip the descriptors of a described value.
         let mut value = bytes;
         while value.first() == Some(&0) {
             value = after_descriptor(value)?;
         }
+        let is_described = value.len() < bytes.len();
+
         let (&constructor, rest) = value.split_first()?;
-        let of = match constructor {
-            _ if value.len() < bytes.len() => Type::Other,
+        let value_type = match constructor {
+            _ if is_described => Type::Other,
             0x40 => Type::Null,
             0xa0 | 0xb0 => Type::Binary,
             0xa1 | 0xb1 => Type::String,
@@ -60,28 +67,34 @@ impl Extent {
             0xc1 | 0xd1 => Type::Map,
             _ => Type::Other,
         };
+
         //= amqp10 1.2 (the upper four bits of a constructor give the width of the value or of its size)
         let width = if constructor & 0x10 == 0 { 1 } else { 4 };
         let number = |at: usize| {
+            let bytes = rest.get(at..at + width)?;
             Some(
-                rest.get(at..at + width)?
+                bytes
                     .iter()
-                    .fold(0, |n, byte| n << 8 | u32::from(*byte)),
+                    .fold(0, |number, byte| number << 8 | u32::from(*byte)),
             )
         };
         let (header, size, count) = match constructor >> 4 {
+            // Fixed widths of 0 to 16 bytes.
             ..=4 => (0, 0, 0),
             category @ 5..=9 => (0, 1 << (category - 5), 0),
+            // Variable width: a size, and then the bytes.
             0xa | 0xb => (width, width as u64 + u64::from(number(0)?), 0),
+            // Lists, maps and arrays: a size and a count.
             _ => (
                 2 * width,
                 width as u64 + u64::from(number(0)?),
                 number(width)?,
             ),
         };
+
         let constructor_end = bytes.len() - rest.len();
         Some(Extent {
-            of,
+            value_type,
             header: constructor_end + header,
             length: constructor_end as u64 + size,
             count,
@@ -91,20 +104,20 @@ impl Extent {
     /// Skips the header of the next value.
     pub(super) fn enter(input: &mut &[u8]) -> Result<Extent, Error> {
         let extent = Extent::read(input).ok_or_else(pass::truncated)?;
-        take(input, extent.header).map(|_| extent)
+        take(input, extent.header)?;
+        Ok(extent)
     }
 
+    /// Returns the part that converts the bytes after the header.
     pub(super) fn run(self, coding: Coding) -> pass::Part {
         Run(Some(self.length - self.header as u64), coding)
     }
 }
 
+/// Returns the bytes of a described value that follow its descriptor.
 pub(super) fn after_descriptor(described: &[u8]) -> Option<&[u8]> {
-    Some(
-        Value::first(described.get(1..)?, &Limits::default())
-            .ok()?
-            .1,
-    )
+    let (_descriptor, rest) = Value::first(described.get(1..)?, &Limits::default()).ok()?;
+    Some(rest)
 }
 
 /// Returns the fields and the plan for the body, unless more than `start` of the content is needed.
@@ -112,39 +125,53 @@ pub(super) fn plan(head: &Head, start: &[u8], total: u64, target: Target) -> Opt
     if head.message_format != 0 {
         return Some((Bytes::new(), Plan::verbatim(MessageKind::Bytes, 0..total)));
     }
+
     let view = MessageView::stored(start);
     let (fields, body) = start.split_at(view.layout().body_start());
-    let (at, stated) = (fields.len() as u64, stated_kind(&view));
-    let empty = Plan::verbatim(
-        stated
-            .filter(|_| target != Target::Stomp)
-            .unwrap_or_default(),
-        at..at,
-    );
+    let body_start = fields.len() as u64;
+    let stated = stated_kind(&view);
+    let empty_kind = if target == Target::Stomp {
+        MessageKind::default()
+    } else {
+        stated.unwrap_or_default()
+    };
+    let empty = Plan::verbatim(empty_kind, body_start..body_start);
+
     let Some(section) = view.layout().body_kind() else {
         // Either more fields follow, or there is only a footer.
         let is_complete = MessageView::parse_prefix(start, Some(total), &Limits::default())
             .ok()?
             .is_some();
-        return is_complete.then(|| (Bytes::copy_from_slice(fields), empty));
+        if !is_complete {
+            return None;
+        }
+        return Some((Bytes::copy_from_slice(fields), empty));
     };
+
+    // Locate the value of the first body section in the content.
     let value = after_descriptor(body)?;
-    let (extent, value_at) = (Extent::read(value)?, (start.len() - value.len()) as u64);
-    let (inside, end) = (value_at + extent.header as u64, value_at + extent.length);
-    let (binary, is_single) = (binary_kind(&view), end == total);
-    let sections = |kind, section| Plan::new(kind, at, vec![Amqp10(Part::Sections(section))]);
+    let extent = Extent::read(value)?;
+    let value_start = (start.len() - value.len()) as u64;
+    let payload_start = value_start + extent.header as u64;
+    let value_end = value_start + extent.length;
+    let is_only_section = value_end == total;
+    let binary = binary_kind(&view);
+
+    let sections =
+        |kind, section| Plan::new(kind, body_start, vec![Amqp10(Part::Sections(section))]);
     let text = |coding| {
         Plan::new(
             MessageKind::Text,
-            inside,
+            payload_start,
             vec![Sized(vec![extent.run(coding)])],
         )
     };
-    let encoded = Plan::verbatim(MessageKind::Bytes, value_at..end);
-    let plan = match (section, extent.of, target) {
+    let encoded = Plan::verbatim(MessageKind::Bytes, value_start..value_end);
+
+    let plan = match (section, extent.value_type, target) {
         (Section::Data, _, _) => {
-            let bytes = if is_single {
-                Plan::verbatim(binary, inside..end)
+            let bytes = if is_only_section {
+                Plan::verbatim(binary, payload_start..value_end)
             } else {
                 sections(binary, Section::Data)
             };
@@ -157,29 +184,34 @@ pub(super) fn plan(head: &Head, start: &[u8], total: u64, target: Target) -> Opt
             }
         }
         (_, Type::Null, _) => empty,
-        (_, Type::Binary, _) => Plan::verbatim(binary, inside..end),
+        (_, Type::Binary, _) => Plan::verbatim(binary, payload_start..value_end),
         (_, Type::String | Type::Symbol, Target::Stomp) => {
-            Plan::verbatim(MessageKind::Text, inside..end)
+            Plan::verbatim(MessageKind::Text, payload_start..value_end)
         }
         (_, _, Target::Stomp | Target::Core | Target::Amqp10) => {
-            Plan::verbatim(MessageKind::Stream, at..total)
+            Plan::verbatim(MessageKind::Stream, body_start..total)
         }
         (Section::Sequence, _, _) => sections(MessageKind::Stream, Section::Sequence)
-            .or(Plan::verbatim(MessageKind::Bytes, at..total)),
+            .or(Plan::verbatim(MessageKind::Bytes, body_start..total)),
         (_, Type::String, _) => text(Coding::Modified),
         (_, Type::Map, Target::OpenWire(strings)) => {
             let parts = vec![Number(extent.count / 2), items(extent, Some(strings))];
-            Plan::new(MessageKind::Map, inside, parts).or(encoded)
+            Plan::new(MessageKind::Map, payload_start, parts).or(encoded)
         }
-        (_, Type::List, _) if stated == Some(MessageKind::Stream) => {
-            Plan::new(MessageKind::Stream, inside, vec![items(extent, None)]).or(encoded)
-        }
+        (_, Type::List, _) if stated == Some(MessageKind::Stream) => Plan::new(
+            MessageKind::Stream,
+            payload_start,
+            vec![items(extent, None)],
+        )
+        .or(encoded),
         _ => encoded,
     };
+
     Some((Bytes::copy_from_slice(fields), plan))
 }
 
-/// `in_map` has the encoding of the strings in a map message. It is `None` in a stream message, which cannot nest.
+/// `in_map` has the encoding of the strings in a map message. It is `None` in a stream message,
+/// which cannot nest.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::stream) enum Part {
     /// The contents of all sections of this kind.
@@ -197,10 +229,15 @@ pub(in crate::stream) enum Part {
     },
 }
 
-fn items(of: Extent, in_map: Option<Strings>) -> pass::Part {
-    let has_keys = of.of == Type::Map;
+/// Returns the part that converts all elements of a list or a map.
+fn items(extent: Extent, in_map: Option<Strings>) -> pass::Part {
+    let has_keys = extent.value_type == Type::Map;
     Amqp10(Part::Items {
-        left: of.count >> u32::from(has_keys),
+        left: if has_keys {
+            extent.count / 2
+        } else {
+            extent.count
+        },
         has_keys,
         in_map,
     })
@@ -209,6 +246,7 @@ fn items(of: Extent, in_map: Option<Strings>) -> pass::Part {
 impl Part {
     pub(super) fn step(self, input: &mut &[u8], out: &mut Writer) -> Result<(), Error> {
         let has_body = |input| MessageView::stored(input).layout().body_kind().is_some();
+
         match self {
             Part::Sections(section) if has_body(input) => {
                 *input = after_descriptor(input).ok_or_else(pass::truncated)?;
@@ -228,10 +266,8 @@ impl Part {
                 in_map,
             } => {
                 if has_keys {
-                    small_value(input)
-                        .and_then(map_key)
-                        .ok_or_else(unfit)?
-                        .encode_short(&mut out.bytes);
+                    let key = small_value(input).and_then(map_key).ok_or_else(unfit)?;
+                    key.encode_short(&mut out.bytes);
                 }
                 out.then([
                     Amqp10(Part::Value { in_map }),
@@ -255,8 +291,8 @@ impl Part {
 
 /// Takes the next value if it fits into the window.
 pub(super) fn small_value<'a>(input: &mut &'a [u8]) -> Option<Value<'a>> {
-    let (value, _) =
-        Value::first(&input[..input.len().min(WINDOW_BYTES)], &Limits::default()).ok()?;
+    let window = &input[..input.len().min(WINDOW_BYTES)];
+    let (value, _) = Value::first(window, &Limits::default()).ok()?;
     *input = &input[value.as_bytes().len()..];
     Some(value)
 }
@@ -264,7 +300,7 @@ pub(super) fn small_value<'a>(input: &mut &'a [u8]) -> Option<Value<'a>> {
 /// Continues with the inside of a value that exceeds the window.
 fn open(extent: Extent, in_map: Option<Strings>, out: &mut Writer) -> Result<(), Error> {
     let nested = || items(extent, Some(Strings::Modified));
-    let (start, inside) = match extent.of {
+    let (start, inside) = match extent.value_type {
         Type::String | Type::Symbol => {
             let coding = if in_map == Some(Strings::Standard) {
                 Coding::Standard
@@ -288,12 +324,13 @@ fn open(extent: Extent, in_map: Option<Strings>, out: &mut Writer) -> Result<(),
         }
         _ => return Err(unfit()),
     };
+
     out.bytes.push(start.code());
     out.then(inside);
     Ok(())
 }
 
-/// Selects the fallback, which every plan with these parts has.
+/// Returns the error that selects a plan's fallback. Every plan with these parts has one.
 pub(super) fn unfit() -> Error {
     Error::new(ErrorKind::Invalid, "the body fits no JMS message type")
 }

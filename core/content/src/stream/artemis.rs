@@ -1,4 +1,5 @@
-//! The bodies of Core messages, made from what a STOMP consumer would get. For a map or a stream, that is AMQP.
+//! The bodies of Core messages, made from what a STOMP consumer would get. For a map or a stream,
+//! that is AMQP.
 
 use super::Plan;
 use super::amqp10::{Extent, Type, after_descriptor, small_value, unfit};
@@ -13,6 +14,7 @@ use packhorse_openwire::MessageKind;
 /// Precedes an optional value that is present.
 const PRESENT: u8 = 1;
 
+/// Turns the plan for a STOMP consumer into the plan for a Core consumer.
 pub(super) fn adapt(plan: Plan) -> Plan {
     match (plan.kind, plan.length) {
         (MessageKind::Text, _) => Plan {
@@ -33,13 +35,16 @@ pub(super) fn adapt(plan: Plan) -> Plan {
     }
 }
 
-/// Returns the part that makes a Core map or stream from AMQP body sections. It fails if they are no such body.
+/// Returns the part that makes a Core map or stream from AMQP body sections. It fails if they are
+/// no such body.
 pub(super) fn recoder(kind: MessageKind, fields: &[u8]) -> pass::Part {
     if kind == MessageKind::Map {
         return ToCore(Part::Map);
     }
+
+    let stated = stated_kind(&MessageView::stored(fields));
     ToCore(Part::Stream {
-        may_be_value: stated_kind(&MessageView::stored(fields)) == Some(MessageKind::Stream),
+        may_be_value: stated == Some(MessageKind::Stream),
     })
 }
 
@@ -57,7 +62,8 @@ pub(in crate::stream) enum Part {
     Sequences,
     /// The remaining items of a list.
     Items(u32),
-    /// The end of a long string in a stream. Its UTF-16 began at `start`, and its number of units goes into `slot`.
+    /// The end of a long string in a stream. Its UTF-16 began at `start`, and its number of units
+    /// goes into `slot`.
     EndUnits {
         slot: usize,
         start: u64,
@@ -85,25 +91,24 @@ impl Part {
             Part::Stream { may_be_value } => match next_section(input) {
                 Some(Section::Sequence) => out.then([ToCore(Part::Sequences)]),
                 Some(Section::Value) if may_be_value => {
-                    out.then([ToCore(Part::Items(enter_section(input, Type::List)?))])
+                    let count = enter_section(input, Type::List)?;
+                    out.then([ToCore(Part::Items(count))]);
                 }
                 _ => return Err(unfit()),
             },
             Part::Sequences if next_section(input).is_some() => {
-                out.then(
-                    [
-                        Part::Items(enter_section(input, Type::List)?),
-                        Part::Sequences,
-                    ]
-                    .map(ToCore),
-                );
+                let count = enter_section(input, Type::List)?;
+                out.then([ToCore(Part::Items(count)), ToCore(Part::Sequences)]);
             }
             Part::Sequences => {}
             Part::Items(left) => {
                 out.then([ToCore(Part::Items(left - 1))]);
                 stream_item(input, out)?;
             }
-            Part::EndUnits { slot, start } => out.fill(slot, ((out.position() - start) / 2) as u32),
+            Part::EndUnits { slot, start } => {
+                let code_units = (out.position() - start) / 2;
+                out.fill(slot, code_units as u32);
+            }
         }
         Ok(())
     }
@@ -117,7 +122,7 @@ fn next_section(input: &[u8]) -> Option<Section> {
 fn enter_section(input: &mut &[u8], expected: Type) -> Result<u32, Error> {
     *input = after_descriptor(input).ok_or_else(pass::truncated)?;
     let extent = Extent::enter(input)?;
-    if extent.of == expected {
+    if extent.value_type == expected {
         Ok(extent.count)
     } else {
         Err(unfit())
@@ -131,7 +136,7 @@ fn map_key(input: &mut &[u8], out: &mut Writer) -> Result<(), Error> {
     }
 
     let extent = Extent::enter(input)?;
-    if !matches!(extent.of, Type::String | Type::Symbol) {
+    if !matches!(extent.value_type, Type::String | Type::Symbol) {
         return Err(unfit());
     }
     out.then([Sized(vec![extent.run(Coding::Utf16)])]);
@@ -153,9 +158,11 @@ fn stream_item(input: &mut &[u8], out: &mut Writer) -> Result<(), Error> {
     }
 
     let extent = Extent::enter(input)?;
-    if !matches!(extent.of, Type::String | Type::Symbol) {
+    if !matches!(extent.value_type, Type::String | Type::Symbol) {
         return open_value(extent, out);
     }
+
+    // A long string has its number of code units in front of its length.
     out.bytes.extend([Value::TEXT, PRESENT]);
     let slot = out.reserve();
     let start = out.position() + size_of::<u32>() as u64;
@@ -168,7 +175,7 @@ fn stream_item(input: &mut &[u8], out: &mut Writer) -> Result<(), Error> {
 
 /// Continues with the inside of a value that exceeds the window.
 fn open_value(extent: Extent, out: &mut Writer) -> Result<(), Error> {
-    let (code, coding) = match extent.of {
+    let (code, coding) = match extent.value_type {
         Type::String | Type::Symbol => (Value::TEXT, Coding::Utf16),
         Type::Binary => (Value::BYTES, Coding::Copy),
         _ => return Err(unfit()),

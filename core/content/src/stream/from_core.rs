@@ -1,4 +1,5 @@
-//! The parts that read a Core body and write it as AMQP. They fail if the result would not hold exactly the same.
+//! The parts that read a Core body and write it as AMQP. They fail if the result would not hold
+//! exactly the same.
 
 use super::amqp10::{BINARY, DATA, LIST, MAP, NULL, SEQUENCE, STRING, VALUE};
 use super::pass::{self, Coding, Part::*, WINDOW_BYTES, Writer};
@@ -17,14 +18,12 @@ pub(crate) struct Body {
 /// Returns the parts that store any body as bytes, and the length of their output if that is known.
 pub(super) fn bytes_parts(body: Body) -> (Vec<pass::Part>, Option<u64>) {
     if body.is_compressed {
-        return (
-            vec![
-                Literal(DATA),
-                Literal(BINARY),
-                Sized(vec![Run(None, Coding::Copy)]),
-            ],
-            None,
-        );
+        let parts = vec![
+            Literal(DATA),
+            Literal(BINARY),
+            Sized(vec![Run(None, Coding::Copy)]),
+        ];
+        return (parts, None);
     }
 
     let parts = vec![
@@ -70,7 +69,8 @@ pub(in crate::stream) enum Part {
     Entries(u32),
     Value,
     Stream,
-    /// The items up to the end of a stream message. `count` are done, and their total goes into `slot`.
+    /// The items up to the end of a stream message. `count` are done, and their total goes into
+    /// `slot`.
     Items {
         slot: usize,
         count: u32,
@@ -93,18 +93,18 @@ impl Part {
             Part::Text => text(input, out)?,
             Part::OptionalText => {
                 let is_present: bool = read(input)?;
-                out.then([if is_present {
+                let text = if is_present {
                     FromCore(Part::Text)
                 } else {
                     Literal(NULL)
-                }]);
+                };
+                out.then([text]);
             }
             Part::Map => {
                 let count = read::<Option<u32>>(input)?.unwrap_or(0);
-                out.then([
-                    Number(count.checked_mul(2).ok_or_else(inexact)?),
-                    FromCore(Part::Entries(count)),
-                ]);
+                // AMQP counts keys and values.
+                let elements = count.checked_mul(2).ok_or_else(inexact)?;
+                out.then([Number(elements), FromCore(Part::Entries(count))]);
             }
             Part::Entries(0) => {}
             Part::Entries(left) => {
@@ -130,7 +130,8 @@ impl Part {
     }
 }
 
-/// Converts the next item in one step. Returns false, and takes no input, if it does not fit into the window.
+/// Converts the next item in one step. Returns false, and takes no input, if it does not fit into
+/// the window.
 fn convert_small(
     input: &mut &[u8],
     convert: impl FnOnce(&mut &[u8]) -> Result<bool, wire::Error>,
@@ -148,22 +149,27 @@ fn convert_small(
 }
 
 fn text(input: &mut &[u8], out: &mut Writer) -> Result<(), Error> {
-    if !convert_small(input, |window| {
-        Ok(put_amqp10(&mut out.bytes, Value::Text(Wire::get(window)?)))
-    })? {
-        let length: u32 = read(input)?;
-        out.then([
-            Literal(STRING),
-            Sized(vec![Run(Some(length.into()), Coding::FromUtf16)]),
-        ]);
+    let is_converted = convert_small(input, |window| {
+        let text = Value::Text(Wire::get(window)?);
+        Ok(put_amqp10(&mut out.bytes, text))
+    })?;
+    if is_converted {
+        return Ok(());
     }
+
+    let length: u32 = read(input)?;
+    out.then([
+        Literal(STRING),
+        Sized(vec![Run(Some(length.into()), Coding::FromUtf16)]),
+    ]);
     Ok(())
 }
 
 fn value(input: &mut &[u8], out: &mut Writer) -> Result<(), Error> {
-    if convert_small(input, |window| {
+    let is_converted = convert_small(input, |window| {
         Ok(put_amqp10(&mut out.bytes, Value::get(window)?))
-    })? {
+    })?;
+    if is_converted {
         return Ok(());
     }
 
@@ -176,9 +182,10 @@ fn value(input: &mut &[u8], out: &mut Writer) -> Result<(), Error> {
 }
 
 fn stream_item(input: &mut &[u8], out: &mut Writer) -> Result<(), Error> {
-    if convert_small(input, |window| {
+    let is_converted = convert_small(input, |window| {
         stream_item_to_amqp10(window, &mut out.bytes)
-    })? {
+    })?;
+    if is_converted {
         return Ok(());
     }
 
@@ -198,7 +205,7 @@ fn read<'a, T: Wire<'a>>(input: &mut &'a [u8]) -> Result<T, Error> {
     T::get(input).map_err(|_| pass::truncated())
 }
 
-/// Selects the fallback, which stores the body as bytes.
+/// Returns the error that selects the fallback, which stores the body as bytes.
 pub(super) fn inexact() -> Error {
     Error::new(ErrorKind::Invalid, "no AMQP value holds the body exactly")
 }

@@ -1,4 +1,5 @@
-//! Brings a large body from the form in which a client has sent it into the stored form, chunk by chunk.
+//! Brings a large body from the form in which a client has sent it into the stored form, chunk by
+//! chunk.
 
 use super::CHUNK_BYTES;
 use super::from_core;
@@ -74,7 +75,8 @@ enum Stage {
     Done,
 }
 
-/// The import of one body. It is read twice if its stored length or its validity is not known in advance.
+/// The import of one body. It is read twice if its stored length or its validity is not known in
+/// advance.
 #[derive(Debug)]
 pub struct Importer {
     form: Form,
@@ -107,7 +109,8 @@ impl Importer {
         Importer::new(Form::verbatim(front, length), None, length)
     }
 
-    /// Stores a body unchanged: behind `text_front` if it is UTF-8, and otherwise behind `bytes_front`.
+    /// Stores a body unchanged: behind `text_front` if it is UTF-8, and otherwise behind
+    /// `bytes_front`.
     pub fn text_or_bytes(text_front: Bytes, bytes_front: Bytes, length: u64) -> Importer {
         let text = Form {
             front: text_front,
@@ -117,7 +120,8 @@ impl Importer {
         Importer::new(text, Some(Form::verbatim(bytes_front, length)), length)
     }
 
-    /// Stores a Core body as AMQP behind `fields`. If no AMQP value holds it exactly, it follows `raw_fields` as bytes.
+    /// Stores a Core body as AMQP behind `fields`. If no AMQP value holds it exactly, it follows
+    /// `raw_fields` as bytes.
     pub(crate) fn core(
         body: from_core::Body,
         fields: Bytes,
@@ -132,21 +136,22 @@ impl Importer {
                 length,
             }
         };
+
         let importer = match from_core::typed_parts(body.kind) {
-            Some(parts) => Importer::new(
-                Form {
+            Some(parts) => {
+                let typed = Form {
                     front: fields,
                     parts,
                     length: None,
-                },
-                Some(as_bytes(raw_fields)),
-                body.length,
-            ),
+                };
+                Importer::new(typed, Some(as_bytes(raw_fields)), body.length)
+            }
             None if body.kind == packhorse_artemis::kind::BYTES => {
                 Importer::new(as_bytes(fields), None, body.length)
             }
             None => Importer::new(as_bytes(raw_fields), None, body.length),
         };
+
         Importer {
             is_compressed: body.is_compressed,
             limits: Some(limits),
@@ -159,7 +164,8 @@ impl Importer {
         matches!(self.stage, Stage::Done)
     }
 
-    /// Returns the range of the body to push next. It is empty while earlier input lasts.
+    /// Returns the range of the body to push next. It is empty while earlier input is still being
+    /// decompressed.
     pub fn next_read(&self) -> Range<u64> {
         match &self.stage {
             Stage::Measuring(pass) | Stage::Writing(pass) if !pass.has_backlog() => {
@@ -169,7 +175,8 @@ impl Importer {
         }
     }
 
-    /// Takes the bytes of [`Importer::next_read`]. Fails, before anything is stored, if the body is invalid or too large.
+    /// Takes the bytes of [`Importer::next_read`]. Fails, before anything is stored, if the body is
+    /// invalid or too large.
     pub fn push(&mut self, chunk: Bytes) -> Result<ImportStep, Error> {
         self.offset += chunk.len() as u64;
         let is_last = self.offset == self.total;

@@ -12,7 +12,8 @@ use packhorse_openwire::{self as wire, Message, MessageKind, Primitive, Text, Va
 /// The length of compressed bytes, or the count of a map.
 const PREFIX_BYTES: usize = 4;
 
-/// Returns the converted fields and the plan for the body, unless more than `start` of the content is needed.
+/// Returns the converted fields and the plan for the body, unless more than `start` of the content
+/// is needed.
 pub(super) fn plan(
     start: &[u8],
     total: u64,
@@ -21,47 +22,55 @@ pub(super) fn plan(
     let Ok(message) = Message::from_stored(start) else {
         return Ok(None);
     };
-    let (content, kind) = (message.content.unwrap_or_default(), message.kind);
+    let content = message.content.unwrap_or_default();
+    let kind = message.kind;
     if content.len() < PREFIX_BYTES && (start.len() as u64) < total {
         return Ok(None);
     }
+
     let fields = &start[..start.len() - content.len()];
-    let (mut at, is_amqp) = (fields.len() as u64, target == Target::Amqp10);
+    let mut body_start = fields.len() as u64;
     if let Target::OpenWire(_) = target {
-        return Ok(Some((
-            Bytes::copy_from_slice(fields),
-            Plan::verbatim(kind, at..total),
-        )));
+        let plan = Plan::verbatim(kind, body_start..total);
+        return Ok(Some((Bytes::copy_from_slice(fields), plan)));
     }
-    let (is_compressed, mut length) = (message.compressed && at < total, None);
+
+    let is_amqp = target == Target::Amqp10;
+    let is_compressed = message.compressed && body_start < total;
+    // The length of the result, if that is known without measuring.
+    let mut length = None;
     let parts = match kind {
         MessageKind::Plain => Vec::new(),
         MessageKind::Bytes | MessageKind::Object => {
-            let mut stated = (!is_compressed).then_some(total - at);
-            length = stated.map(|bytes| {
-                bytes
-                    + if is_amqp {
-                        (DATA.len() + BINARY.len() + 4) as u64
-                    } else {
-                        0
-                    }
-            });
-            if is_compressed && kind == MessageKind::Bytes {
-                (stated, at) = (
-                    Some(read_length(&mut &*content)?.into()),
-                    at + PREFIX_BYTES as u64,
-                );
+            let mut body_length = None;
+            if !is_compressed {
+                let header_bytes = if is_amqp {
+                    DATA.len() + BINARY.len() + size_of::<u32>()
+                } else {
+                    0
+                };
+                body_length = Some(total - body_start);
+                length = Some(total - body_start + header_bytes as u64);
+            } else if kind == MessageKind::Bytes {
+                // Compressed bytes follow their original length.
+                body_length = Some(read_length(&mut &*content)?.into());
+                body_start += PREFIX_BYTES as u64;
             }
-            let mut body = Run(stated, Coding::Copy);
-            if kind == MessageKind::Object && stated == Some(0) {
-                (body, length) = (Literal(NULL_OBJECT), None);
+
+            let mut body = Run(body_length, Coding::Copy);
+            if kind == MessageKind::Object && body_length == Some(0) {
+                body = Literal(NULL_OBJECT);
+                length = None;
             }
-            match (is_amqp, length.and(stated)) {
-                (false, _) => vec![body],
-                (true, Some(bytes)) => {
-                    vec![Literal(DATA), Literal(BINARY), Number(bytes as u32), body]
-                }
-                (true, None) => vec![Literal(DATA), Literal(BINARY), Sized(vec![body])],
+
+            if !is_amqp {
+                vec![body]
+            } else if length.is_some()
+                && let Some(bytes) = body_length
+            {
+                vec![Literal(DATA), Literal(BINARY), Number(bytes as u32), body]
+            } else {
+                vec![Literal(DATA), Literal(BINARY), Sized(vec![body])]
             }
         }
         MessageKind::Text => vec![OpenWire(Part::TextBody { is_amqp })],
@@ -73,14 +82,14 @@ pub(super) fn plan(
         ],
         MessageKind::Blob => return Err(blob_error()),
     };
-    Ok(Some((
-        fields_to_amqp10(&message)?,
-        Plan {
-            is_compressed,
-            length,
-            ..Plan::new(kind, at, parts)
-        },
-    )))
+
+    let fields = fields_to_amqp10(&message)?;
+    let plan = Plan {
+        is_compressed,
+        length,
+        ..Plan::new(kind, body_start, parts)
+    };
+    Ok(Some((fields, plan)))
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -90,7 +99,8 @@ pub(in crate::stream) enum Part {
     },
     MapBody,
     StreamBody,
-    /// The values up to the end of a stream message. `count` are done, and their total goes into `slot`.
+    /// The values up to the end of a stream message. `count` are done, and their total goes into
+    /// `slot`.
     Stream {
         slot: usize,
         count: u32,
@@ -107,19 +117,17 @@ impl Part {
     pub(super) fn step(self, input: &mut &[u8], out: &mut Writer) -> Result<(), Error> {
         match self {
             Part::TextBody { is_amqp } => {
+                // A null text has no content, or the length -1.
                 let is_null = matches!(input, [] | [0xff, 0xff, 0xff, 0xff]);
-                let text = Run(
-                    Some(if is_null {
-                        0
-                    } else {
-                        read_length(input)?.into()
-                    }),
-                    Coding::Standard,
-                );
-                match (is_amqp, is_null) {
-                    (false, _) => out.then([text]),
-                    (true, false) => out.then([Literal(VALUE), Literal(STRING), Sized(vec![text])]),
-                    (true, true) => out.then([Literal(VALUE), Literal(NULL)]),
+                let length = if is_null { 0 } else { read_length(input)? };
+                let text = Run(Some(length.into()), Coding::Standard);
+
+                if !is_amqp {
+                    out.then([text]);
+                } else if is_null {
+                    out.then([Literal(VALUE), Literal(NULL)]);
+                } else {
+                    out.then([Literal(VALUE), Literal(STRING), Sized(vec![text])]);
                 }
             }
             Part::MapBody => {

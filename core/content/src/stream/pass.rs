@@ -1,15 +1,18 @@
-//! One pass over a body: decompresses it, and converts it with a stack of the parts that are still to come.
+//! One pass over a body: decompresses it, and converts it with a stack of the parts that are still
+//! to come.
 
 use super::{CHUNK_BYTES, amqp10, artemis, from_core, openwire};
 use crate::{Error, ErrorKind};
 use bytes::Bytes;
 use packhorse_openwire::{self as wire, Inflater, MAX_DEPTH, Text};
 
-/// A value up to this size is converted in one step. Every key and every OpenWire string with a 16-bit length fits.
+/// A value up to this size is converted in one step. Every key and every OpenWire string with a
+/// 16-bit length fits.
 pub(super) const WINDOW_BYTES: usize = 80 << 10;
 /// An OpenWire frame states its length in 31 bits, and also holds the fields.
 const MAX_LENGTH: u64 = 2000 << 20;
 
+/// How the bytes of a string or a binary are converted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Coding {
     Copy,
@@ -23,24 +26,27 @@ pub(super) enum Coding {
     CheckedModified,
     /// To UTF-16 with the low byte first.
     Utf16,
-    /// From that to UTF-8. An unpaired surrogate fails.
+    /// From UTF-16 with the low byte first to UTF-8. An unpaired surrogate fails.
     FromUtf16,
 }
 
+/// One step of a conversion. A part reads input, writes output, or schedules further parts.
 #[derive(Clone, Debug)]
 pub(super) enum Part {
+    /// Writes these bytes.
     Literal(&'static [u8]),
+    /// Writes a big-endian number.
     Number(u32),
     /// All further runs are text, and become UTF-16.
     Utf16,
-    /// These parts behind the 32-bit length of their output.
+    /// Writes the 32-bit length of these parts' output, and then that output.
     Sized(Vec<Part>),
     /// The end of a `Sized` whose output began at `start`.
     EndSized {
         slot: usize,
         start: u64,
     },
-    /// So many bytes of a string or binary, or all the rest.
+    /// Converts this many bytes of a string or a binary, or all remaining input if `None`.
     Run(Option<u64>, Coding),
     OpenWire(openwire::Part),
     Amqp10(amqp10::Part),
@@ -54,7 +60,8 @@ pub(super) struct Writer {
     pub(super) bytes: Vec<u8>,
     /// Bytes that earlier calls have returned.
     taken: u64,
-    /// The lengths and counts that precede what they describe. The first pass finds them for the second.
+    /// The lengths and counts that precede what they describe. The first pass finds them for the
+    /// second.
     lengths: Vec<u32>,
     next_slot: usize,
     /// Replaces the coding of each run.
@@ -81,17 +88,19 @@ impl Writer {
         if self.next_slot == self.lengths.len() {
             self.lengths.push(0);
         }
-        self.bytes
-            .extend_from_slice(&self.lengths[self.next_slot].to_be_bytes());
+
+        let slot = self.next_slot;
         self.next_slot += 1;
-        self.next_slot - 1
+        self.bytes
+            .extend_from_slice(&self.lengths[slot].to_be_bytes());
+        slot
     }
 
     pub(super) fn fill(&mut self, slot: usize, number: u32) {
         self.lengths[slot] = number;
     }
 
-    /// `input` has at least [`WINDOW_BYTES`], unless it is all that remains.
+    /// Executes one part. `input` has at least [`WINDOW_BYTES`], unless it is all that remains.
     fn step(&mut self, part: Part, input: &mut &[u8], is_end: bool) -> Result<(), Error> {
         match part {
             Part::Literal(bytes) => self.bytes.extend_from_slice(bytes),
@@ -114,6 +123,7 @@ impl Writer {
             Part::FromCore(part) => part.step(input, self)?,
             Part::ToCore(part) => part.step(input, self)?,
         }
+
         // Each level of nesting leaves at most two parts on the stack.
         if self.stack.len() > 2 * usize::from(MAX_DEPTH) + 4 {
             Err(wire::Error::TooDeep.into())
@@ -122,6 +132,7 @@ impl Writer {
         }
     }
 
+    /// Converts as much of a [`Part::Run`] as `input` holds, and schedules the rest.
     fn run(
         &mut self,
         left: Option<u64>,
@@ -144,6 +155,7 @@ impl Writer {
                 length
             }
         };
+
         let piece = take(input, length)?;
         match coding {
             Coding::CheckedCopy | Coding::CheckedModified if str::from_utf8(piece).is_err() => {
@@ -151,9 +163,9 @@ impl Writer {
             }
             Coding::Copy | Coding::CheckedCopy => self.bytes.extend_from_slice(piece),
             Coding::FromUtf16 => {
-                if !packhorse_artemis::Text::from_units(piece)
-                    .is_some_and(|text| text.append_to(&mut self.bytes))
-                {
+                let is_exact = packhorse_artemis::Text::from_units(piece)
+                    .is_some_and(|text| text.append_to(&mut self.bytes));
+                if !is_exact {
                     return Err(from_core::inexact());
                 }
             }
@@ -171,6 +183,7 @@ impl Writer {
     }
 }
 
+/// One reading of a body from start to end, which either measures the result or produces it.
 #[derive(Debug)]
 pub(super) struct Pass {
     /// The decompressor, and the stored bytes that it has yet to take.
@@ -186,7 +199,7 @@ pub(super) struct Pass {
 }
 
 impl Pass {
-    /// The first pass has no `lengths`.
+    /// Starts a pass. One that measures has no `lengths`, and finds them for the next.
     pub(super) fn new(parts: &[Part], is_compressed: bool, lengths: Option<Vec<u32>>) -> Pass {
         let is_measuring = lengths.is_none();
         let mut writer = Writer {
@@ -194,7 +207,12 @@ impl Pass {
             ..Writer::default()
         };
         writer.then(parts.to_vec());
-        let inflater = is_compressed.then(Default::default);
+
+        let inflater = if is_compressed {
+            Some(Default::default())
+        } else {
+            None
+        };
         Pass {
             inflater,
             has_backlog: false,
@@ -232,14 +250,13 @@ impl Pass {
         self.input_bytes += (self.input.len() - before) as u64;
 
         let mut input = &self.input[..];
-        while let Some(part) = self
-            .writer
-            .stack
-            .pop_if(|_| is_end || input.len() >= WINDOW_BYTES)
+        while (is_end || input.len() >= WINDOW_BYTES)
+            && let Some(part) = self.writer.stack.pop()
         {
             self.writer.step(part, &mut input, is_end)?;
         }
         self.input = input.to_vec();
+
         self.writer.taken = self.writer.position();
         if self.is_measuring {
             check_length(self.writer.taken)?;
@@ -247,7 +264,8 @@ impl Pass {
         Ok(std::mem::take(&mut self.writer.bytes))
     }
 
-    /// Returns whether the input now has the end of the body.
+    /// Adds a chunk to the input, after decompression. Returns whether the input now has the end of
+    /// the body.
     fn feed(&mut self, chunk: Bytes, is_last: bool) -> Result<bool, Error> {
         let Some((inflater, stored)) = &mut self.inflater else {
             self.input.extend_from_slice(&chunk);
@@ -256,10 +274,13 @@ impl Pass {
         if !self.has_backlog {
             *stored = chunk;
         }
-        let (mut rest, full) = (&stored[..], self.input.len() + CHUNK_BYTES as usize);
+
+        let mut rest = &stored[..];
+        let full_length = self.input.len() + CHUNK_BYTES as usize;
         let is_end = inflater.inflate(&mut rest, &mut self.input, CHUNK_BYTES as usize)?;
         *stored = stored.slice_ref(rest);
-        self.has_backlog = self.input.len() == full || !stored.is_empty();
+        self.has_backlog = self.input.len() == full_length || !stored.is_empty();
+
         if is_last && !is_end && !self.has_backlog {
             Err(wire::Error::InvalidCompression.into())
         } else {
@@ -268,16 +289,16 @@ impl Pass {
     }
 }
 
-/// Returns the length of `text` without its last character, which may be incomplete. A surrogate pair stays together.
+/// Returns the length of `text` without its last character, which may be incomplete. A surrogate
+/// pair stays together.
 fn whole_characters(text: &[u8]) -> usize {
+    let is_continuation = |byte: u8| matches!(byte, 0x80..0xc0);
     let end = (text.len() - 4..text.len())
-        .rfind(|&at| !matches!(text[at], 0x80..0xc0))
+        .rfind(|&at| !is_continuation(text[at]))
         .unwrap_or(text.len());
-    if matches!(text[end - 3..end], [0xed, 0xa0..0xb0, _]) {
-        end - 3
-    } else {
-        end
-    }
+
+    let ends_in_high_surrogate = matches!(text[end - 3..end], [0xed, 0xa0..0xb0, _]);
+    if ends_in_high_surrogate { end - 3 } else { end }
 }
 
 /// As [`whole_characters`], for UTF-16 with the low byte first.

@@ -18,7 +18,8 @@ fn written(write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     out
 }
 
-/// Spans several chunks. Its period is odd, so that the chunks end in different places of a character.
+/// Spans several chunks. Its period is odd, so that the chunks end in different places of a
+/// character.
 fn long_text() -> String {
     "a\0é€😀".repeat(70_000)
 }
@@ -28,20 +29,18 @@ fn stream(
     content: &[u8],
     target: Target,
 ) -> Result<(Outline, Vec<u8>), Error> {
-    let mut converter = Converter::new(
-        &Head {
-            format,
-            ..opaque_head(0, true, 0)
-        },
-        content.len() as u64,
-        target,
-    );
-    let (mut outline, mut body) = (None, Vec::new());
+    let head = Head {
+        format,
+        ..opaque_head(0, true, 0)
+    };
+    let mut converter = Converter::new(&head, content.len() as u64, target);
+
+    let mut outline = None;
+    let mut body = Vec::new();
     while !converter.is_done() {
         let Range { start, end } = converter.next_read();
-        match converter.push(&Bytes::copy_from_slice(
-            &content[start as usize..end as usize],
-        ))? {
+        let stored = Bytes::copy_from_slice(&content[start as usize..end as usize]);
+        match converter.push(&stored)? {
             Progress::Preparing => {}
             Progress::Ready(ready) => outline = Some(ready),
             Progress::Chunk(chunk) => {
@@ -50,6 +49,7 @@ fn stream(
             }
         }
     }
+
     let outline = outline.unwrap();
     assert_eq!(outline.length, body.len() as u64);
     Ok((outline, body))
@@ -64,6 +64,7 @@ fn stored(kind: MessageKind, content: &[u8], compressed: bool) -> Vec<u8> {
     if compressed {
         deflated.extend(miniz_oxide::deflate::compress_to_vec_zlib(content, 1));
     }
+
     let content = Some(if compressed { &deflated[..] } else { content });
     written(|out| {
         Message {
@@ -92,6 +93,7 @@ fn decoded_body(content: &[u8]) -> String {
             other => format!("{other:?}"),
         }
     }
+
     let view = MessageView::parse(content, &Limits::default()).unwrap();
     let section = |section| match section {
         BodySection::Data(bytes) => format!("data {}", bytes.escape_ascii()),
@@ -123,6 +125,7 @@ fn every_openwire_body_streams_to_the_same_amqp_body() {
         map.put("nested", Primitive::Map(Map::decode(&inner).unwrap()));
         map.put("😀", Primitive::Null);
     });
+
     for (kind, content) in [
         (MessageKind::Bytes, text.as_bytes()),
         (MessageKind::Object, text.as_bytes()),
@@ -147,18 +150,14 @@ fn every_openwire_body_streams_to_the_same_amqp_body() {
                 decoded_body(&[&outline.fields[..], &body].concat()) == whole,
                 "{kind:?} {compressed}"
             );
+
             let expected = match kind {
                 MessageKind::Map | MessageKind::Stream => &body,
                 _ if content.len() == 4 => &[][..],
                 _ => text.as_bytes(),
             };
-            assert!(
-                stream(ContentFormat::OpenWire, &stored, Target::Stomp)
-                    .unwrap()
-                    .1
-                    == expected,
-                "{kind:?}"
-            );
+            let (_, stomp_body) = stream(ContentFormat::OpenWire, &stored, Target::Stomp).unwrap();
+            assert!(stomp_body == expected, "{kind:?}");
         }
     }
 }
@@ -193,11 +192,12 @@ fn every_amqp_body_streams_to_the_same_openwire_body() {
             });
         })
     };
+
     let data = written(|out| write_data(out, text.as_bytes()));
     let list = written(|out| write_value(out, |out| ValueWriter::list(out, items)));
     let sequence = written(|out| write_sequence(out, items));
     let footer = b"\x00\x53\x78\xc1\x01\x00".to_vec();
-    for (number, content) in [
+    let contents = [
         data.clone(),
         [&data[..], &data, &footer].concat(),
         [stated(5), data.clone()].concat(),
@@ -220,12 +220,12 @@ fn every_amqp_body_streams_to_the_same_openwire_body() {
         ]
         .concat(),
         [stated(5), footer].concat(),
-    ]
-    .into_iter()
-    .enumerate()
-    {
+    ];
+
+    for (number, content) in contents.into_iter().enumerate() {
         for strings in [Strings::Standard, Strings::Modified] {
-            let (head, mut scratch) = (opaque_head(0, true, 0), Scratch::default());
+            let head = opaque_head(0, true, 0);
+            let mut scratch = Scratch::default();
             let whole = outgoing(&source(&head, strings), &content, &mut scratch).unwrap();
             let (outline, body) =
                 stream(ContentFormat::Amqp10, &content, Target::OpenWire(strings)).unwrap();
@@ -238,19 +238,15 @@ fn every_amqp_body_streams_to_the_same_openwire_body() {
 }
 
 fn source(head: &Head, strings: Strings) -> Source<'_> {
-    let (entry, destination) = (
-        EntryKey {
-            queue: QueueId(1),
-            sequence: 1,
-        },
-        Destination::default(),
-    );
     Source {
         head,
         overlay: None,
         broker: BrokerId([1; 16]),
-        entry,
-        destination,
+        entry: EntryKey {
+            queue: QueueId(1),
+            sequence: 1,
+        },
+        destination: Destination::default(),
         strings,
         broker_ms: 0,
         wall_ms: 0,
@@ -263,6 +259,7 @@ fn a_malformed_body_fails_before_anything_is_sent() {
     let compressed = stored(MessageKind::Text, &text, true);
     let mut invalid = text.clone();
     invalid[500_000] = 0xff;
+
     for content in [
         stored(MessageKind::Text, &text[..text.len() - 1], false),
         stored(MessageKind::Text, &invalid, false),
@@ -282,9 +279,8 @@ fn a_malformed_body_fails_before_anything_is_sent() {
         let mut converter = Converter::new(&head, content.len() as u64, Target::Amqp10);
         loop {
             let Range { start, end } = converter.next_read();
-            let Ok(progress) = converter.push(&Bytes::copy_from_slice(
-                &content[start as usize..end as usize],
-            )) else {
+            let stored = Bytes::copy_from_slice(&content[start as usize..end as usize]);
+            let Ok(progress) = converter.push(&stored) else {
                 break;
             };
             assert!(matches!(progress, Progress::Preparing));
