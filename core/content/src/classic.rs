@@ -1,4 +1,5 @@
-//! The messages that the broker writes itself where ActiveMQ Classic does: scheduled copies, statistics and advisories.
+//! The messages that the broker writes itself where ActiveMQ Classic does: scheduled copies,
+//! statistics and advisories.
 
 use crate::amqp10::{self, DUPLICATE_ID};
 use crate::openwire;
@@ -30,12 +31,12 @@ pub struct Stamp<'a> {
 }
 
 impl<'a> Stamp<'a> {
-    /// Returns the message id. The Java client's duplicate detection needs sequence numbers below 2^31.
+    /// Returns the message id. The Java client's duplicate detection needs sequence numbers below
+    /// 2^31.
     pub fn message_id(&self) -> MessageId<'a> {
-        let (high, low) = (
-            (self.number >> 30).cast_signed(),
-            (self.number % (1 << 30)).cast_signed(),
-        );
+        let high = (self.number >> 30).cast_signed();
+        let low = (self.number % (1 << 30)).cast_signed();
+
         let producer_id = ProducerId {
             connection_id: self.sender.into(),
             session_id: 1,
@@ -52,12 +53,14 @@ impl<'a> Stamp<'a> {
 /// Why a scheduled message is copied.
 #[derive(Clone, Copy, Debug)]
 pub enum Purpose<'a> {
-    /// It is due. The copy has no schedule, and lives as long as the original would have from its send.
+    /// It is due. The copy has no schedule, and lives as long as the original would have from its
+    /// send.
     Delivery {
         /// 0 for no limit.
         ttl_ms: u64,
     },
-    /// A client browses the schedules, and this is the message's destination. The copy is not persistent.
+    /// A client browses the schedules, and this is the message's destination. The copy is not
+    /// persistent.
     Browse(Target<'a>),
 }
 
@@ -70,32 +73,38 @@ pub fn copy_scheduled(
     purpose: Purpose<'_>,
 ) -> Option<(Head, Vec<u8>)> {
     let mut kept_flags = HeadFlags::PRIORITY_SAID.with(HeadFlags::GROUPED);
-    let (expiration, browsed) = match purpose {
+    let mut expiration = None;
+    let mut browsed = None;
+    match purpose {
         Purpose::Delivery { ttl_ms } => {
             kept_flags = kept_flags
                 .with(HeadFlags::PERSISTENT)
                 .with(HeadFlags::DURABLE_SAID);
-            (
-                (ttl_ms > 0).then(|| stamp.wall_ms.saturating_add_unsigned(ttl_ms)),
-                None,
-            )
+            if ttl_ms > 0 {
+                expiration = Some(stamp.wall_ms.saturating_add_unsigned(ttl_ms));
+            }
         }
-        Purpose::Browse(target) => (None, Some(target)),
-    };
+        Purpose::Browse(target) => browsed = Some(target),
+    }
+
+    // Only a browser sees the scheduling properties.
     let is_kept = |name: &str| {
         ![JOB_ID, DUPLICATE_ID].contains(&name) && (browsed.is_some() || !name.starts_with(PREFIX))
     };
-    let (message_id, timestamp, mut out) = (
-        stamp.message_id(),
-        expiration.map(|_| stamp.wall_ms),
-        Vec::new(),
-    );
+    let message_id = stamp.message_id();
+    // The time to live counts from the timestamp, so a copy that expires gets a new one.
+    let timestamp = expiration.and(Some(stamp.wall_ms));
+
+    let mut out = Vec::new();
     match head.format {
         ContentFormat::OpenWire => {
-            let (message, mut properties) = (Message::from_stored(content).ok()?, Vec::new());
+            let message = Message::from_stored(content).ok()?;
+
+            let mut properties = Vec::new();
             let mut writer = MapWriter::new(&mut properties);
             writer.copy_from(message.properties().ok()?, |name| is_kept(&name.to_str()));
             writer.put(JOB_ID, Primitive::String(job.into()));
+
             let copy = Message {
                 message_id,
                 producer_id: message_id.producer_id,
@@ -110,36 +119,36 @@ pub fn copy_scheduled(
             copy.store(&mut out);
         }
         ContentFormat::Amqp10 => {
-            let (view, id) = (MessageView::stored(content), message_id.to_string());
+            let view = MessageView::stored(content);
+            let id = message_id.to_string();
+
             message::write_annotations(&mut out, |map| {
                 copy_entries(map, view.message_annotations(), |name| {
                     !name.starts_with(ANNOTATION_PREFIX)
                 })
             });
+
             let old = view.properties();
-            let (to, creation_time) = (
-                old.to.or(browsed.map(|it| it.name)),
-                timestamp.or(old.creation_time),
-            );
-            let message_id = Some(codec::MessageId::String(&id));
             Properties {
-                message_id,
-                to,
-                creation_time,
+                message_id: Some(codec::MessageId::String(&id)),
+                to: old.to.or(browsed.map(|target| target.name)),
+                creation_time: timestamp.or(old.creation_time),
                 absolute_expiry_time: expiration,
                 ..old
             }
             .encode(&mut out);
+
             codec::put_descriptor(&mut out, Section::ApplicationProperties.code().into());
             ValueWriter::map(&mut out, |map| {
                 copy_entries(map, view.application_properties(), is_kept);
-                [JOB_ID, job]
-                    .iter()
-                    .for_each(|text| codec::put_string(map.next(), text));
+                codec::put_string(map.next(), JOB_ID);
+                codec::put_string(map.next(), job);
             });
+
             out.extend_from_slice(content.get(view.layout().body_start()..)?);
         }
     }
+
     let mut head = Head {
         arrived_ms: stamp.broker_ms,
         ttl_ms: 0,
@@ -150,27 +159,26 @@ pub fn copy_scheduled(
     Some((head, out))
 }
 
+/// Copies the entries of a map whose keys pass `is_kept`, and those whose keys are not text.
 pub(crate) fn copy_entries(
     to: &mut ValueWriter<'_>,
     from: Option<codec::Map<'_>>,
     is_kept: impl Fn(&str) -> bool,
 ) {
-    for (key, value) in from
-        .unwrap_or_default()
-        .iter()
-        .filter(|(key, _)| key.as_text().is_none_or(&is_kept))
-    {
-        codec::put_value(to.next(), &key);
-        codec::put_value(to.next(), &value);
+    for (key, value) in from.unwrap_or_default().iter() {
+        if key.as_text().is_none_or(&is_kept) {
+            codec::put_value(to.next(), &key);
+            codec::put_value(to.next(), &value);
+        }
     }
 }
 
-/// Returns whether the sender has asked for a delay. A queue can also delay messages by its settings.
+/// Returns whether the sender has asked for a delay. A queue can also delay messages by its
+/// settings.
 pub fn states_delay(head: &Head, start: &[u8]) -> bool {
     match head.format {
-        ContentFormat::OpenWire => {
-            Message::from_stored(start).is_ok_and(|it| openwire::delivery_time(&it) > it.timestamp)
-        }
+        ContentFormat::OpenWire => Message::from_stored(start)
+            .is_ok_and(|message| openwire::delivery_time(&message) > message.timestamp),
         ContentFormat::Amqp10 => {
             head.message_format == 0 && amqp10::delivery_time(&MessageView::stored(start), 0) > 0
         }
@@ -180,18 +188,18 @@ pub fn states_delay(head: &Head, start: &[u8]) -> bool {
 /// Returns the address of a stored message's reply-to.
 pub fn reply_address(head: &Head, start: &[u8]) -> Option<String> {
     let address = |to: Target<'_>| {
-        format!(
-            "{}://{}",
-            if to.is_topic { "topic" } else { "queue" },
-            to.name
-        )
+        let scheme = if to.is_topic { "topic" } else { "queue" };
+        format!("{scheme}://{}", to.name)
     };
+
     match head.format {
         ContentFormat::Amqp10 => amqp10::reply_to(&MessageView::stored(start)).map(address),
         ContentFormat::OpenWire => {
             let message = Message::from_stored(start).ok()?;
-            let temporary = openwire::temporary_reply_to(&message).map(|name| name.to_string());
-            temporary.or_else(|| openwire::target(message.reply_to?).map(address))
+            if let Some(name) = openwire::temporary_reply_to(&message) {
+                return Some(name.to_string());
+            }
+            openwire::target(message.reply_to?).map(address)
         }
     }
 }
@@ -203,9 +211,14 @@ pub fn map_message<'a>(
     correlation_id: Option<&str>,
     entries: impl Iterator<Item = (&'a str, Primitive<'a>)>,
 ) -> (Head, Vec<u8>) {
-    let (message_id, mut body, mut out) = (stamp.message_id(), Vec::new(), Vec::new());
+    let message_id = stamp.message_id();
+
+    let mut body = Vec::new();
     let mut writer = MapWriter::new(&mut body);
-    entries.for_each(|(name, value)| writer.put(name, value));
+    for (name, value) in entries {
+        writer.put(name, value);
+    }
+
     let message = Message {
         kind: MessageKind::Map,
         message_id,
@@ -221,11 +234,11 @@ pub fn map_message<'a>(
         content: Some(&body),
         ..Message::default()
     };
-    message.store(&mut out);
-    (
-        openwire::head(&message, stamp.broker_ms, stamp.wall_ms),
-        out,
-    )
+    let mut content = Vec::new();
+    message.store(&mut content);
+
+    let head = openwire::head(&message, stamp.broker_ms, stamp.wall_ms);
+    (head, content)
 }
 
 /// Returns AMQP content with these properties for operators, and `data` as its body.
@@ -233,11 +246,12 @@ pub fn envelope(properties: &[(&str, &str)], data: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     codec::put_descriptor(&mut out, Section::ApplicationProperties.code().into());
     ValueWriter::map(&mut out, |map| {
-        properties
-            .iter()
-            .flat_map(|(name, value)| [name, value])
-            .for_each(|text| codec::put_string(map.next(), text))
+        for (name, value) in properties {
+            codec::put_string(map.next(), name);
+            codec::put_string(map.next(), value);
+        }
     });
+
     codec::put_descriptor(&mut out, Section::Data.code().into());
     codec::put_binary(&mut out, data);
     out
@@ -245,13 +259,9 @@ pub fn envelope(properties: &[(&str, &str)], data: &[u8]) -> Vec<u8> {
 
 /// Returns the data of an [`envelope`].
 pub fn open_envelope(content: &[u8]) -> Option<&[u8]> {
-    let body = MessageView::parse(content, &crate::lenient_limits())
-        .ok()?
-        .body()
-        .next();
-    if let BodySection::Data(data) = body? {
-        Some(data)
-    } else {
-        None
+    let view = MessageView::parse(content, &crate::lenient_limits()).ok()?;
+    match view.body().next()? {
+        BodySection::Data(data) => Some(data),
+        _ => None,
     }
 }

@@ -1,4 +1,5 @@
-//! Decides whether stored content can go to a consumer or a peer as it is, and converts it whole if not.
+//! Decides whether stored content can go to a consumer or a peer as it is, and converts it whole if
+//! not.
 
 use crate::{Error, openwire};
 use bytes::Bytes;
@@ -17,8 +18,8 @@ pub fn is_standard(head: &Head) -> bool {
     !needs_conversion(head) && head.message_format == 0
 }
 
-/// Converts all of a message's content. The result is AMQP content for the same head, or `None` if the body inflates so
-/// far that it must be streamed. Content that needs no conversion is copied.
+/// Converts all of a message's content. The result is AMQP content for the same head, or `None` if
+/// the body inflates so far that it must be streamed. Content that needs no conversion is copied.
 pub fn to_amqp10(head: &Head, content: &[u8]) -> Result<Option<Bytes>, Error> {
     match head.format {
         ContentFormat::Amqp10 => Ok(Some(Bytes::copy_from_slice(content))),
@@ -26,12 +27,18 @@ pub fn to_amqp10(head: &Head, content: &[u8]) -> Result<Option<Bytes>, Error> {
     }
 }
 
-/// Returns why a peer that speaks this version of the lane protocol cannot store the message, if it cannot.
+/// Returns why a peer that speaks this version of the lane protocol cannot store the message, if it
+/// cannot.
 #[inline]
 pub fn peer_refusal(head: &Head, lane_version: u16) -> Option<&'static str> {
     match head.format {
         ContentFormat::Amqp10 => None,
-        ContentFormat::OpenWire => (lane_version < OPENWIRE_VERSION)
-            .then_some("the other broker must be upgraded to store OpenWire messages"),
+        ContentFormat::OpenWire => {
+            if lane_version < OPENWIRE_VERSION {
+                Some("the other broker must be upgraded to store OpenWire messages")
+            } else {
+                None
+            }
+        }
     }
 }

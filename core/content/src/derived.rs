@@ -1,4 +1,5 @@
-//! The fields that the broker derives from where a message is. Selectors and all protocols take them from here.
+//! The fields that the broker derives from where a message is. Selectors and all protocols take
+//! them from here.
 
 use super::amqp10::added_annotation;
 use super::stomp::Target;
@@ -13,7 +14,8 @@ use packhorse_selector::Value;
 use std::borrow::Cow;
 use std::fmt::Write;
 
-/// The annotation that names the topic of a message in a wildcard subscription, if its `to` does not.
+/// The annotation that names the topic of a message in a wildcard subscription, if its `to` does
+/// not.
 const TOPIC: &str = "x-opt-packhorse-topic";
 /// The properties of a dead letter, as ActiveMQ Classic names them.
 pub(crate) const FAILURE_CAUSE: &str = "dlqDeliveryFailureCause";
@@ -21,11 +23,13 @@ pub(crate) const ORIGINAL_EXPIRATION: &str = "originalExpiration";
 /// The Java client tracks sequence numbers of this width.
 const SEQUENCE_BITS: u32 = 31;
 
-/// Makes an id for a message that has none. It is the same for every delivery of an entry, and differs between entries.
+/// Makes an id for a message that has none. It is the same for every delivery of an entry, and
+/// differs between entries.
 ///
-/// An OpenWire client discards a message whose id it has seen. Sequence numbers can recur after a restore, and those of
-/// non-persistent messages after any restart, so the id includes the arrival time. Whole minutes suffice for a restore,
-/// and let the client, which tracks few producers, still recognize real duplicates.
+/// An OpenWire client discards a message whose id it has seen. Sequence numbers can recur after a
+/// restore, and those of non-persistent messages after any restart, so the id includes the arrival
+/// time. Whole minutes suffice for a restore, and let the client, which tracks few producers, still
+/// recognize real duplicates.
 pub fn generated_id<'a>(
     broker: BrokerId,
     entry: EntryKey,
@@ -39,9 +43,11 @@ pub fn generated_id<'a>(
         u128::from_be_bytes(broker.0),
         entry.queue.0
     );
+
+    let resolution_ms = if head.persistent() { 60_000 } else { 1 };
     let producer_id = ProducerId {
         connection_id: buffer.as_str().into(),
-        session_id: (head.arrived_ms / if head.persistent() { 60_000 } else { 1 }).cast_signed(),
+        session_id: (head.arrived_ms / resolution_ms).cast_signed(),
         value: (entry.sequence >> SEQUENCE_BITS).cast_signed(),
     };
     let producer_sequence_id = (entry.sequence % (1 << SEQUENCE_BITS)).cast_signed();
@@ -52,8 +58,9 @@ pub fn generated_id<'a>(
     }
 }
 
-/// Returns `JMSExpiration`, given the time that the content states or 0. `wall_offset_ms` turns broker time into
-/// wall-clock time. A dead letter no longer expires, and a queue's default time to live is not shown.
+/// Returns `JMSExpiration`, given the time that the content states or 0. `wall_offset_ms` turns
+/// broker time into wall-clock time. A dead letter no longer expires, and a queue's default time to
+/// live is not shown.
 pub(crate) fn expiration(head: &Head, stated_ms: i64, wall_offset_ms: i64) -> i64 {
     match head.expires_ms() {
         Some(_) if stated_ms > 0 => stated_ms,
@@ -73,19 +80,20 @@ pub(crate) fn failure_cause(letter: &DeadLetter) -> &str {
     }
 }
 
-/// Returns the annotations that tell a wildcard subscriber the topic, unless the message names it. `start` is the first
-/// part of the content.
+/// Returns the annotations that tell a wildcard subscriber the topic, unless the message names it.
+/// `start` is the first part of the content.
 pub fn topic_annotation(head: &Head, start: &[u8], topic: &QueueName) -> Option<Bytes> {
-    let to = || {
-        MessageView::stored(if head.message_format == 0 { start } else { &[] })
-            .properties()
-            .to
-    };
-    if head.format == ContentFormat::OpenWire
-        || to().is_some_and(|to| Target::parse(to, true).name == topic.as_str())
+    if head.format == ContentFormat::OpenWire {
+        return None;
+    }
+
+    let sections = if head.message_format == 0 { start } else { &[] };
+    if let Some(to) = MessageView::stored(sections).properties().to
+        && Target::parse(to, true).name == topic.as_str()
     {
         return None;
     }
+
     let mut out = Vec::new();
     ValueWriter::map(&mut out, |map| {
         codec::put_symbol(map.next(), TOPIC);
@@ -105,7 +113,8 @@ pub(crate) fn annotated_topic(overlay: Option<&Overlay>) -> Option<Target<'_>> {
     })
 }
 
-/// Returns where a message in the queue of this name was sent, given the destination that the message states.
+/// Returns where a message in the queue of this name was sent, given the destination that the
+/// message states.
 ///
 /// The queue of a subscription is named `TOPIC::…`, and the topic may be a pattern.
 pub(crate) fn sent_to<'a>(queue: &'a str, stated: Option<Target<'a>>) -> Target<'a> {
@@ -114,6 +123,7 @@ pub(crate) fn sent_to<'a>(queue: &'a str, stated: Option<Target<'a>>) -> Target<
             .split('.')
             .any(|segment| matches!(segment, "*" | ">" | "#"))
     };
+
     match (queue.rsplit_once("::"), stated) {
         (_, Some(stated)) if stated.name == queue => stated,
         (Some((topic, _)), Some(stated)) if is_pattern(topic) => Target {

@@ -43,15 +43,13 @@ impl<'a> MessageFields<'a> {
     #[inline]
     pub fn new(head: &Head, start: &'a [u8], whole: u64) -> Self {
         let stored = match head.format {
-            ContentFormat::Amqp10 => Stored::Amqp10(MessageView::stored(
-                if head.message_format == 0 && whole > 0 {
-                    start
-                } else {
-                    &[]
-                },
-            )),
+            ContentFormat::Amqp10 => {
+                let has_sections = head.message_format == 0 && whole > 0;
+                Stored::Amqp10(MessageView::stored(if has_sections { start } else { &[] }))
+            }
             ContentFormat::OpenWire => Stored::OpenWire(openwire::MessageFields::new(start)),
         };
+
         MessageFields {
             stored,
             head: *head,
@@ -61,7 +59,8 @@ impl<'a> MessageFields<'a> {
         }
     }
 
-    /// Adds the number of earlier deliveries, and what was added to the message since it was stored.
+    /// Adds the number of earlier deliveries, and what was added to the message since it was
+    /// stored.
     #[inline]
     pub fn with_history(self, deliveries: u32, overlay: Option<&'a Overlay>) -> Self {
         MessageFields {
@@ -96,23 +95,31 @@ impl<'a> MessageFields<'a> {
         }
     }
 
-    /// A dead letter has its history under the names of both OpenWire and AMQP.
+    /// Returns a property that the overlay adds. A dead letter has its history under the names of
+    /// both OpenWire and AMQP.
     #[cold]
     fn added_property(&self, overlay: &'a Overlay, name: &str) -> Option<Value<'a>> {
-        let of_letter = overlay
-            .dead_letter
-            .as_deref()
-            .and_then(|letter| match name {
+        if let Some(letter) = overlay.dead_letter.as_deref() {
+            let value = match name {
                 FAILURE_CAUSE => Some(Value::Text(derived::failure_cause(letter).into())),
                 ORIGINAL_EXPIRATION => Some(Value::Integer(self.stated_expiration())),
                 _ => amqp10::letter_annotation(letter, name),
-            });
-        of_letter.or_else(|| {
-            amqp10::added_annotation(Some(overlay), name).filter(|_| name.starts_with("x-"))
-        })
+            };
+            if value.is_some() {
+                return value;
+            }
+        }
+
+        let annotation = amqp10::added_annotation(Some(overlay), name)?;
+        if name.starts_with("x-") {
+            Some(annotation)
+        } else {
+            None
+        }
     }
 
-    /// As in ActiveMQ Classic, this is where the message was first sent, also for a dead letter.
+    /// Returns `JMSDestination`. As in ActiveMQ Classic, it is where the message was first sent,
+    /// also for a dead letter.
     fn destination(&self) -> Value<'_> {
         let stated = match &self.stored {
             Stored::Amqp10(view) => {
@@ -151,14 +158,12 @@ impl Fields for MessageFields<'_> {
             Field::DeliveryMode => {
                 let is_persistent =
                     self.head.persistent() || self.head.flags.has(HeadFlags::DURABLE_SAID);
-                Value::Text(
-                    if is_persistent {
-                        "PERSISTENT"
-                    } else {
-                        "NON_PERSISTENT"
-                    }
-                    .into(),
-                )
+                let mode = if is_persistent {
+                    "PERSISTENT"
+                } else {
+                    "NON_PERSISTENT"
+                };
+                Value::Text(mode.into())
             }
             Field::Priority => Value::Integer(self.head.shown_priority().min(9).into()),
             Field::Redelivered => Value::Bool(self.deliveries > 0),
@@ -172,11 +177,11 @@ impl Fields for MessageFields<'_> {
                 ))
             }
             Field::MessageId => match (self.stored(field), self.location) {
-                (Value::Null, Some(Location { broker, entry, .. })) => Value::Text(
-                    derived::generated_id(broker, entry, &self.head, &mut String::new())
-                        .to_string()
-                        .into(),
-                ),
+                (Value::Null, Some(Location { broker, entry, .. })) => {
+                    let mut buffer = String::new();
+                    let id = derived::generated_id(broker, entry, &self.head, &mut buffer);
+                    Value::Text(id.to_string().into())
+                }
                 (id, _) => id,
             },
             _ => self.stored(field),
@@ -184,7 +189,8 @@ impl Fields for MessageFields<'_> {
     }
 }
 
-/// Returns the length of what precedes the body, if `start` reaches that. The formats differ in their first byte.
+/// Returns the length of what precedes the body, if `start` reaches that. The formats differ in
+/// their first byte.
 pub fn fields_length(start: &[u8]) -> Option<usize> {
     match Message::from_stored(start) {
         Ok(message) => Some(start.len() - message.content.unwrap_or_default().len()),
@@ -195,24 +201,32 @@ pub fn fields_length(start: &[u8]) -> Option<usize> {
     }
 }
 
-/// Returns the id under which duplicates of a stored message are recognized. `start` is the first part of `whole` bytes.
+/// Returns the id under which duplicates of a stored message are recognized. `start` is the first
+/// part of `whole` bytes.
 pub fn stored_duplicate_id(head: &Head, start: &[u8], whole: u64) -> Option<DuplicateId> {
     match head.format {
-        ContentFormat::Amqp10 => amqp10::duplicate_id(&standard_view(head, start, whole)?).ok()?,
+        ContentFormat::Amqp10 => {
+            let view = standard_view(head, start, whole)?;
+            amqp10::duplicate_id(&view).ok()?
+        }
         ContentFormat::OpenWire => {
-            openwire::duplicate_id(&Message::from_stored(start).ok()?).ok()?
+            let message = Message::from_stored(start).ok()?;
+            openwire::duplicate_id(&message).ok()?
         }
     }
 }
 
-/// Returns the duplicate id that the application gave a stored message. `start` is the first part of `whole` bytes.
+/// Returns the duplicate id that the application gave a stored message. `start` is the first part
+/// of `whole` bytes.
 pub fn stated_duplicate_id(head: &Head, start: &[u8], whole: u64) -> Option<DuplicateId> {
     match head.format {
         ContentFormat::Amqp10 => {
-            amqp10::stated_duplicate_id(&standard_view(head, start, whole)?).ok()?
+            let view = standard_view(head, start, whole)?;
+            amqp10::stated_duplicate_id(&view).ok()?
         }
         ContentFormat::OpenWire => {
-            openwire::stated_duplicate_id(&Message::from_stored(start).ok()?).ok()?
+            let message = Message::from_stored(start).ok()?;
+            openwire::stated_duplicate_id(&message).ok()?
         }
     }
 }
@@ -225,8 +239,8 @@ fn standard_view<'m>(head: &Head, start: &'m [u8], whole: u64) -> Option<Message
     MessageView::parse_prefix(start, Some(whole), &Limits::default()).ok()?
 }
 
-/// Returns the user id in stored content, which is empty if there is none. `start` is the first part of `whole` bytes,
-/// and `None` means that it does not tell.
+/// Returns the user id in stored content, which is empty if there is none. `start` is the first
+/// part of `whole` bytes. Returns `None` if `start` is too short or cannot be parsed.
 pub fn stored_user_id<'m>(head: &Head, start: &'m [u8], whole: u64) -> Option<&'m [u8]> {
     let limits = &Limits::default();
     let user_id = match head.format {
@@ -234,10 +248,8 @@ pub fn stored_user_id<'m>(head: &Head, start: &'m [u8], whole: u64) -> Option<&'
             amqp10::opaque_user_id(start, limits)
         }
         ContentFormat::Amqp10 => {
-            MessageView::parse_prefix(start, Some(whole), limits)
-                .ok()??
-                .properties()
-                .user_id
+            let view = MessageView::parse_prefix(start, Some(whole), limits).ok()??;
+            view.properties().user_id
         }
         ContentFormat::OpenWire => openwire::user_id(&Message::from_stored(start).ok()?),
     };

@@ -1,6 +1,23 @@
-//! Stateless reading, merging and conversion of message content, with one module per `ContentFormat`.
+//! Stateless reading, merging and conversion of message content, with one module per
+//! `ContentFormat`.
 //!
 //! No other crate interprets a `ContentFormat` or decodes stored content.
+//!
+//! Content is stored in the format in which it arrived: AMQP 1.0 ([`amqp10`]) or OpenWire
+//! ([`openwire`]). Messages of [`amqp091`], [`stomp`] and Artemis Core ([`artemis`]) become AMQP
+//! 1.0 content on arrival.
+//!
+//! # Main types
+//!
+//! * [`MessageFields`] is a stored message as selectors and message groups see it.
+//! * [`stream::Converter`] converts a message that is too large to convert in memory.
+//! * [`StoredMessage`] and [`NewMessage`] are the messages that operators read and write.
+//! * [`Error`] says why a message cannot be stored or converted.
+//!
+//! # Where to start
+//!
+//! Read [`amqp10::read`], which runs when a message arrives, and then [`amqp10::put_front`], which
+//! runs for each delivery. [`to_amqp10`] is the entry to the conversions between formats.
 
 pub mod amqp091;
 pub mod amqp10;

@@ -1,4 +1,5 @@
-//! The messages that operators read from queues and put into them. The module of each format adds its conversions.
+//! The messages that operators read from queues and put into them. The module of each format adds
+//! its conversions.
 
 use super::{MessageFields, needs_conversion};
 use bytes::Bytes;
@@ -33,13 +34,14 @@ impl StoredMessage<'_> {
             .is_some_and(|content| content.len() as u64 == self.bytes)
     }
 
-    /// Returns the sections as far as they were read. A message that [`needs_conversion`] has none before
-    /// [`StoredMessage::as_amqp10`], and one in a vendor's format has none at all.
+    /// Returns the sections as far as they were read. A message that [`needs_conversion`] has none
+    /// before [`StoredMessage::as_amqp10`], and one in a vendor's format has none at all.
     pub fn view(&self) -> Option<MessageView<'_>> {
-        let content = self
-            .content
-            .as_ref()
-            .filter(|_| !needs_conversion(&self.head) && self.head.message_format == 0)?;
+        let content = self.content.as_ref()?;
+        if needs_conversion(&self.head) || self.head.message_format != 0 {
+            return None;
+        }
+
         MessageView::parse_prefix(content, Some(self.bytes), &lenient_limits()).ok()?
     }
 
@@ -63,17 +65,14 @@ impl StoredMessage<'_> {
 
     /// Returns the fields that a selector sees.
     pub fn fields(&self) -> MessageFields<'_> {
-        MessageFields::new(
-            &self.head,
-            self.content.as_deref().unwrap_or_default(),
-            self.bytes,
-        )
-        .with_history(self.deliveries, Some(self.overlay))
+        let start = self.content.as_deref().unwrap_or_default();
+        MessageFields::new(&self.head, start, self.bytes)
+            .with_history(self.deliveries, Some(self.overlay))
     }
 }
 
-/// Returns the limits for reading a message for an operator. Annotations that the broker adds may take it beyond the limit
-/// that applied on arrival.
+/// Returns the limits for reading a message for an operator. Annotations that the broker adds may
+/// take it beyond the limit that applied on arrival.
 pub fn lenient_limits() -> Limits {
     Limits {
         message_head_bytes: u32::MAX,
@@ -86,10 +85,14 @@ pub fn parse_stored<'a>(
     head: &Head,
     content: &'a [u8],
 ) -> Option<Result<MessageView<'a>, DecodeError>> {
-    (!needs_conversion(head)).then(|| MessageView::parse(content, &lenient_limits()))
+    if needs_conversion(head) {
+        return None;
+    }
+    Some(MessageView::parse(content, &lenient_limits()))
 }
 
-/// A format whose conversion to AMQP 1.0 loses something, so that an export also carries the original.
+/// A format whose conversion to AMQP 1.0 loses something, so that an export also carries the
+/// original.
 #[derive(Debug)]
 pub struct Original {
     format: ContentFormat,
@@ -110,7 +113,7 @@ impl Original {
         import: NewMessage::from_openwire,
     }];
 
-    /// Returns the one that a message has, if any.
+    /// Returns the entry of [`Original::ALL`] for a message's format, if there is one.
     pub fn of(head: &Head) -> Option<&'static Original> {
         Original::ALL
             .iter()

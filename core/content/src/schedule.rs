@@ -9,8 +9,9 @@ use packhorse_model::{ContentFormat, Head, MAX_DURATION_MS};
 use packhorse_openwire::{Message, Primitive};
 use std::borrow::Cow;
 
-/// What the names of all scheduling properties begin with, and those of the AMQP annotations.
+/// The prefix of all scheduling properties.
 pub(crate) const PREFIX: &str = "AMQ_SCHEDULED_";
+/// The prefix of the AMQP annotations that correspond to the scheduling properties.
 pub(crate) const ANNOTATION_PREFIX: &str = "x-opt-delivery-";
 pub(crate) const DELAY: &str = "AMQ_SCHEDULED_DELAY";
 const PERIOD: &str = "AMQ_SCHEDULED_PERIOD";
@@ -18,9 +19,10 @@ const REPEAT: &str = "AMQ_SCHEDULED_REPEAT";
 const CRON: &str = "AMQ_SCHEDULED_CRON";
 /// Marks a message that has served its delay.
 pub const JOB_ID: &str = "scheduledJobId";
-/// As in ActiveMQ Classic. It limits what one send can make the broker write at once.
+/// The maximum number of repetitions, as in ActiveMQ Classic. It limits what one send can make the
+/// broker write at once.
 const MAX_REPEAT: u32 = 1000;
-/// The first words of the error for a larger number.
+/// The start of the error text for a repeat count above the maximum.
 pub const REPEAT_TOO_LARGE: &str = "The scheduled repeat value is too large";
 const MAX_CRON_BYTES: usize = 512;
 
@@ -40,7 +42,8 @@ packhorse_lane::wire_struct! {
 }
 
 impl Schedule {
-    /// `get` reads a value as text, and `noun` is the protocol's word for one.
+    /// Parses the scheduling properties. `get` reads a property as text, and `noun` is the
+    /// protocol's term for a property, for error texts.
     #[cold]
     pub(crate) fn read<'a>(
         noun: &str,
@@ -49,6 +52,7 @@ impl Schedule {
         if get(JOB_ID).is_some() {
             return Ok(Schedule::default());
         }
+
         let get = |name| get(name).filter(|text| !text.trim().is_empty());
         let invalid = |name, rule: &str| {
             let value = format!("{:.60}", get(name).unwrap_or_default());
@@ -65,7 +69,11 @@ impl Schedule {
         let millis = |name| {
             number(name, "a number of milliseconds").map(|ms| (ms as u64).min(MAX_DURATION_MS))
         };
-        let (delay_ms, period_ms) = (millis(DELAY)?, millis(PERIOD)?);
+
+        let delay_ms = millis(DELAY)?;
+        let period_ms = millis(PERIOD)?;
+
+        // A negative count asks for a series that never ends.
         let repeat = match number(REPEAT, "a number")? {
             ..0.0 if period_ms == 0 => {
                 return Err(invalid(PERIOD, "above 0 for an endless repetition"));
@@ -80,9 +88,11 @@ impl Schedule {
                 });
             }
         };
+
         let cron = get(CRON)
             .filter(|text| text.trim() != "0")
             .map(Cow::into_owned);
+
         // Without a delay, the first delivery comes after one period.
         let uses_period = delay_ms == 0 && cron.is_none() && (repeat > 0 || get(REPEAT).is_none());
         let schedule = Schedule {
@@ -91,27 +101,30 @@ impl Schedule {
             repeat,
             cron,
         };
+
         if schedule.cron.is_some() && schedule.next_series_ms(0).is_none() {
             return Err(invalid(
                 CRON,
                 "the minute, hour, day, month and weekday of a date that exists, such as \"0 6 * * 1-5\"",
             ));
         }
+
         Ok(schedule)
     }
 
-    /// Annotations such as `x-opt-delivery-period` override the properties.
+    /// Parses the schedule of an AMQP message. Annotations such as `x-opt-delivery-period` override
+    /// the properties.
     pub(crate) fn of_amqp10(view: &MessageView<'_>) -> Result<Schedule, Error> {
         Schedule::read("application property", |name| {
-            let annotation = name.strip_prefix(PREFIX).filter(|_| name != DELAY);
-            let annotation = annotation.and_then(|it| {
-                view.message_annotation(&[ANNOTATION_PREFIX, &it.to_lowercase()].concat())
-            });
-            property_text(
-                annotation
-                    .or_else(|| view.application_property(name))?
-                    .data(),
-            )
+            // The annotation for the delay is a number, and `amqp10::read_times` reads it.
+            let annotation = match name.strip_prefix(PREFIX) {
+                Some(suffix) if name != DELAY => {
+                    view.message_annotation(&[ANNOTATION_PREFIX, &suffix.to_lowercase()].concat())
+                }
+                _ => None,
+            };
+            let value = annotation.or_else(|| view.application_property(name))?;
+            property_text(value.data())
         })
     }
 
@@ -124,12 +137,19 @@ impl Schedule {
         })
     }
 
-    /// Returns the schedule of a message that arrives at `wall_ms`, if it repeats. `start` is the first part of the content.
+    /// Returns the schedule of a message that arrives at `wall_ms`, if it repeats. `start` is the
+    /// first part of the content.
     pub fn repeating(head: &Head, start: &[u8], wall_ms: i64) -> Option<Schedule> {
+        // A message that repeats always has a due time.
         head.due_ms()?;
+
         let schedule = match head.format {
             ContentFormat::Amqp10 => {
-                let view = Some(MessageView::stored(start)).filter(|_| head.message_format == 0)?;
+                let view = MessageView::stored(start);
+                if head.message_format != 0 {
+                    return None;
+                }
+
                 let schedule = Schedule::of_amqp10(&view).ok().filter(Schedule::repeats)?;
                 let delay_ms = crate::amqp10::delivery_time(&view, wall_ms).saturating_sub(wall_ms);
                 Schedule {
@@ -138,38 +158,45 @@ impl Schedule {
                 }
             }
             ContentFormat::OpenWire => {
-                Schedule::of_openwire(Message::from_stored(start).ok()?.properties().ok()?).ok()?
+                let message = Message::from_stored(start).ok()?;
+                Schedule::of_openwire(message.properties().ok()?).ok()?
             }
         };
-        schedule.repeats().then_some(schedule)
+
+        if schedule.repeats() {
+            Some(schedule)
+        } else {
+            None
+        }
     }
 
     pub(crate) fn repeats(&self) -> bool {
         self.repeat > 0 || self.cron.is_some()
     }
 
-    /// Returns the delay for the message's head. A message that repeats always has one, by which the broker notices it.
+    /// Returns the delay for the message's head. A message that repeats always has one, by which
+    /// the broker notices it.
     pub(crate) fn head_delay_ms(&self) -> u64 {
-        self.delay_ms.max(self.repeats().into())
+        let minimum_ms = if self.repeats() { 1 } else { 0 };
+        self.delay_ms.max(minimum_ms)
     }
 
     /// Returns the first time of `cron` after `after_ms`, in milliseconds since 1970.
     pub fn next_series_ms(&self, after_ms: u64) -> Option<u64> {
-        let text = self
-            .cron
-            .as_ref()
-            .filter(|text| text.len() <= MAX_CRON_BYTES && text.is_ascii())?;
+        let text = self.cron.as_ref()?;
+        if text.len() > MAX_CRON_BYTES || !text.is_ascii() {
+            return None;
+        }
+
         let cron = CronParser::builder()
             .seconds(Seconds::Disallowed)
             .sloppy_ranges(true)
             .build()
             .parse(text)
             .ok()?;
+
         let after = DateTime::from_timestamp((after_ms / 1000).try_into().ok()?, 0)?;
-        cron.find_next_occurrence(&after, false)
-            .ok()?
-            .timestamp_millis()
-            .try_into()
-            .ok()
+        let next = cron.find_next_occurrence(&after, false).ok()?;
+        next.timestamp_millis().try_into().ok()
     }
 }

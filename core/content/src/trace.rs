@@ -17,37 +17,55 @@ pub struct TraceParent {
 }
 
 impl TraceParent {
-    /// Parses a `traceparent`. Returns `None` if it is invalid or its sender did not sample the trace.
+    /// Parses a `traceparent`. Returns `None` if it is invalid or its sender did not sample the
+    /// trace.
     pub fn parse(text: &str) -> Option<TraceParent> {
         let mut fields = text.trim().split('-');
         let mut hex = |digits| {
-            let field = fields
-                .next()
-                .filter(|f| f.len() == digits && f.bytes().all(|b| b.is_ascii_hexdigit()))?;
+            let field = fields.next()?;
+            if field.len() != digits || !field.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+                return None;
+            }
             u128::from_str_radix(field, 16).ok()
         };
-        let (version, trace_id, span_id, flags) = (hex(2)?, hex(32)?, hex(16)? as u64, hex(2)?);
+
+        let version = hex(2)?;
+        let trace_id = hex(32)?;
+        let span_id = hex(16)? as u64;
+        let flags = hex(2)?;
+
         // Later versions may append fields.
         let is_valid = version != 0xff
             && (version > 0 || fields.next().is_none())
             && trace_id != 0
             && span_id != 0;
-        (is_valid && flags & 1 == 1).then_some(TraceParent { trace_id, span_id })
+        let is_sampled = flags & 1 == 1;
+        if !is_valid || !is_sampled {
+            return None;
+        }
+
+        Some(TraceParent { trace_id, span_id })
     }
 }
 
-/// Looks where the OpenTelemetry instrumentations and the Azure SDKs put the context.
+/// Returns a message's trace context, from where the OpenTelemetry instrumentations and the Azure
+/// SDKs put it.
 pub fn trace_parent(head: &Head, content: &[u8]) -> Option<TraceParent> {
     if head.format == ContentFormat::OpenWire {
         let properties = Message::from_stored(content).ok()?.properties().ok()?;
         return TraceParent::parse(&properties.get("traceparent")?.as_text()?.to_str());
     }
-    let view = MessageView::parse(content, &Limits::default())
-        .ok()
-        .filter(|_| head.message_format == 0)?;
+
+    let view = MessageView::parse(content, &Limits::default()).ok()?;
+    if head.message_format != 0 {
+        return None;
+    }
+
     let property = |name| view.application_properties()?.get(name);
-    let value = property("traceparent").or_else(|| view.message_annotation("traceparent"));
-    match value.or_else(|| property("Diagnostic-Id"))?.data() {
+    let value = property("traceparent")
+        .or_else(|| view.message_annotation("traceparent"))
+        .or_else(|| property("Diagnostic-Id"))?;
+    match value.data() {
         Data::String(text) | Data::Symbol(text) => TraceParent::parse(text),
         Data::Binary(bytes) => TraceParent::parse(str::from_utf8(bytes).ok()?),
         _ => None,
@@ -60,7 +78,9 @@ mod tests {
 
     #[test]
     fn only_a_valid_and_sampled_context_is_continued() {
-        let (trace, span) = (format!("{:032x}", 0xabc), format!("{:016x}", 0xde));
+        let trace = format!("{:032x}", 0xabc);
+        let span = format!("{:016x}", 0xde);
+
         for text in [
             format!("00-{trace}-{span}-01"),
             format!(" 00-{trace}-{span}-03"),
@@ -75,6 +95,7 @@ mod tests {
                 "{text}"
             );
         }
+
         for text in [
             format!("00-{trace}-{span}-00"),
             format!("ff-{trace}-{span}-01"),
