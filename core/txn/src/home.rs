@@ -27,28 +27,32 @@ use packhorse_store::Ticket;
 /// A transaction's parts, sorted by queue id.
 type Parts = SortedMap<QueueId, Part>;
 
-/// Holds the transactions whose home is this shard. `P` is one queue's part of a record: its operations with their
-/// bodies.
+/// Holds the transactions whose home is this shard. `P` is one queue's part of a record: its
+/// operations with their bodies.
 #[derive(Debug)]
 pub struct Home<P> {
     config: Config,
     /// The number of the most recently created transaction.
-    last: u64,
+    last_number: u64,
     txns: Recent<TxnId, Txn<P>>,
-    names: SortedMap<Xid, TxnId>,
+    /// The transaction id of each branch.
+    branch_ids: SortedMap<Xid, TxnId>,
     /// The unprepared transactions that each connection takes or took part in.
     owners: SortedSet<(ConnectionId, TxnId)>,
     /// Connections with a start, join or resume that waits for a branch in a transitional state.
     waiting_joins: SortedSet<(ConnectionId, TxnId)>,
     /// The branch that each control is actively associated with.
     active: SortedMap<Control, TxnId>,
+    /// Timeouts, by monotonic time in µs.
     deadlines: SortedSet<(u64, TxnId)>,
     /// Transactions whose record is written but not yet durable, in ticket order.
     flushing: VecDeque<(Ticket, TxnId)>,
     memory: Memory,
     /// The cursor of each control's open `recover` scan: the last xid returned.
     scans: SortedMap<Control, Option<Xid>>,
+    /// Whether the disk is full.
     full: bool,
+    /// Whether the store has failed.
     failed: bool,
     /// Number of heuristic decisions by operators since startup.
     heuristics: u64,
@@ -58,7 +62,8 @@ pub struct Home<P> {
 /// The state of one local transaction or XA branch.
 #[derive(Debug)]
 struct Txn<P> {
-    /// `None` for a local transaction, which uses only the states `Associated` (open), `RollbackOnly` and `Committing`.
+    /// `None` for a local transaction, which uses only the states `Associated` (open),
+    /// `RollbackOnly` and `Committing`.
     xid: Option<Xid>,
     client: Arc<str>,
     state: State,
@@ -67,21 +72,52 @@ struct Txn<P> {
     parts: Parts,
     /// Total bytes of all parts. Maintained only while the transaction accepts work.
     staged_bytes: u64,
-    /// The associated controls, each with whether it is active. For a local transaction, the control that declared it.
-    controls: Vec<(Control, bool)>,
+    /// The associated controls. For a local transaction, the control that declared it.
+    controls: Vec<Association>,
     /// Connections that take or took part in the transaction. Cleared when it is prepared.
     connections: Vec<ConnectionId>,
+    /// Monotonic time of the timeout, in µs.
     deadline: Option<u64>,
-    /// Wall-clock time of the start or, once prepared, of the prepare. `at_ms` is the same instant in broker time.
+    /// Wall-clock time of the start or, once prepared, of the prepare. `at_ms` is the same instant
+    /// in broker time.
     wall_ms: i64,
     at_ms: u64,
+    /// The operation in progress while the state is transitional.
     completion: Option<Box<Completion<P>>>,
+    /// Requests that wait for the end of a transitional state.
     waiting: VecDeque<BranchRequest>,
+    /// Parts that were rolled back by force.
     lost: Vec<LostPart>,
+    /// Number of non-persistent messages. Known once the branch is prepared.
     volatile: u64,
-    /// Whether the branch was recovered at startup, which means that its non-persistent operations are lost.
+    /// Whether the branch was recovered at startup, which means that its non-persistent operations
+    /// are lost.
     recovered: bool,
+    /// The latest operator decision.
     decided: Option<Box<Audit>>,
+}
+
+/// A control's association with a transaction, which is active or suspended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Association {
+    control: Control,
+    is_active: bool,
+}
+
+impl Association {
+    fn active(control: Control) -> Association {
+        Association {
+            control,
+            is_active: true,
+        }
+    }
+
+    fn suspended(control: Control) -> Association {
+        Association {
+            control,
+            is_active: false,
+        }
+    }
 }
 
 /// The operation that a transaction in a transitional state is completing.
@@ -96,20 +132,27 @@ enum Goal {
     Forget,
 }
 
+/// The progress of a transaction towards its [`Goal`].
 #[derive(Debug)]
 struct Completion<P> {
     goal: Goal,
+    /// Where to send the reply.
     to: Option<ReplyTo>,
     /// The audit entry, if an operator made the decision.
-    by: Option<Box<Audit>>,
+    audit: Option<Box<Audit>>,
     /// Queues that have not yet returned their parts.
     pending: SortedSet<QueueId>,
     /// Whether the reply from the client session table is outstanding.
-    admission: bool,
+    awaits_admission: bool,
     token: Option<Token>,
+    /// The parts that the queues have returned.
     parts: Vec<(QueueId, P)>,
+    /// Whether any returned part must survive a crash.
     persistent: bool,
+    /// Number of non-persistent messages in the returned parts.
     volatile: u64,
+    /// Whether the record was written or is not needed. The operation can then no longer be
+    /// aborted.
     written: bool,
 }
 
@@ -138,6 +181,7 @@ enum Lost {
 }
 
 impl Lost {
+    /// Returns whether `control` has ended with this loss.
     fn covers(self, control: &Control) -> bool {
         match self {
             Lost::Connection(connection) => control.connection == connection,
@@ -159,9 +203,9 @@ impl<P> Home<P> {
     pub fn new(config: Config) -> Home<P> {
         Home {
             config,
-            last: 0,
+            last_number: 0,
             txns: Recent::new(),
-            names: SortedMap::new(),
+            branch_ids: SortedMap::new(),
             owners: SortedSet::new(),
             waiting_joins: SortedSet::new(),
             active: SortedMap::new(),
@@ -182,8 +226,8 @@ impl<P> Home<P> {
         self.config.broker == broker
     }
 
-    /// Returns the monotonic time in µs by which [`Home::handle`] must be called again. Read it after every call to
-    /// `handle`.
+    /// Returns the monotonic time in µs by which [`Home::handle`] must be called again. Read it
+    /// after every call to `handle`.
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
         self.deadlines.first().map(|(at, _)| *at)
@@ -195,8 +239,10 @@ impl<P> Home<P> {
             refuse_all(&input, out);
             return;
         }
+
         self.memory.expire(turn.broker_ms);
         self.time_out(turn, out);
+
         match input {
             Input::Declare { to, client } => self.declare(to, client, turn, out),
             Input::Discharge {
@@ -220,17 +266,15 @@ impl<P> Home<P> {
                 | Verb::Force
                 | Verb::Lose
                 | Verb::Timeout => answer(to, crate::Code::Invalid, out),
-                _ => self.run_request(
-                    xid,
-                    BranchRequest::Xa {
+                _ => {
+                    let request = BranchRequest::Xa {
                         to: Some(to),
                         control: to.control,
                         verb,
                         start,
-                    },
-                    turn,
-                    out,
-                ),
+                    };
+                    self.run_request(xid, request, turn, out);
+                }
             },
             Input::Recover { to, scan, max } => self.recover(to, scan, max, out),
             Input::Work(work) => self.work(work, out),
@@ -263,6 +307,7 @@ impl<P> Home<P> {
                     answer(to, crate::Code::Invalid, out);
                     return;
                 }
+
                 let audit = Box::new(Audit {
                     xid: xid.clone(),
                     act,
@@ -280,10 +325,9 @@ impl<P> Home<P> {
     /// Times out the transactions whose deadline has passed.
     fn time_out(&mut self, turn: &Turn, out: &mut Vec<Effect<P>>) {
         self.plant_timeout(turn, out);
-        while let Some(&(at, id)) = self
-            .deadlines
-            .first()
-            .filter(|(at, _)| *at <= turn.now.mono_us)
+
+        while let Some(&(at, id)) = self.deadlines.first()
+            && at <= turn.now.mono_us
         {
             self.deadlines.remove(&(at, id));
             let Some(txn) = self.txns.get_mut(&id) else {
@@ -297,26 +341,30 @@ impl<P> Home<P> {
         }
     }
 
-    /// Adds a transaction that `control` is associated with. Its timeout runs unless it is 0 or the state is `Starting`.
+    /// Adds a transaction that `control` is associated with. Its timeout runs unless it is 0 or the
+    /// state is `Starting`.
     fn open(&mut self, mut txn: Txn<P>, control: Control, timeout_ms: u64, turn: &Turn) -> TxnId {
-        self.last += 1;
+        self.last_number += 1;
         let id = TxnId {
             run: self.config.run,
-            number: self.last,
+            number: self.last_number,
             home: self.config.shard,
         };
-        txn.controls.push((control, true));
+
+        txn.controls.push(Association::active(control));
         txn.connections.push(control.connection);
-        txn.deadline = (timeout_ms > 0).then(|| {
-            turn.now
+
+        if timeout_ms > 0 {
+            let at = turn
+                .now
                 .mono_us
-                .saturating_add(timeout_ms.saturating_mul(1000))
-        });
-        self.deadlines.extend(
-            txn.deadline
-                .filter(|_| txn.state != State::Starting)
-                .map(|at| (at, id)),
-        );
+                .saturating_add(timeout_ms.saturating_mul(1000));
+            txn.deadline = Some(at);
+            if txn.state != State::Starting {
+                self.deadlines.insert((at, id));
+            }
+        }
+
         self.owners.insert((control.connection, id));
         self.txns.insert(id, txn);
         id
@@ -333,37 +381,45 @@ impl<P> Home<P> {
         )
     }
 
-    /// Fast path for the common case of work that causes no effects. If it returns false, nothing has changed and the
-    /// caller must pass the work to [`Home::handle`].
+    /// Fast path for the common case of work that causes no effects. If it returns false, nothing
+    /// has changed and the caller must pass the work to [`Home::handle`].
     #[inline]
     #[must_use]
     pub fn takes(&mut self, work: &Work, mono_us: u64) -> bool {
-        let due = self.deadlines.first().is_some_and(|(at, _)| *at <= mono_us);
-        !due && !self.failed && self.try_count_work(work)
+        let has_due_timeout = self.deadlines.first().is_some_and(|(at, _)| *at <= mono_us);
+        !has_due_timeout && !self.failed && self.try_count_work(work)
     }
 
+    /// Adds work to its transaction's part. Returns false, and changes nothing, if the work must be
+    /// refused.
     #[inline]
     fn try_count_work(&mut self, work: &Work) -> bool {
         let Some(txn) = self.txns.get_mut(&work.txn) else {
             return false;
         };
         let wanted = txn.staged_bytes.saturating_add(work.part.bytes);
-        let may = txn.state == State::Associated && txn.controls.contains(&(work.control, true));
-        if !may || wanted > self.config.staged_bytes_max {
+        let accepts_work = txn.state == State::Associated
+            && txn.controls.contains(&Association::active(work.control));
+        if !accepts_work || wanted > self.config.staged_bytes_max {
             return false;
         }
+
         match txn.parts.get_mut(&work.queue) {
             Some(part) => *part += work.part,
-            None => drop(txn.parts.insert(work.queue, work.part)),
+            None => {
+                txn.parts.insert(work.queue, work.part);
+            }
         }
         txn.staged_bytes = wanted;
         true
     }
 
+    /// Adds work to its transaction, or refuses it.
     fn work(&mut self, work: Work, out: &mut Vec<Effect<P>>) {
         if self.try_count_work(&work) {
             return;
         }
+
         let Work {
             txn: id,
             control,
@@ -371,13 +427,13 @@ impl<P> Home<P> {
             part,
             sent,
         } = work;
+
         let why = match self.txns.get_mut(&id) {
-            Some(txn) if txn.controls.contains(&(control, true)) => match txn.state {
+            Some(txn) if txn.controls.contains(&Association::active(control)) => match txn.state {
+                // An open transaction refuses work only because of its size.
                 State::Associated => {
-                    let (value, wanted) = (
-                        self.config.staged_bytes_max,
-                        txn.staged_bytes.saturating_add(part.bytes),
-                    );
+                    let value = self.config.staged_bytes_max;
+                    let wanted = txn.staged_bytes.saturating_add(part.bytes);
                     let limit = Limit::StagedBytes;
                     self.mark_rollback_only(id, Cause::Limit(limit), out);
                     NoWork::Limit(Box::new(Refusal {
@@ -394,6 +450,7 @@ impl<P> Home<P> {
             },
             _ => NoWork::Unknown,
         };
+
         if sent {
             self.refuse_sent(id, queue, part, out);
         }
@@ -406,9 +463,10 @@ impl<P> Home<P> {
 
     /// Handles refused work that was already sent to its queue.
     ///
-    /// A queue only counts operations and cannot tell refused ones from accepted ones. While the transaction is
-    /// undecided, accepted operations may still be in transit or awaited by a gather. So the refused operations are
-    /// added to the part, and the transaction must roll back. In all other cases the queue is told to drop them.
+    /// A queue only counts operations and cannot tell refused ones from accepted ones. While the
+    /// transaction is undecided, accepted operations may still be in transit or awaited by a
+    /// gather. So the refused operations are added to the part, and the transaction must roll back.
+    /// In all other cases the queue is told to drop them.
     fn refuse_sent(&mut self, id: TxnId, queue: QueueId, part: Part, out: &mut Vec<Effect<P>>) {
         match self.txns.get_mut(&id).filter(|txn| txn.is_undecided()) {
             Some(txn) => {
@@ -424,24 +482,22 @@ impl<P> Home<P> {
         }
     }
 
-    /// Records that an operation failed, so that the transaction cannot commit. Has no effect once its record is
-    /// written.
+    /// Records that an operation failed, so that the transaction cannot commit. Has no effect once
+    /// its record is written.
     fn record_failure(&mut self, id: TxnId, cause: Cause) {
-        if let Some(txn) = self.txns.get_mut(&id).filter(|txn| txn.is_undecided()) {
+        if let Some(txn) = self.txns.get_mut(&id)
+            && txn.is_undecided()
+        {
             txn.cause.get_or_insert(cause);
         }
     }
 
     fn record_dropped_work(&mut self, xid: Xid, turn: &Turn) {
-        if let Some(&id) = self.names.get(&xid) {
+        if let Some(&id) = self.branch_ids.get(&xid) {
             self.record_failure(id, Cause::Lost);
         } else if self.memory.get(&xid, turn.broker_ms).is_none() && !self.memory.is_durable(&xid) {
-            self.memory.put(
-                xid,
-                crate::Completed::RolledBack(Cause::Lost),
-                turn.broker_ms,
-                false,
-            );
+            let outcome = crate::Completed::RolledBack(Cause::Lost);
+            self.memory.put(xid, outcome, turn.broker_ms, false);
         }
     }
 
@@ -456,6 +512,7 @@ impl<P> Home<P> {
         ) {
             return;
         }
+
         txn.state = State::RollbackOnly;
         txn.cause = Some(cause);
         undo(id, txn, out);
@@ -474,9 +531,10 @@ impl<P> Home<P> {
         self.watches.resolve(id, false);
         self.cancel_timeout(id);
         self.release(id);
+
         let txn = self.txns.remove(&id)?;
         if let Some(xid) = &txn.xid {
-            self.names.remove(xid);
+            self.branch_ids.remove(xid);
         }
         Some(txn)
     }
@@ -486,28 +544,34 @@ impl<P> Home<P> {
         let Some(txn) = self.txns.get_mut(&id) else {
             return;
         };
+
         for connection in txn.connections.drain(..) {
             self.owners.remove(&(connection, id));
         }
-        for (control, _) in txn.controls.drain(..) {
+        for Association { control, .. } in txn.controls.drain(..) {
             if self.active.get(&control) == Some(&id) {
                 self.active.remove(&control);
             }
         }
     }
 
+    /// Ends the scans, waiting joins and unprepared transactions of a lost connection or control.
     fn on_lost(&mut self, lost: Lost, turn: &Turn, out: &mut Vec<Effect<P>>) {
         self.scans.retain(|control, _| !lost.covers(control));
         self.cancel_waiting_joins(lost);
+
         let ids: Vec<TxnId> = of_connection(&self.owners, lost.connection()).collect();
         for id in ids {
             let Some(txn) = self.txns.get(&id) else {
                 continue;
             };
-            let associated = txn.controls.iter().any(|(control, _)| lost.covers(control));
+            let associated = txn
+                .controls
+                .iter()
+                .any(|association| lost.covers(&association.control));
             match (&txn.xid, lost) {
-                // Losing a control whose association has ended leaves the branch intact. Losing its connection does
-                // not.
+                // Losing a control whose association has ended leaves the branch intact. Losing its
+                // connection does not.
                 (Some(_), Lost::Control(_)) if !associated => {}
                 (Some(xid), _) => {
                     self.run_request(xid.clone(), BranchRequest::Lose(lost), turn, out)
@@ -520,8 +584,8 @@ impl<P> Home<P> {
         }
     }
 
-    /// Cancels the waiting starts, joins and resumes of a lost connection or control. A loss is reported only once, so
-    /// an association made after it would never end.
+    /// Cancels the waiting starts, joins and resumes of a lost connection or control. A loss is
+    /// reported only once, so an association made after it would never end.
     fn cancel_waiting_joins(&mut self, lost: Lost) {
         let connection = lost.connection();
         let ids: Vec<TxnId> = of_connection(&self.waiting_joins, connection).collect();
@@ -529,11 +593,13 @@ impl<P> Home<P> {
             let Some(txn) = self.txns.get_mut(&id) else {
                 continue;
             };
+
             txn.waiting.retain(|request| {
                 request
                     .joining_control()
                     .is_none_or(|control| !lost.covers(&control))
             });
+
             let mut joining = txn
                 .waiting
                 .iter()
@@ -544,21 +610,24 @@ impl<P> Home<P> {
         }
     }
 
-    /// Handles a store failure: answers every waiting request with `InDoubt` and refuses all later ones.
+    /// Handles a store failure: answers every waiting request with `InDoubt` and refuses all later
+    /// ones.
     fn fail(&mut self, out: &mut Vec<Effect<P>>) {
         self.failed = true;
         self.deadlines.clear();
+
         let all: Vec<TxnId> = self.txns.keys().copied().collect();
         for id in all {
             let Some(txn) = self.txns.get_mut(&id) else {
                 continue;
             };
-            let first = txn.completion.take().and_then(|completion| completion.to);
-            let others = txn.waiting.drain(..).filter_map(|request| request.to());
-            out.extend(first.into_iter().chain(others).map(|to| Effect::Reply {
-                to,
-                reply: Reply::InDoubt,
-            }));
+
+            if let Some(completion) = txn.completion.take() {
+                send_reply(completion.to, Reply::InDoubt, out);
+            }
+            for request in txn.waiting.drain(..) {
+                send_reply(request.to(), Reply::InDoubt, out);
+            }
         }
     }
 
@@ -569,44 +638,47 @@ impl<P> Home<P> {
                 decision,
                 at_ms,
             } => self.memory.put(xid, decision.into(), at_ms, true),
-            Recovered::Branch(branch) => {
-                let RecoveredBranch {
-                    txn,
-                    xid,
-                    client,
-                    wall_ms,
-                    at_ms,
-                    parts,
-                    lost,
-                    volatile,
-                    decided,
-                } = branch;
-                let (outcome, decided) = decided.unzip();
-                let state = match outcome {
-                    None | Some(Heuristic::PartRolledBack(_)) => State::Prepared,
-                    Some(Heuristic::Committed) => State::HeuristicCommitted,
-                    Some(Heuristic::RolledBack) => State::HeuristicRolledBack,
-                    Some(Heuristic::Mixed) => State::HeuristicMixed,
-                };
-                self.names.insert(xid.clone(), txn);
-                let new = Txn::new(Some(xid), client, state, wall_ms, at_ms);
-                let mut branch = Txn {
-                    lost,
-                    volatile,
-                    recovered: true,
-                    decided,
-                    ..new
-                };
-                branch.parts.extend(parts);
-                self.txns.insert(txn, branch);
-            }
+            Recovered::Branch(branch) => self.restore_branch(branch),
         }
+    }
+
+    fn restore_branch(&mut self, branch: RecoveredBranch) {
+        let RecoveredBranch {
+            txn: id,
+            xid,
+            client,
+            wall_ms,
+            at_ms,
+            parts,
+            lost,
+            volatile,
+            decided,
+        } = branch;
+        let (outcome, decided) = decided.unzip();
+        let state = match outcome {
+            None | Some(Heuristic::PartRolledBack(_)) => State::Prepared,
+            Some(Heuristic::Committed) => State::HeuristicCommitted,
+            Some(Heuristic::RolledBack) => State::HeuristicRolledBack,
+            Some(Heuristic::Mixed) => State::HeuristicMixed,
+        };
+
+        self.branch_ids.insert(xid.clone(), id);
+        let mut txn = Txn {
+            lost,
+            volatile,
+            recovered: true,
+            decided,
+            ..Txn::new(Some(xid), client, state, wall_ms, at_ms)
+        };
+        txn.parts.extend(parts);
+        self.txns.insert(id, txn);
     }
 }
 
 /// Checks that one more than `count` is within a limit.
 fn check_limit(limit: Limit, max: u32, count: usize, txn: Option<TxnId>) -> Result<(), Reply> {
-    let (value, wanted) = (u64::from(max), count as u64 + 1);
+    let value = u64::from(max);
+    let wanted = count as u64 + 1;
     if wanted > value {
         Err(Reply::Refused(Box::new(Refusal {
             limit,
@@ -662,7 +734,8 @@ impl<P> Txn<P> {
         }
     }
 
-    /// Returns whether the transaction can still either commit or roll back, and has no prepare or commit record yet.
+    /// Returns whether the transaction can still either commit or roll back, and has no prepare or
+    /// commit record yet.
     fn is_undecided(&self) -> bool {
         match self.state {
             State::Starting | State::Associated | State::Suspended | State::Idle => true,
@@ -678,14 +751,11 @@ impl<P> Txn<P> {
 /// Tells every queue to roll back its part, and leaves the transaction without parts.
 fn undo<P>(id: TxnId, txn: &mut Txn<P>, out: &mut Vec<Effect<P>>) {
     txn.staged_bytes = 0;
-    apply(
-        id,
-        core::mem::take(&mut txn.parts),
-        Resolution::Rollback,
-        out,
-    );
+    let parts = core::mem::take(&mut txn.parts);
+    apply(id, parts, Resolution::Rollback, out);
 }
 
+/// Tells every queue how its part is resolved.
 fn apply<P>(txn: TxnId, parts: Parts, resolution: Resolution, out: &mut Vec<Effect<P>>) {
     for (queue, part) in parts {
         out.push(Effect::Apply {
@@ -697,6 +767,14 @@ fn apply<P>(txn: TxnId, parts: Parts, resolution: Resolution, out: &mut Vec<Effe
     }
 }
 
+/// Sends a reply, unless the request needs none.
+fn send_reply<P>(to: Option<ReplyTo>, reply: Reply, out: &mut Vec<Effect<P>>) {
+    if let Some(to) = to {
+        out.push(Effect::Reply { to, reply });
+    }
+}
+
+/// Replies with an XA code.
 fn answer<P>(to: ReplyTo, code: crate::Code, out: &mut Vec<Effect<P>>) {
     out.push(Effect::Reply {
         to,

@@ -1,6 +1,9 @@
 //! Handles requests for XA branches: looks up the transition and carries it out.
 
-use super::{BranchRequest, Completion, Goal, Home, Lost, Page, Txn, answer, check_limit, undo};
+use super::{
+    Association, BranchRequest, Completion, Goal, Home, Lost, Page, Txn, answer, check_limit,
+    send_reply, undo,
+};
 use crate::state::{Deed, Facts, Mine, State, Step, Verb, transition};
 use crate::{
     Act, Audit, Cause, Code, Control, Effect, Limit, Purpose, Reply, ReplyTo, Scan, Start, Turn,
@@ -37,7 +40,8 @@ impl BranchRequest {
         }
     }
 
-    /// Returns the control that this request would associate with the branch, if it is a start, join or resume.
+    /// Returns the control that this request would associate with the branch, if it is a start,
+    /// join or resume.
     pub(super) fn joining_control(&self) -> Option<Control> {
         match self {
             BranchRequest::Xa {
@@ -58,7 +62,8 @@ impl BranchRequest {
 }
 
 impl<P> Home<P> {
-    /// Applies a request to a branch, or queues the request while the branch is in a transitional state.
+    /// Applies a request to a branch, or queues the request while the branch is in a transitional
+    /// state.
     pub(super) fn run_request(
         &mut self,
         xid: Xid,
@@ -66,51 +71,59 @@ impl<P> Home<P> {
         turn: &Turn,
         out: &mut Vec<Effect<P>>,
     ) {
-        let id = self.names.get(&xid).copied();
+        let id = self.branch_ids.get(&xid).copied();
         let state = id
             .and_then(|id| self.txns.get(&id))
             .map_or(State::None, |txn| txn.state);
+
         if !state.on_its_way() {
-            // A loss that waited for one branch to end can reach the next branch with the same xid, which it must not
-            // affect.
+            // A loss that waited for one branch to end can reach the next branch with the same xid,
+            // which it must not affect.
             if let (BranchRequest::Lose(lost), Some(id)) = (&request, id)
                 && !self.remove_participant(id, *lost)
             {
                 return;
             }
             if let Err(reply) = self.check_start(id, &request) {
-                out.extend(request.to().map(|to| Effect::Reply { to, reply }));
+                send_reply(request.to(), reply, out);
                 return;
             }
         }
-        let chosen = id.and_then(|id| self.association(id, &request));
-        let facts = self.facts(id, &xid, &request, chosen, turn);
+
+        let association = id.and_then(|id| self.association(id, &request));
+        let facts = self.facts(id, &xid, &request, association, turn);
         match transition(state, request.verb(), &facts) {
-            Some(step) => self.apply_transition(xid, id, request, chosen, step, turn, out),
+            Some(step) => self.apply_transition(xid, id, request, association, step, turn, out),
             None => {
-                let Some(id) = id else { return };
-                let Some(txn) = self.txns.get_mut(&id) else {
-                    return;
-                };
-                if let Some(to) = request.to()
-                    && let Err(reply) = check_limit(
-                        Limit::Waiting,
-                        self.config.waiting_max,
-                        txn.waiting.len(),
-                        Some(id),
-                    )
-                {
-                    out.push(Effect::Reply { to, reply });
-                } else {
-                    self.waiting_joins.extend(
-                        request
-                            .joining_control()
-                            .map(|control| (control.connection, id)),
-                    );
-                    txn.waiting.push_back(request);
+                if let Some(id) = id {
+                    self.defer_request(id, request, out);
                 }
             }
         }
+    }
+
+    /// Queues a request until the branch leaves its transitional state. A request that needs no
+    /// reply is exempt from the limit, because nobody would repeat it.
+    fn defer_request(&mut self, id: TxnId, request: BranchRequest, out: &mut Vec<Effect<P>>) {
+        let Some(txn) = self.txns.get_mut(&id) else {
+            return;
+        };
+        if let Some(to) = request.to()
+            && let Err(reply) = check_limit(
+                Limit::Waiting,
+                self.config.waiting_max,
+                txn.waiting.len(),
+                Some(id),
+            )
+        {
+            out.push(Effect::Reply { to, reply });
+            return;
+        }
+
+        if let Some(control) = request.joining_control() {
+            self.waiting_joins.insert((control.connection, id));
+        }
+        txn.waiting.push_back(request);
     }
 
     /// Checks the conditions for a start, join or resume that do not depend on the branch's state.
@@ -130,6 +143,7 @@ impl<P> Home<P> {
         if self.active.contains_key(control) {
             return Err(Reply::Code(Code::Protocol));
         }
+
         let begins = id.is_none() && *verb == Verb::Start;
         let joins = id.is_some_and(|id| {
             *verb != Verb::Start && !self.owners.contains(&(control.connection, id))
@@ -137,60 +151,67 @@ impl<P> Home<P> {
         if begins || joins {
             self.check_open_limit(control.connection)?;
         }
+
         if begins {
             check_limit(
                 Limit::Branches,
                 self.config.branches_max,
-                self.names.len(),
+                self.branch_ids.len(),
                 None,
-            )
-        } else {
-            Ok(())
+            )?;
         }
+        Ok(())
     }
 
-    /// Removes a lost connection or control from the branch. Returns whether it had taken part in the branch.
+    /// Removes a lost connection or control from the branch. Returns whether it had taken part in
+    /// the branch.
     fn remove_participant(&mut self, id: TxnId, lost: Lost) -> bool {
         let Some(txn) = self.txns.get_mut(&id) else {
             return false;
         };
-        let (active, before) = (&mut self.active, txn.controls.len());
-        txn.controls.retain(|(control, _)| {
+
+        let active = &mut self.active;
+        let count_before = txn.controls.len();
+        txn.controls.retain(|Association { control, .. }| {
             let stays = !lost.covers(control);
             if !stays && active.get(control) == Some(&id) {
                 active.remove(control);
             }
             stays
         });
+
         if let Lost::Connection(connection) = lost {
-            txn.connections.retain(|c| *c != connection);
+            txn.connections.retain(|other| *other != connection);
             return self.owners.remove(&(connection, id));
         }
-        txn.controls.len() < before
+        txn.controls.len() < count_before
     }
 
-    /// Returns the association that a verb applies to: the caller's own or, if it has none and the branch is suspended,
-    /// the first one.
-    fn association(&self, id: TxnId, request: &BranchRequest) -> Option<(Control, bool)> {
+    /// Returns the association that a verb applies to: the caller's own or, if it has none and the
+    /// branch is suspended, the first one.
+    fn association(&self, id: TxnId, request: &BranchRequest) -> Option<Association> {
         let BranchRequest::Xa { control, .. } = *request else {
             return None;
         };
         let txn = self.txns.get(&id)?;
-        let own = txn.controls.iter().find(|(c, _)| *c == control);
-        let any_suspended = || {
-            txn.controls
-                .first()
-                .filter(|_| txn.state == State::Suspended)
-        };
-        own.or_else(any_suspended).copied()
+
+        let own = txn
+            .controls
+            .iter()
+            .find(|association| association.control == control);
+        if own.is_none() && txn.state == State::Suspended {
+            return txn.controls.first().copied();
+        }
+        own.copied()
     }
 
+    /// Collects what [`transition`] needs to know about the branch and the caller.
     fn facts(
         &self,
         id: Option<TxnId>,
         xid: &Xid,
         request: &BranchRequest,
-        chosen: Option<(Control, bool)>,
+        association: Option<Association>,
         turn: &Turn,
     ) -> Facts {
         let Some(txn) = id.and_then(|id| self.txns.get(&id)) else {
@@ -201,28 +222,36 @@ impl<P> Home<P> {
                 ..Facts::default()
             };
         };
-        let others = |active| {
-            txn.controls
-                .iter()
-                .any(|(c, a)| *a == active && chosen.is_none_or(|(chosen, _)| *c != chosen))
+
+        let is_other =
+            |other: &Association| association.is_none_or(|own| other.control != own.control);
+        let others = || txn.controls.iter().filter(|other| is_other(other));
+        let has_part = if let BranchRequest::Operate { audit, .. } = request
+            && let Act::Force(queue) = audit.act
+        {
+            txn.parts.contains_key(&queue)
+        } else {
+            false
         };
+
         Facts {
-            mine: match chosen {
+            mine: match association {
                 None => Mine::None,
-                Some((_, true)) => Mine::Active,
-                Some((_, false)) => Mine::Suspended,
+                Some(own) if own.is_active => Mine::Active,
+                Some(_) => Mine::Suspended,
             },
-            others_active: others(true),
-            others_suspended: others(false),
+            others_active: others().any(|other| other.is_active),
+            others_suspended: others().any(|other| !other.is_active),
             work: !txn.parts.is_empty(),
             cause: txn.cause,
             full: self.full,
-            has_part: matches!(request, BranchRequest::Operate { audit, .. }
-                if matches!(audit.act, Act::Force(queue) if txn.parts.contains_key(&queue))),
+            has_part,
             ..Facts::default()
         }
     }
 
+    /// Moves the branch to its next state, performs the step's action, and replies unless a record
+    /// must be written first.
     #[expect(
         clippy::too_many_arguments,
         reason = "one caller, which has just found all of it out"
@@ -232,71 +261,49 @@ impl<P> Home<P> {
         xid: Xid,
         id: Option<TxnId>,
         request: BranchRequest,
-        chosen: Option<(Control, bool)>,
+        association: Option<Association>,
         step: Step,
         turn: &Turn,
         out: &mut Vec<Effect<P>>,
     ) {
-        let (verb, to) = (request.verb(), request.to());
+        let verb = request.verb();
+        let to = request.to();
         let Some(id) = id else {
-            if let (
-                Deed::Begin,
-                BranchRequest::Xa {
-                    control,
-                    start: Some(start),
-                    ..
-                },
-            ) = (step.deed, request)
-            {
-                let id = self.begin(xid, control, start, step.to, turn);
-                if step.to == State::Starting
-                    && let Some(txn) = self.txns.get_mut(&id)
-                {
-                    txn.completion = Some(Box::new(Completion::new(Goal::Start, to)));
-                    self.write(id, turn, out);
-                } else {
-                    out.extend(to.map(|to| Effect::Reply {
-                        to,
-                        reply: Reply::Started(id),
-                    }));
-                }
-            } else if let (Some(to), Some(code)) = (to, step.code) {
-                answer(to, code, out);
-            }
+            self.apply_to_new_xid(xid, request, step, turn, out);
             return;
         };
+
         let Some(txn) = self.txns.get_mut(&id) else {
             return;
         };
         txn.state = step.to;
+
         match step.deed {
             Deed::Nothing | Deed::Begin => {}
             Deed::Associate => {
                 if let BranchRequest::Xa { control, .. } = request {
-                    // The new association replaces the caller's existing one or, for a resume, the suspended one.
-                    let replaced = chosen.map_or(control, |(chosen, _)| chosen);
-                    txn.controls.retain(|(c, _)| *c != replaced);
-                    txn.controls.push((control, true));
+                    // The new association replaces the caller's existing one or, for a resume, the
+                    // suspended one.
+                    let replaced = association.map_or(control, |existing| existing.control);
+                    txn.controls.retain(|other| other.control != replaced);
+                    txn.controls.push(Association::active(control));
                     if !txn.connections.contains(&control.connection) {
                         txn.connections.push(control.connection);
                         self.owners.insert((control.connection, id));
                     }
                     self.active.insert(control, id);
                 }
-                out.extend(to.map(|to| Effect::Reply {
-                    to,
-                    reply: Reply::Started(id),
-                }));
+                send_reply(to, Reply::Started(id), out);
                 return;
             }
             Deed::Disassociate | Deed::Suspend | Deed::Undo => {
-                if let Some((chosen, _)) = chosen {
-                    if self.active.get(&chosen) == Some(&id) {
-                        self.active.remove(&chosen);
+                if let Some(Association { control, .. }) = association {
+                    if self.active.get(&control) == Some(&id) {
+                        self.active.remove(&control);
                     }
-                    txn.controls.retain(|(c, _)| *c != chosen);
+                    txn.controls.retain(|other| other.control != control);
                     if step.deed == Deed::Suspend {
-                        txn.controls.push((chosen, false));
+                        txn.controls.push(Association::suspended(control));
                     }
                 }
                 if step.deed == Deed::Undo {
@@ -316,7 +323,7 @@ impl<P> Home<P> {
                     Purpose::Decide => Goal::DecideCommit,
                 };
                 txn.completion = Some(Box::new(Completion {
-                    by: request.into_audit(),
+                    audit: request.into_audit(),
                     ..Completion::new(goal, to)
                 }));
                 self.cancel_timeout(id);
@@ -334,31 +341,63 @@ impl<P> Home<P> {
                     _ => Goal::DecideRollback,
                 };
                 txn.completion = Some(Box::new(Completion {
-                    by: request.into_audit(),
+                    audit: request.into_audit(),
                     ..Completion::new(goal, to)
                 }));
                 self.write(id, turn, out);
                 return;
             }
         }
+
         if step.to == State::RollbackOnly {
             self.watches.resolve(id, false);
             self.cancel_timeout(id);
         }
+
         if step.to == State::None {
             // A branch without work completes here, with no record.
             let read_only = step.code == Some(Code::ReadOnly);
-            self.watches.resolve(
-                id,
-                read_only || verb == Verb::CommitOnePhase && step.code == Some(Code::Ok),
-            );
+            let committed = verb == Verb::CommitOnePhase && step.code == Some(Code::Ok);
+            self.watches.resolve(id, read_only || committed);
             self.take(id);
-            if let Some(how) = step.remember {
-                self.memory.put(xid, how, turn.broker_ms, false);
+            if let Some(outcome) = step.remember {
+                self.memory.put(xid, outcome, turn.broker_ms, false);
             }
         }
-        if let (Some(to), Some(code)) = (to, step.code) {
-            answer(to, code, out);
+
+        if let Some(code) = step.code {
+            send_reply(to, Reply::Code(code), out);
+        }
+    }
+
+    /// Applies a step to an xid that has no branch: begins the branch, or only replies.
+    fn apply_to_new_xid(
+        &mut self,
+        xid: Xid,
+        request: BranchRequest,
+        step: Step,
+        turn: &Turn,
+        out: &mut Vec<Effect<P>>,
+    ) {
+        let to = request.to();
+        if step.deed == Deed::Begin
+            && let BranchRequest::Xa {
+                control,
+                start: Some(start),
+                ..
+            } = request
+        {
+            let id = self.begin(xid, control, start, step.to, turn);
+            if step.to == State::Starting
+                && let Some(txn) = self.txns.get_mut(&id)
+            {
+                txn.completion = Some(Box::new(Completion::new(Goal::Start, to)));
+                self.write(id, turn, out);
+            } else {
+                send_reply(to, Reply::Started(id), out);
+            }
+        } else if let Some(code) = step.code {
+            send_reply(to, Reply::Code(code), out);
         }
     }
 
@@ -371,17 +410,18 @@ impl<P> Home<P> {
         state: State,
         turn: &Turn,
     ) -> TxnId {
-        let longest = self.config.branch_timeout_max_ms;
-        let asked = if start.timeout_ms > 0 {
+        let requested_ms = if start.timeout_ms > 0 {
             start.timeout_ms
         } else {
             self.config.branch_timeout_ms
         };
-        let timeout = match (asked, longest) {
-            (asked, 0) => asked,
-            (0, longest) => longest,
-            (asked, longest) => asked.min(longest),
+        // For both values, 0 means unlimited.
+        let timeout_ms = match (requested_ms, self.config.branch_timeout_max_ms) {
+            (requested_ms, 0) => requested_ms,
+            (0, max_ms) => max_ms,
+            (requested_ms, max_ms) => requested_ms.min(max_ms),
         };
+
         let txn = Txn::new(
             Some(xid.clone()),
             start.client,
@@ -389,43 +429,53 @@ impl<P> Home<P> {
             turn.now.wall_ms,
             turn.broker_ms,
         );
-        let id = self.open(txn, control, timeout, turn);
+        let id = self.open(txn, control, timeout_ms, turn);
+
         self.active.insert(control, id);
         self.memory.remove(&xid);
-        self.names.insert(xid, id);
+        self.branch_ids.insert(xid, id);
         id
     }
 
+    /// Implements XA's `recover`: replies with one page of xids.
     pub(super) fn recover(&mut self, to: ReplyTo, scan: Scan, max: u32, out: &mut Vec<Effect<P>>) {
-        let (after, keeps) = match scan {
-            Scan::After(after) => (after, None),
+        let page = match scan {
+            Scan::After(after) => self.page(after.as_ref(), max),
             Scan::Flags(flags) => {
-                let open = self.scans.get(&to.control).cloned();
-                let after = if flags & START_SCAN != 0 {
-                    Some(None)
-                } else {
-                    open
-                };
-                let Some(after) = after.filter(|_| flags & !(START_SCAN | END_SCAN) == 0) else {
+                let Some(page) = self.advance_scan(to.control, flags, max) else {
                     answer(to, Code::Invalid, out);
                     return;
                 };
-                (after, Some(flags & END_SCAN == 0))
+                page
             }
         };
-        let page = self.page(after.as_ref(), max);
-        match keeps {
-            Some(true) => drop(
-                self.scans
-                    .insert(to.control, page.xids.last().cloned().or(after)),
-            ),
-            Some(false) => drop(self.scans.remove(&to.control)),
-            None => {}
-        }
         out.push(Effect::Reply {
             to,
             reply: Reply::Xids(Box::new(page)),
         });
+    }
+
+    /// Returns the next page of a control's scan, and moves its cursor. Returns `None` if a flag is
+    /// unknown, or if no scan is open and the flags do not start one.
+    fn advance_scan(&mut self, control: Control, flags: u32, max: u32) -> Option<Page> {
+        let cursor = self.scans.get(&control).cloned();
+        let after = if flags & START_SCAN != 0 {
+            None
+        } else {
+            cursor?
+        };
+        if flags & !(START_SCAN | END_SCAN) != 0 {
+            return None;
+        }
+
+        let page = self.page(after.as_ref(), max);
+        if flags & END_SCAN == 0 {
+            self.scans
+                .insert(control, page.xids.last().cloned().or(after));
+        } else {
+            self.scans.remove(&control);
+        }
+        Some(page)
     }
 
     /// Returns up to `max` of the xids that `recover` lists, starting after `after`.
@@ -433,10 +483,11 @@ impl<P> Home<P> {
         let from = after.map_or(Unbounded, Excluded);
         let listed = |id: &TxnId| self.txns.get(id).is_some_and(|txn| txn.state.listed());
         let mut found = self
-            .names
+            .branch_ids
             .range((from, Unbounded))
             .filter(|(_, id)| listed(id))
             .map(|(xid, _)| xid);
+
         let xids = found.by_ref().take(max.max(1) as usize).cloned().collect();
         Page {
             xids,

@@ -1,6 +1,6 @@
 //! Declares local transactions, and discharges transactions that a client identifies by id.
 
-use super::{BranchRequest, Completion, Home, Txn, undo};
+use super::{Association, BranchRequest, Completion, Home, Txn, undo};
 use crate::state::{State, Verb};
 use crate::{Cause, Effect, Purpose, Reply, ReplyTo, Turn};
 use alloc::boxed::Box;
@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use packhorse_model::{Token, TxnId};
 
 impl<P> Home<P> {
+    /// Begins a local transaction.
     pub(super) fn declare(
         &mut self,
         to: ReplyTo,
@@ -20,6 +21,7 @@ impl<P> Home<P> {
             out.push(Effect::Reply { to, reply });
             return;
         }
+
         let txn = Txn::new(
             None,
             client,
@@ -34,6 +36,7 @@ impl<P> Home<P> {
         });
     }
 
+    /// Commits or rolls back a transaction that the caller is actively associated with.
     pub(super) fn discharge(
         &mut self,
         to: ReplyTo,
@@ -46,7 +49,7 @@ impl<P> Home<P> {
         let Some(txn) = self
             .txns
             .get_mut(&id)
-            .filter(|txn| txn.controls.contains(&(to.control, true)))
+            .filter(|txn| txn.controls.contains(&Association::active(to.control)))
         else {
             out.push(Effect::Reply {
                 to,
@@ -54,6 +57,8 @@ impl<P> Home<P> {
             });
             return;
         };
+
+        // For a branch, a discharge is an `end` without a reply, followed by the decision.
         if let Some(xid) = txn.xid.clone() {
             let verb = if fail {
                 Verb::Rollback
@@ -62,20 +67,17 @@ impl<P> Home<P> {
             };
             let control = to.control;
             for (to, verb) in [(None, Verb::End), (Some(to), verb)] {
-                self.run_request(
-                    xid.clone(),
-                    BranchRequest::Xa {
-                        to,
-                        control,
-                        verb,
-                        start: None,
-                    },
-                    turn,
-                    out,
-                );
+                let request = BranchRequest::Xa {
+                    to,
+                    control,
+                    verb,
+                    start: None,
+                };
+                self.run_request(xid.clone(), request, turn, out);
             }
             return;
         }
+
         match txn.state {
             State::Associated if fail => {
                 self.drop_local(id, out);
@@ -92,13 +94,14 @@ impl<P> Home<P> {
                 }) = token
                 {
                     completion.token = token;
-                    completion.admission = true;
+                    completion.awaits_admission = true;
                     out.push(Effect::Admit {
                         txn: id,
                         counter,
                         session,
                     });
                 }
+
                 txn.completion = Some(Box::new(completion));
                 self.cancel_timeout(id);
                 self.gather(id, Purpose::Commit, turn, out);
@@ -111,7 +114,8 @@ impl<P> Home<P> {
                     reply: Reply::RolledBack(cause),
                 });
             }
-            // The commit is already in progress, so the caller can no longer address the transaction.
+            // The commit is already in progress, so the caller can no longer address the
+            // transaction.
             _ => out.push(Effect::Reply {
                 to,
                 reply: Reply::Unknown,

@@ -1,7 +1,7 @@
 //! Planted faults (`core/model/src/planted.rs`) that wrongly discard an in-doubt branch.
 //!
-//! They have no effect without the `planted` feature. Nothing is written to the store, so a restart restores the
-//! branch.
+//! They have no effect without the `planted` feature. Nothing is written to the store, so a restart
+//! restores the branch.
 
 use super::{Effect, Home, Turn, apply};
 use crate::Cause;
@@ -39,8 +39,8 @@ impl<P> Home<P> {
             .txns
             .iter()
             .find(|(_, txn)| txn.state == State::Prepared)?;
-        let (id, parts) = (*id, txn.parts.clone());
-        apply(id, parts, Resolution::Rollback, out);
+        let id = *id;
+        apply(id, txn.parts.clone(), Resolution::Rollback, out);
         self.take(id)?.xid
     }
 }

@@ -1,6 +1,6 @@
 //! The three steps of a decision: gather the parts, write one record, apply.
 
-use super::{BranchRequest, Completion, Goal, Home, Txn, apply, undo};
+use super::{BranchRequest, Completion, Goal, Home, Txn, apply, send_reply, undo};
 use crate::state::State;
 use crate::{
     Act, Audit, Cause, Code, Completed, Decision, Effect, Gathered, Heuristic, LostPart, Purpose,
@@ -17,9 +17,9 @@ impl<P> Completion<P> {
         Completion {
             goal,
             to,
-            by: None,
+            audit: None,
             pending: SortedSet::new(),
-            admission: false,
+            awaits_admission: false,
             token: None,
             parts: Vec::new(),
             persistent: false,
@@ -28,7 +28,8 @@ impl<P> Completion<P> {
         }
     }
 
-    /// Returns the effect that reports the outcome to the client session table, if the commit has a token.
+    /// Returns the effect that reports the outcome to the client session table, if the commit has a
+    /// token.
     fn ended(&self, committed: bool) -> Option<Effect<P>> {
         let Token {
             session, counter, ..
@@ -56,6 +57,7 @@ impl<P> Home<P> {
         let Some(completion) = txn.completion.as_mut() else {
             return;
         };
+
         for (&queue, part) in &txn.parts {
             completion.pending.insert(queue);
             out.push(Effect::Gather {
@@ -65,9 +67,10 @@ impl<P> Home<P> {
                 purpose,
             });
         }
-        self.gathered_all(id, turn, out);
+        self.decide_if_gathered(id, turn, out);
     }
 
+    /// Takes a queue's answer to [`Effect::Gather`].
     pub(super) fn gathered(
         &mut self,
         id: TxnId,
@@ -85,6 +88,7 @@ impl<P> Home<P> {
         if !completion.pending.remove(&queue) {
             return;
         }
+
         match answer {
             Gathered::Ready {
                 part,
@@ -95,7 +99,9 @@ impl<P> Home<P> {
                 completion.persistent |= persistent;
                 completion.volatile += volatile;
             }
-            Gathered::Failed(cause) => drop(txn.cause.get_or_insert(cause)),
+            Gathered::Failed(cause) => {
+                txn.cause.get_or_insert(cause);
+            }
             Gathered::Gone if completion.goal == Goal::DecideCommit => {
                 txn.parts.remove(&queue);
                 let reason =
@@ -112,9 +118,11 @@ impl<P> Home<P> {
                 txn.cause.get_or_insert(Cause::QueueGone);
             }
         }
-        self.gathered_all(id, turn, out);
+
+        self.decide_if_gathered(id, turn, out);
     }
 
+    /// Takes the session table's answer to [`Effect::Admit`].
     pub(super) fn admitted(
         &mut self,
         id: TxnId,
@@ -125,58 +133,49 @@ impl<P> Home<P> {
         let Some(txn) = self.txns.get_mut(&id) else {
             return;
         };
-        let Some(completion) = txn
-            .completion
-            .as_mut()
-            .filter(|completion| completion.admission)
-        else {
+        let Some(completion) = txn.completion.as_mut() else {
             return;
         };
-        completion.admission = false;
+        if !completion.awaits_admission {
+            return;
+        }
+
+        completion.awaits_admission = false;
         if !granted {
             completion.token = None;
             txn.cause.get_or_insert(Cause::Fenced);
         }
-        self.gathered_all(id, turn, out);
+        self.decide_if_gathered(id, turn, out);
     }
 
-    /// Once all parts and the admission have arrived, writes the record, or rolls everything back if anything failed.
-    fn gathered_all(&mut self, id: TxnId, turn: &Turn, out: &mut Vec<Effect<P>>) {
+    /// Once all parts and the admission have arrived, writes the record, or rolls everything back
+    /// if anything failed.
+    fn decide_if_gathered(&mut self, id: TxnId, turn: &Turn, out: &mut Vec<Effect<P>>) {
         let Some(txn) = self.txns.get_mut(&id) else {
             return;
         };
         let Some(completion) = txn.completion.as_mut() else {
             return;
         };
-        if !completion.pending.is_empty() || completion.admission || completion.written {
+        if !completion.pending.is_empty() || completion.awaits_admission || completion.written {
             return;
         }
+
         completion.parts.sort_unstable_by_key(|(queue, _)| *queue);
         if completion.goal == Goal::Prepare {
             txn.volatile = completion.volatile;
         }
-        if let (Goal::Prepare | Goal::Commit, Some(cause)) = (completion.goal, txn.cause) {
+
+        if matches!(completion.goal, Goal::Prepare | Goal::Commit)
+            && let Some(cause) = txn.cause
+        {
             out.extend(completion.ended(false));
             let to = completion.to;
-            let Some(mut txn) = self.take(id) else { return };
-            undo(id, &mut txn, out);
-            let reply = if txn.xid.is_some() {
-                Reply::Code(cause.code())
-            } else {
-                Reply::RolledBack(cause)
-            };
-            out.extend(to.map(|to| Effect::Reply { to, reply }));
-            if let Some(xid) = &txn.xid {
-                self.memory.put(
-                    xid.clone(),
-                    Completed::RolledBack(cause),
-                    turn.broker_ms,
-                    false,
-                );
-            }
-            self.run_waiting(id, txn.xid, txn.waiting, turn, out);
+            self.abort(id, to, cause, turn, out);
             return;
         }
+
+        // A local commit needs no record if it has only non-persistent work and no token.
         let nothing_to_keep =
             txn.xid.is_none() && !completion.persistent && completion.token.is_none();
         if completion.goal == Goal::Commit && nothing_to_keep {
@@ -187,6 +186,32 @@ impl<P> Home<P> {
         }
     }
 
+    /// Rolls back a transaction whose prepare or commit has failed before its record was written.
+    fn abort(
+        &mut self,
+        id: TxnId,
+        to: Option<ReplyTo>,
+        cause: Cause,
+        turn: &Turn,
+        out: &mut Vec<Effect<P>>,
+    ) {
+        let Some(mut txn) = self.take(id) else { return };
+        undo(id, &mut txn, out);
+
+        let reply = if txn.xid.is_some() {
+            Reply::Code(cause.code())
+        } else {
+            Reply::RolledBack(cause)
+        };
+        send_reply(to, reply, out);
+
+        if let Some(xid) = &txn.xid {
+            let outcome = Completed::RolledBack(cause);
+            self.memory.put(xid.clone(), outcome, turn.broker_ms, false);
+        }
+        self.run_waiting(id, txn.xid, txn.waiting, turn, out);
+    }
+
     /// Writes the record. After this, the operation can no longer be aborted.
     pub(super) fn write(&mut self, id: TxnId, turn: &Turn, out: &mut Vec<Effect<P>>) {
         let Some(txn) = self.txns.get_mut(&id) else {
@@ -195,14 +220,17 @@ impl<P> Home<P> {
         let Some(mut completion) = txn.completion.take() else {
             return;
         };
+
         let record = txn.record(id, &mut completion, turn);
         completion.written = true;
         txn.completion = Some(completion);
+
         self.flushing.push_back((turn.ticket, id));
         out.push(Effect::Write(Box::new(record)));
     }
 
-    /// Completes the pending operation once its record is durable, or at once if it needs no record.
+    /// Completes the pending operation once its record is durable, or at once if it needs no
+    /// record.
     pub(super) fn finish(&mut self, id: TxnId, turn: &Turn, out: &mut Vec<Effect<P>>) {
         let Some(txn) = self.txns.get_mut(&id) else {
             return;
@@ -210,23 +238,25 @@ impl<P> Home<P> {
         let Some(completion) = txn.completion.take() else {
             return;
         };
-        let Completion { goal, to, by, .. } = &*completion;
-        let mixed = !txn.lost.is_empty();
+
+        let Completion {
+            goal, to, audit, ..
+        } = &*completion;
         let mut code = Code::Ok;
         match goal {
             Goal::Start => {
                 txn.state = State::Associated;
-                self.deadlines.extend(txn.deadline.map(|at| (at, id)));
-                out.extend(to.map(|to| Effect::Reply {
-                    to,
-                    reply: Reply::Started(id),
-                }));
+                if let Some(at) = txn.deadline {
+                    self.deadlines.insert((at, id));
+                }
+                send_reply(*to, Reply::Started(id), out);
                 self.resume_waiting(id, turn, out);
                 return;
             }
             Goal::Prepare => {
                 txn.state = State::Prepared;
-                (txn.wall_ms, txn.at_ms) = (turn.now.wall_ms, turn.broker_ms);
+                txn.wall_ms = turn.now.wall_ms;
+                txn.at_ms = turn.broker_ms;
                 apply(id, txn.parts.clone(), Resolution::Prepared, out);
                 self.release(id);
             }
@@ -235,104 +265,74 @@ impl<P> Home<P> {
                 out.extend(completion.ended(true));
                 txn.state = State::None;
             }
-            Goal::DecideCommit | Goal::DecideRollback => {
-                let commits = *goal == Goal::DecideCommit;
-                let resolution = if commits {
-                    Resolution::Commit
-                } else {
-                    Resolution::Rollback
-                };
-                apply(id, txn.parts.clone(), resolution, out);
-                if commits
-                    && let Some(xid) = txn
-                        .xid
-                        .as_ref()
-                        .filter(|_| txn.volatile > 0 && txn.recovered)
-                {
-                    out.push(Effect::VolatileLost {
-                        xid: xid.clone(),
-                        count: txn.volatile,
-                    });
-                }
-                txn.state = match (by.is_some(), mixed, commits) {
-                    (_, true, _) => State::HeuristicMixed,
-                    (false, false, _) => State::None,
-                    (true, false, true) => State::HeuristicCommitted,
-                    (true, false, false) => State::HeuristicRolledBack,
-                };
-                if by.is_none() && mixed {
-                    code = Code::HeuristicMixed;
-                }
+            Goal::DecideCommit => {
+                code = txn.apply_decision(id, Decision::Commit, audit.is_some(), out)
             }
-            Goal::Force(queue) => {
-                let operations = txn.parts.remove(queue).unwrap_or_default().operations();
-                out.push(Effect::Apply {
-                    txn: id,
-                    queue: *queue,
-                    operations,
-                    resolution: Resolution::Rollback,
-                });
-                txn.state = if txn.parts.is_empty() {
-                    State::HeuristicRolledBack
-                } else {
-                    State::Prepared
-                };
-                if let Some(audit) = by {
-                    let Audit {
-                        who,
-                        reason,
-                        wall_ms,
-                        ..
-                    } = (**audit).clone();
-                    txn.lost.push(LostPart {
-                        queue: *queue,
-                        who,
-                        reason,
-                        wall_ms,
-                    });
-                }
+            Goal::DecideRollback => {
+                code = txn.apply_decision(id, Decision::Rollback, audit.is_some(), out)
             }
+            Goal::Force(queue) => txn.roll_back_part(id, *queue, audit.as_deref(), out),
             Goal::Forget => txn.state = State::None,
         }
-        let Completion { to, goal, by, .. } = *completion;
+
+        self.report_completion(id, *completion, code, turn, out);
+    }
+
+    /// Reports a completed operation, removes the transaction if it has ended, and runs the
+    /// requests that waited.
+    fn report_completion(
+        &mut self,
+        id: TxnId,
+        completion: Completion<P>,
+        code: Code,
+        turn: &Turn,
+        out: &mut Vec<Effect<P>>,
+    ) {
+        let Completion {
+            to, goal, audit, ..
+        } = completion;
         let Some(txn) = self.txns.get_mut(&id) else {
             return;
         };
-        if let Some(audit) = by {
-            self.heuristics += u64::from(audit.act != Act::Forget);
+
+        if let Some(audit) = audit {
+            if audit.act != Act::Forget {
+                self.heuristics += 1;
+            }
             out.push(Effect::Audit(audit.clone()));
             txn.decided = Some(audit);
         }
-        let local = txn.xid.is_none();
         if txn.state != State::Prepared {
             self.watches
                 .resolve(id, matches!(goal, Goal::Commit | Goal::DecideCommit));
         }
-        if txn.state == State::None {
-            let Some(txn) = self.take(id) else { return };
-            let how = match goal {
-                Goal::Commit | Goal::DecideCommit => Some(Decision::Commit),
-                Goal::DecideRollback => Some(Decision::Rollback),
-                _ => None,
-            };
-            if let (Some(xid), Some(how)) = (&txn.xid, how) {
-                self.memory
-                    .put(xid.clone(), how.into(), turn.broker_ms, true);
-            }
-            let reply = if local {
-                Reply::Committed
-            } else {
-                Reply::Code(code)
-            };
-            out.extend(to.map(|to| Effect::Reply { to, reply }));
-            self.run_waiting(id, txn.xid, txn.waiting, turn, out);
-        } else {
-            out.extend(to.map(|to| Effect::Reply {
-                to,
-                reply: Reply::Code(code),
-            }));
+
+        if txn.state != State::None {
+            send_reply(to, Reply::Code(code), out);
             self.resume_waiting(id, turn, out);
+            return;
         }
+
+        let Some(txn) = self.take(id) else { return };
+        let decision = match goal {
+            Goal::Commit | Goal::DecideCommit => Some(Decision::Commit),
+            Goal::DecideRollback => Some(Decision::Rollback),
+            _ => None,
+        };
+        if let Some(xid) = &txn.xid
+            && let Some(decision) = decision
+        {
+            self.memory
+                .put(xid.clone(), decision.into(), turn.broker_ms, true);
+        }
+
+        let reply = if txn.xid.is_none() {
+            Reply::Committed
+        } else {
+            Reply::Code(code)
+        };
+        send_reply(to, reply, out);
+        self.run_waiting(id, txn.xid, txn.waiting, turn, out);
     }
 
     /// Runs the requests that waited for this transaction.
@@ -340,11 +340,13 @@ impl<P> Home<P> {
         let Some(txn) = self.txns.get_mut(&id) else {
             return;
         };
-        let (xid, waiting) = (txn.xid.clone(), core::mem::take(&mut txn.waiting));
+        let xid = txn.xid.clone();
+        let waiting = core::mem::take(&mut txn.waiting);
         self.run_waiting(id, xid, waiting, turn, out);
     }
 
-    /// Runs the `waiting` requests in order. The transaction that they waited for may no longer exist.
+    /// Runs the `waiting` requests in order. The transaction that they waited for may no longer
+    /// exist.
     fn run_waiting(
         &mut self,
         id: TxnId,
@@ -354,6 +356,7 @@ impl<P> Home<P> {
         out: &mut Vec<Effect<P>>,
     ) {
         let Some(xid) = xid else { return };
+
         for control in waiting.iter().filter_map(BranchRequest::joining_control) {
             self.waiting_joins.remove(&(control.connection, id));
         }
@@ -364,10 +367,93 @@ impl<P> Home<P> {
 }
 
 impl<P> Txn<P> {
+    /// Applies the durable decision for a prepared branch to its parts. Returns the code for the
+    /// reply.
+    fn apply_decision(
+        &mut self,
+        id: TxnId,
+        decision: Decision,
+        by_operator: bool,
+        out: &mut Vec<Effect<P>>,
+    ) -> Code {
+        let resolution = match decision {
+            Decision::Commit => Resolution::Commit,
+            Decision::Rollback => Resolution::Rollback,
+        };
+        apply(id, self.parts.clone(), resolution, out);
+
+        if decision == Decision::Commit
+            && self.recovered
+            && self.volatile > 0
+            && let Some(xid) = &self.xid
+        {
+            out.push(Effect::VolatileLost {
+                xid: xid.clone(),
+                count: self.volatile,
+            });
+        }
+
+        let is_mixed = !self.lost.is_empty();
+        self.state = if is_mixed {
+            State::HeuristicMixed
+        } else if !by_operator {
+            State::None
+        } else if decision == Decision::Commit {
+            State::HeuristicCommitted
+        } else {
+            State::HeuristicRolledBack
+        };
+
+        if is_mixed && !by_operator {
+            Code::HeuristicMixed
+        } else {
+            Code::Ok
+        }
+    }
+
+    /// Rolls back the part in one queue by force. The branch stays prepared if it has other parts.
+    fn roll_back_part(
+        &mut self,
+        id: TxnId,
+        queue: QueueId,
+        audit: Option<&Audit>,
+        out: &mut Vec<Effect<P>>,
+    ) {
+        let operations = self.parts.remove(&queue).unwrap_or_default().operations();
+        out.push(Effect::Apply {
+            txn: id,
+            queue,
+            operations,
+            resolution: Resolution::Rollback,
+        });
+
+        self.state = if self.parts.is_empty() {
+            State::HeuristicRolledBack
+        } else {
+            State::Prepared
+        };
+        if let Some(audit) = audit {
+            let Audit {
+                who,
+                reason,
+                wall_ms,
+                ..
+            } = audit.clone();
+            self.lost.push(LostPart {
+                queue,
+                who,
+                reason,
+                wall_ms,
+            });
+        }
+    }
+
     /// Builds the record for the transaction's pending operation.
     fn record(&self, txn: TxnId, completion: &mut Completion<P>, turn: &Turn) -> Record<P> {
-        let (at_ms, wall_ms) = (turn.broker_ms, turn.now.wall_ms);
+        let at_ms = turn.broker_ms;
+        let wall_ms = turn.now.wall_ms;
         let parts = core::mem::take(&mut completion.parts);
+
         let Some(xid) = self.xid.clone() else {
             return Record::Commit {
                 txn,
@@ -377,6 +463,7 @@ impl<P> Txn<P> {
                 at_ms,
             };
         };
+
         let (decision, mut outcome) = match completion.goal {
             Goal::Start | Goal::Forget => return Record::Forget { xid },
             Goal::Commit => {
@@ -410,7 +497,9 @@ impl<P> Txn<P> {
             Goal::Force(_) if self.parts.len() == 1 => (Decision::Rollback, Heuristic::RolledBack),
             Goal::Force(queue) => (Decision::Rollback, Heuristic::PartRolledBack(queue)),
         };
-        let (who, reason) = match (&completion.by, self.lost.last()) {
+
+        // The outcome is heuristic if an operator decides now, or if a part was lost earlier.
+        let (who, reason) = match (&completion.audit, self.lost.last()) {
             (Some(audit), _) => (audit.who.clone(), audit.reason.clone()),
             (None, Some(lost)) => (lost.who.clone(), lost.reason.clone()),
             (None, None) => {
@@ -422,11 +511,13 @@ impl<P> Txn<P> {
                 };
             }
         };
+
         if !self.lost.is_empty()
             && matches!(completion.goal, Goal::DecideCommit | Goal::DecideRollback)
         {
             outcome = Heuristic::Mixed;
         }
+
         Record::Heuristic {
             xid,
             outcome,

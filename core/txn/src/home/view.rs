@@ -17,12 +17,14 @@ pub struct Page {
     pub more: bool,
 }
 
-/// A transaction as shown to operators. Only its queues know the individual messages that it adds and removes.
+/// A transaction as shown to operators. Only its queues know the individual messages that it adds
+/// and removes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
     /// The transaction id.
     pub txn: TxnId,
-    /// The xid, if the transaction is a branch. Format it with `Display`, [`Xid::base64`] or [`Xid::sql`].
+    /// The xid, if the transaction is a branch. Format it with `Display`, [`Xid::base64`] or
+    /// [`Xid::sql`].
     pub xid: Option<Xid>,
     /// The current state. An open local transaction is `Associated`.
     pub state: State,
@@ -40,7 +42,8 @@ pub struct View {
     pub parts: Vec<(QueueId, Part)>,
     /// Parts that were rolled back by force.
     pub lost: Vec<LostPart>,
-    /// Number of non-persistent messages, which a crash would lose or has lost. Known once the branch is prepared.
+    /// Number of non-persistent messages, which a crash would lose or has lost. Known once the
+    /// branch is prepared.
     pub volatile: u64,
     /// The latest operator decision for the branch.
     pub decided: Option<Audit>,
@@ -69,22 +72,22 @@ impl<P> Home<P> {
     /// Returns up to `max` branches after `after`, in xid order. A shorter list is the last page.
     #[must_use]
     pub fn branches(&self, after: Option<&Xid>, max: usize, broker_ms: u64) -> Vec<View> {
-        let names = self
-            .names
-            .range((after.map_or(Unbounded, Excluded), Unbounded));
-        names
+        let from = after.map_or(Unbounded, Excluded);
+        self.branch_ids
+            .range((from, Unbounded))
             .filter_map(|(_, id)| self.view(*id, broker_ms))
             .take(max)
             .collect()
     }
 
-    /// Returns up to `max` local transactions after `after`, in id order. A shorter list is the last page.
+    /// Returns up to `max` local transactions after `after`, in id order. A shorter list is the
+    /// last page.
     #[must_use]
     pub fn locals(&self, after: Option<TxnId>, max: usize, broker_ms: u64) -> Vec<View> {
-        let txns = self
-            .txns
-            .range((after.map_or(Unbounded, Excluded), Unbounded));
-        txns.filter(|(_, txn)| txn.xid.is_none())
+        let from = after.map_or(Unbounded, Excluded);
+        self.txns
+            .range((from, Unbounded))
+            .filter(|(_, txn)| txn.xid.is_none())
             .map(|(id, txn)| txn.view(*id, broker_ms))
             .take(max)
             .collect()
@@ -93,13 +96,13 @@ impl<P> Home<P> {
     /// Returns the branch with this xid.
     #[must_use]
     pub fn branch(&self, xid: &Xid, broker_ms: u64) -> Option<View> {
-        self.view(*self.names.get(xid)?, broker_ms)
+        self.view(*self.branch_ids.get(xid)?, broker_ms)
     }
 
     /// Returns the state of a branch, and its outcome if it has completed and is still remembered.
     #[must_use]
     pub fn standing(&self, xid: &Xid, broker_ms: u64) -> (State, Option<Completed>) {
-        match self.names.get(xid).and_then(|id| self.txns.get(id)) {
+        match self.branch_ids.get(xid).and_then(|id| self.txns.get(id)) {
             Some(txn) => (txn.state, None),
             None => (State::None, self.memory.get(xid, broker_ms)),
         }
@@ -117,18 +120,20 @@ impl<P> Home<P> {
         let mut stats = Stats {
             heuristic_decisions: self.heuristics,
             remembered: self.memory.len() as u64,
-            branches: self.names.len() as u64,
-            local: (self.txns.len() - self.names.len()) as u64,
+            branches: self.branch_ids.len() as u64,
+            local: (self.txns.len() - self.branch_ids.len()) as u64,
             ..Stats::default()
         };
-        for txn in self.names.values().filter_map(|id| self.txns.get(id)) {
+
+        for txn in self.branch_ids.values().filter_map(|id| self.txns.get(id)) {
             if matches!(txn.state, State::Prepared | State::Deciding) {
                 stats.in_doubt += 1;
-                stats.in_doubt_age_ms = stats
-                    .in_doubt_age_ms
-                    .max(broker_ms.saturating_sub(txn.at_ms));
+                let age_ms = broker_ms.saturating_sub(txn.at_ms);
+                stats.in_doubt_age_ms = stats.in_doubt_age_ms.max(age_ms);
             }
-            stats.heuristic += u64::from(txn.state.heuristic().is_some());
+            if txn.state.heuristic().is_some() {
+                stats.heuristic += 1;
+            }
         }
         stats
     }

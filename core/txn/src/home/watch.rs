@@ -6,9 +6,11 @@ use crate::state::State;
 use alloc::vec::Vec;
 use packhorse_model::{SortedSet, TxnId};
 
+/// The watched branches.
 #[derive(Debug, Default)]
 pub(super) struct Watches {
     undecided: SortedSet<TxnId>,
+    /// The branches that have ended, each with whether it committed.
     outcomes: Vec<(TxnId, bool)>,
 }
 
@@ -36,14 +38,15 @@ impl<P> Home<P> {
         undecided
     }
 
-    /// Returns whether a timeout or an operator has undone work of a transaction without its client's knowledge.
+    /// Returns whether a timeout or an operator has undone work of a transaction without its
+    /// client's knowledge.
     pub fn was_overruled(&self, id: TxnId) -> bool {
         self.txns.get(&id).is_some_and(|txn| {
-            txn.cause == Some(Cause::Timeout)
-                || matches!(
-                    txn.state,
-                    State::HeuristicRolledBack | State::HeuristicMixed
-                )
+            let was_rolled_back = matches!(
+                txn.state,
+                State::HeuristicRolledBack | State::HeuristicMixed
+            );
+            txn.cause == Some(Cause::Timeout) || was_rolled_back
         })
     }
 
