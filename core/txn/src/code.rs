@@ -29,7 +29,8 @@ pub enum Code {
     RolledBackCommunication = 101,
     /// `XA_RBDEADLOCK`: never returned by this broker.
     RolledBackDeadlock = 102,
-    /// `XA_RBINTEGRITY`: rolled back because the branch acknowledged a delivery that the consumer no longer held.
+    /// `XA_RBINTEGRITY`: rolled back because the branch acknowledged a delivery that the consumer
+    /// no longer held.
     RolledBackIntegrity = 103,
     /// `XA_RBOTHER`: rolled back for a reason that has no code of its own.
     RolledBackOther = 104,
@@ -153,16 +154,16 @@ pub enum Cause {
     OperationFailed,
     /// The transaction reached a broker limit.
     Limit(Limit),
-    /// The client queried the commit's outcome before the commit was admitted. The commit is refused so that the answer
-    /// stays true.
+    /// The client queried the commit's outcome before the commit was admitted. The commit is
+    /// refused so that the answer stays true.
     Fenced,
-    /// The transaction resends a numbered message that may already be stored, and the queue no longer remembers that
-    /// number.
+    /// The transaction resends a numbered message that may already be stored, and the queue no
+    /// longer remembers that number.
     NumberLost,
     /// The transaction resends a numbered message that belongs to another, undecided transaction.
     NumberUndecided,
-    /// One of the transaction's messages has a duplicate id that its queue has seen, and the client's protocol does not
-    /// let the others commit without it.
+    /// One of the transaction's messages has a duplicate id that its queue has seen, and the
+    /// client's protocol does not let the others commit without it.
     DuplicateId,
 }
 

@@ -2,8 +2,8 @@
 
 use packhorse_model::{ConnectionId, ShardId};
 
-/// An XA thread of control: an AMQP coordinator link, or a session of another protocol. It is actively associated with
-/// at most one branch.
+/// An XA thread of control: an AMQP coordinator link, or a session of another protocol. It is
+/// actively associated with at most one branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Control {
     /// The connection that owns the control.

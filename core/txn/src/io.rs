@@ -1,6 +1,7 @@
 //! The inputs and effects of a [`Home`](crate::Home).
 //!
-//! Plain data only. An [`Effect`] is at most 64 bytes, and the caller reuses the vector that collects them.
+//! Plain data only. An [`Effect`] is at most 64 bytes, and the caller reuses the vector that
+//! collects them.
 
 use crate::state::Verb;
 use crate::{Cause, Code, Control, Heuristic, LostPart, Page, Part, Refusal, ReplyTo};
@@ -35,8 +36,8 @@ pub struct Start {
     pub client: Arc<str>,
 }
 
-/// Reports operations that a transaction performs in a queue. The home must receive it before any later verb from the
-/// same connection.
+/// Reports operations that a transaction performs in a queue. The home must receive it before any
+/// later verb from the same connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Work {
     /// The transaction.
@@ -47,15 +48,16 @@ pub struct Work {
     pub queue: QueueId,
     /// The number and size of the operations.
     pub part: Part,
-    /// Whether the operations were already sent to the queue, which must then be notified if the home refuses them. If
-    /// false, they are sent only after the home accepts them.
+    /// Whether the operations were already sent to the queue, which must then be notified if the
+    /// home refuses them. If false, they are sent only after the home accepts them.
     pub sent: bool,
 }
 
 /// Selects the page of xids that `recover` returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scan {
-    /// XA flags: `0x0100_0000` starts a scan, 0 continues it, and `0x0080_0000` ends it. The home keeps the cursor.
+    /// XA flags: `0x0100_0000` starts a scan, 0 continues it, and `0x0080_0000` ends it. The home
+    /// keeps the cursor.
     Flags(u32),
     /// Continues after this xid, or starts from the beginning. The caller keeps the cursor.
     After(Option<Xid>),
@@ -74,12 +76,14 @@ pub enum Act {
     Force(QueueId),
 }
 
-/// A queue's reply to [`Effect::Gather`]. The queue has closed its part and adds no more operations to it.
+/// A queue's reply to [`Effect::Gather`]. The queue has closed its part and adds no more operations
+/// to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Gathered<P> {
     /// The part is ready to be written.
     Ready {
-        /// The part's operations or, when a prepared branch commits, the sequence numbers assigned to its messages.
+        /// The part's operations or, when a prepared branch commits, the sequence numbers assigned
+        /// to its messages.
         part: P,
         /// Whether any operation in the part must survive a crash.
         persistent: bool,
@@ -104,8 +108,8 @@ pub enum Decision {
 /// A record for the store. Parts are sorted by queue id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record<P> {
-    /// A one-phase commit: the operations and the decision in one record. With `xid`, the store also remembers the
-    /// branch's outcome.
+    /// A one-phase commit: the operations and the decision in one record. With `xid`, the store
+    /// also remembers the branch's outcome.
     Commit {
         /// The transaction.
         txn: TxnId,
@@ -146,8 +150,8 @@ pub enum Record<P> {
         /// Broker time, ms.
         at_ms: u64,
     },
-    /// Records an operator's decision, or the transaction manager's decision after an operator rolled back a part. The
-    /// store keeps the branch until it is forgotten.
+    /// Records an operator's decision, or the transaction manager's decision after an operator
+    /// rolled back a part. The store keeps the branch until it is forgotten.
     Heuristic {
         /// The branch.
         xid: Xid,
@@ -173,7 +177,8 @@ pub enum Record<P> {
     },
 }
 
-/// State recovered from the store at startup. Completed branches arrive in order of completion time.
+/// State recovered from the store at startup. Completed branches arrive in order of completion
+/// time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Recovered {
     /// A branch that is prepared or heuristically decided.
@@ -212,7 +217,8 @@ pub struct RecoveredBranch {
     pub decided: Option<(Heuristic, Box<Audit>)>,
 }
 
-/// The audit log entry for an operator's decision. [`Effect::Audit`] emits it once the decision is durable.
+/// The audit log entry for an operator's decision. [`Effect::Audit`] emits it once the decision is
+/// durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Audit {
     /// The branch.
@@ -240,8 +246,8 @@ pub enum Input<P> {
     /// Commits a transaction, or rolls it back if `fail` is set. The reply is [`Reply::Committed`],
     /// [`Reply::RolledBack`], [`Reply::Unknown`] or [`Reply::InDoubt`].
     ///
-    /// For an XA branch, this ends the caller's association and then commits in one phase or rolls back. The reply is
-    /// then [`Reply::Code`].
+    /// For an XA branch, this ends the caller's association and then commits in one phase or rolls
+    /// back. The reply is then [`Reply::Code`].
     Discharge {
         /// Where to send the reply.
         to: ReplyTo,
@@ -249,10 +255,12 @@ pub enum Input<P> {
         txn: TxnId,
         /// Roll back instead of committing.
         fail: bool,
-        /// Identifies the commit, so that the client can query its outcome. Local transactions only.
+        /// Identifies the commit, so that the client can query its outcome. Local transactions
+        /// only.
         token: Option<Token>,
     },
-    /// An XA verb, from [`Verb::Start`] to [`Verb::Forget`]. The reply is [`Reply::Started`] or [`Reply::Code`].
+    /// An XA verb, from [`Verb::Start`] to [`Verb::Forget`]. The reply is [`Reply::Started`] or
+    /// [`Reply::Code`].
     Xa {
         /// Where to send the reply.
         to: ReplyTo,
@@ -281,8 +289,9 @@ pub enum Input<P> {
         /// The cause to report for the rollback.
         cause: Cause,
     },
-    /// Work for a branch was dropped before it got here, so the branch can no longer commit. One that does not exist
-    /// is remembered as rolled back, because a later start would begin it without that work.
+    /// Work for a branch was dropped before it got here, so the branch can no longer commit. One
+    /// that does not exist is remembered as rolled back, because a later start would begin it
+    /// without that work.
     WorkDropped {
         /// The branch.
         xid: Xid,
@@ -308,25 +317,28 @@ pub enum Input<P> {
         /// This ticket and all earlier tickets of the shard are durable.
         up_to: Ticket,
     },
-    /// The store has failed, and the process must exit. Every request that waits for a record gets [`Reply::InDoubt`].
+    /// The store has failed, and the process must exit. Every request that waits for a record gets
+    /// [`Reply::InDoubt`].
     StoreFailed,
     /// The disk became full, or has space again.
     Space {
         /// Whether the disk is full.
         full: bool,
     },
-    /// A coordinator link or session has ended. Rolls back its local transactions and the branches associated with it.
+    /// A coordinator link or session has ended. Rolls back its local transactions and the branches
+    /// associated with it.
     ControlLost {
         /// The control that ended.
         control: Control,
     },
-    /// A connection has ended. Rolls back its local transactions and every unprepared branch that it took part in.
+    /// A connection has ended. Rolls back its local transactions and every unprepared branch that
+    /// it took part in.
     ConnectionLost {
         /// The connection that ended.
         connection: ConnectionId,
     },
-    /// An operator's decision. The reply is [`Reply::Code`]: `XA_OK` once the decision is durable, or an error code. A
-    /// blank name or reason gives `XAER_INVAL`.
+    /// An operator's decision. The reply is [`Reply::Code`]: `XA_OK` once the decision is durable,
+    /// or an error code. A blank name or reason gives `XAER_INVAL`.
     Operate {
         /// Where to send the reply.
         to: ReplyTo,
@@ -386,11 +398,13 @@ impl Reply {
 /// Why work is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NoWork {
-    /// The transaction does not exist, no longer accepts work, or is not actively associated with the caller.
+    /// The transaction does not exist, no longer accepts work, or is not actively associated with
+    /// the caller.
     Unknown,
     /// The transaction is rollback-only, and its work is already undone.
     RolledBack(Cause),
-    /// This work would exceed a limit, so the transaction has just become rollback-only and its work is undone.
+    /// This work would exceed a limit, so the transaction has just become rollback-only and its
+    /// work is undone.
     Limit(Box<Refusal>),
 }
 
@@ -413,8 +427,8 @@ pub enum Effect<P> {
         /// The reason for the refusal.
         why: NoWork,
     },
-    /// Ask a queue for its part. The queue replies with [`Input::Gathered`] once it has received all of the part's
-    /// operations.
+    /// Ask a queue for its part. The queue replies with [`Input::Gathered`] once it has received
+    /// all of the part's operations.
     Gather {
         /// The transaction.
         txn: TxnId,
@@ -425,7 +439,8 @@ pub enum Effect<P> {
         /// The kind of record that the part is needed for.
         purpose: Purpose,
     },
-    /// Ask the client session table whether this commit may proceed. The table replies with [`Input::Admitted`].
+    /// Ask the client session table whether this commit may proceed. The table replies with
+    /// [`Input::Admitted`].
     Admit {
         /// The transaction.
         txn: TxnId,
@@ -445,9 +460,9 @@ pub enum Effect<P> {
     },
     /// Add this record to the turn's batch.
     Write(Box<Record<P>>),
-    /// Tell a queue how its part is resolved. A rollback can overtake operations that are still in transit. The queue
-    /// then counts how many are missing and drops that many as they arrive. No other resolution can overtake an
-    /// operation.
+    /// Tell a queue how its part is resolved. A rollback can overtake operations that are still in
+    /// transit. The queue then counts how many are missing and drops that many as they arrive. No
+    /// other resolution can overtake an operation.
     Apply {
         /// The transaction.
         txn: TxnId,
@@ -458,9 +473,9 @@ pub enum Effect<P> {
         /// Whether the part is prepared, committed or rolled back.
         resolution: Resolution,
     },
-    /// Tell a queue to drop operations that the home refused after they had been sent. If the transaction has an open
-    /// part in the queue, that part consists only of such operations and is discarded. A part that was already gathered
-    /// is unchanged.
+    /// Tell a queue to drop operations that the home refused after they had been sent. If the
+    /// transaction has an open part in the queue, that part consists only of such operations and is
+    /// discarded. A part that was already gathered is unchanged.
     Drop {
         /// The transaction.
         txn: TxnId,

@@ -93,7 +93,8 @@ pub struct Config {
     pub local_timeout_ms: u64,
     /// How long the outcome of a completed branch is remembered, ms of broker time.
     pub memory_ms: u64,
-    /// Maximum number of remembered outcomes. Durable and non-durable outcomes are counted separately.
+    /// Maximum number of remembered outcomes. Durable and non-durable outcomes are counted
+    /// separately.
     pub memory_max: u32,
 }
 

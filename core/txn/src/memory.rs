@@ -1,12 +1,14 @@
-//! Remembers the outcomes of completed branches, so that a verb retried after a lost reply gets the same answer.
+//! Remembers the outcomes of completed branches, so that a verb retried after a lost reply gets the
+//! same answer.
 //!
-//! An outcome that was written as a record is *durable*: the store remembers it too, within the same bounds, and
-//! restores it at startup. The rollback of an unprepared branch needs no record and is remembered only until the
-//! process exits, because a restart presumes rollback anyway.
+//! An outcome that was written as a record is *durable*: the store remembers it too, within the
+//! same bounds, and restores it at startup. The rollback of an unprepared branch needs no record
+//! and is remembered only until the process exits, because a restart presumes rollback anyway.
 //!
-//! When a new branch reuses a remembered xid, the store must forget the old outcome. Otherwise a restart could report
-//! it for the new branch. This table must therefore know every outcome that the store may still hold. A crash can set
-//! the store's time back, so a durable outcome is kept twice as long as it is reported.
+//! When a new branch reuses a remembered xid, the store must forget the old outcome. Otherwise a
+//! restart could report it for the new branch. This table must therefore know every outcome that
+//! the store may still hold. A crash can set the store's time back, so a durable outcome is kept
+//! twice as long as it is reported.
 
 use crate::{Cause, Decision};
 use alloc::collections::VecDeque;
@@ -40,19 +42,29 @@ struct Entry {
     stamp: u64,
 }
 
+/// The place of an [`Entry`] in the eviction order.
+#[derive(Debug)]
+struct AgeItem {
+    at_ms: u64,
+    stamp: u64,
+    xid: Xid,
+}
+
 /// The eviction order and count of either the durable or the non-durable entries.
 #[derive(Debug, Default)]
 struct AgeQueue {
-    /// Time, stamp and xid, oldest first. An item with an outdated stamp belongs to an entry that was removed.
-    order: VecDeque<(u64, u64, Xid)>,
+    /// Oldest first. An item with an outdated stamp belongs to an entry that was removed.
+    order: VecDeque<AgeItem>,
     count: usize,
 }
 
+/// The remembered outcomes, limited by age and by count.
 #[derive(Debug)]
 pub(crate) struct Memory {
     entries: SortedMap<Xid, Entry>,
     durable: AgeQueue,
     volatile: AgeQueue,
+    /// The stamp of the latest entry.
     stamp: u64,
     keep_ms: u64,
     /// Maximum number of durable entries, and also of non-durable entries.
@@ -61,19 +73,17 @@ pub(crate) struct Memory {
 
 impl Memory {
     pub(crate) fn new(keep_ms: u64, count_max: u32) -> Memory {
-        let (entries, durable, volatile) =
-            (SortedMap::new(), AgeQueue::default(), AgeQueue::default());
         Memory {
-            entries,
-            durable,
-            volatile,
+            entries: SortedMap::new(),
+            durable: AgeQueue::default(),
+            volatile: AgeQueue::default(),
             stamp: 0,
             keep_ms,
             count_max: count_max as usize,
         }
     }
 
-    fn kind(&mut self, durable: bool) -> &mut AgeQueue {
+    fn age_queue(&mut self, durable: bool) -> &mut AgeQueue {
         if durable {
             &mut self.durable
         } else {
@@ -81,15 +91,20 @@ impl Memory {
         }
     }
 
-    /// Remembers that a branch completed at broker time `at_ms`. Calls must be in time order, starting with recovered
-    /// outcomes.
+    /// Remembers that a branch completed at broker time `at_ms`. Calls must be in time order,
+    /// starting with recovered outcomes.
     pub(crate) fn put(&mut self, xid: Xid, outcome: Completed, at_ms: u64, durable: bool) {
         self.remove(&xid);
+
         self.stamp += 1;
-        let (stamp, count_max) = (self.stamp, self.count_max);
-        let kind = self.kind(durable);
-        kind.order.push_back((at_ms, stamp, xid.clone()));
-        kind.count += 1;
+        let stamp = self.stamp;
+        let queue = self.age_queue(durable);
+        queue.order.push_back(AgeItem {
+            at_ms,
+            stamp,
+            xid: xid.clone(),
+        });
+        queue.count += 1;
         self.entries.insert(
             xid,
             Entry {
@@ -99,54 +114,57 @@ impl Memory {
                 stamp,
             },
         );
-        while self.kind(durable).count > count_max {
+
+        let count_max = self.count_max;
+        while self.age_queue(durable).count > count_max {
             self.drop_oldest(durable);
         }
-        if self.kind(durable).order.len() > 2 * count_max + 16 {
-            let mut order = core::mem::take(&mut self.kind(durable).order);
-            order.retain(|(_, stamp, xid)| {
-                self.entries
-                    .get(xid)
-                    .is_some_and(|entry| entry.stamp == *stamp)
-            });
-            self.kind(durable).order = order;
+
+        // Removed entries leave their items behind, so the order needs a bound of its own.
+        if self.age_queue(durable).order.len() > 2 * count_max + 16 {
+            let mut order = core::mem::take(&mut self.age_queue(durable).order);
+            order.retain(|item| self.is_current(item));
+            self.age_queue(durable).order = order;
         }
+    }
+
+    /// Returns whether the entry that `item` was made for still exists.
+    fn is_current(&self, item: &AgeItem) -> bool {
+        self.entries
+            .get(&item.xid)
+            .is_some_and(|entry| entry.stamp == item.stamp)
     }
 
     /// Drops the entries that have expired at `broker_ms`.
     pub(crate) fn expire(&mut self, broker_ms: u64) {
-        for (durable, keep_ms) in [
-            (true, self.keep_ms.saturating_mul(2)),
-            (false, self.keep_ms),
-        ] {
-            while self
-                .kind(durable)
-                .order
-                .front()
-                .is_some_and(|(at, ..)| at.saturating_add(keep_ms) <= broker_ms)
-            {
-                self.drop_oldest(durable);
-            }
+        self.expire_older_than(self.keep_ms.saturating_mul(2), true, broker_ms);
+        self.expire_older_than(self.keep_ms, false, broker_ms);
+    }
+
+    fn expire_older_than(&mut self, keep_ms: u64, durable: bool, broker_ms: u64) {
+        while let Some(oldest) = self.age_queue(durable).order.front()
+            && oldest.at_ms.saturating_add(keep_ms) <= broker_ms
+        {
+            self.drop_oldest(durable);
         }
     }
 
     fn drop_oldest(&mut self, durable: bool) {
-        let Some((_, stamp, xid)) = self.kind(durable).order.pop_front() else {
-            return;
-        };
-        if self
-            .entries
-            .get(&xid)
-            .is_some_and(|entry| entry.stamp == stamp)
+        if let Some(oldest) = self.age_queue(durable).order.pop_front()
+            && self.is_current(&oldest)
         {
-            self.remove(&xid);
+            self.remove(&oldest.xid);
         }
     }
 
     /// Returns the outcome for `xid`, unless it is too old to report.
     pub(crate) fn get(&self, xid: &Xid, broker_ms: u64) -> Option<Completed> {
         let entry = self.entries.get(xid)?;
-        (entry.at_ms.saturating_add(self.keep_ms) > broker_ms).then_some(entry.outcome)
+        if entry.at_ms.saturating_add(self.keep_ms) > broker_ms {
+            Some(entry.outcome)
+        } else {
+            None
+        }
     }
 
     /// Returns whether the store may still hold an outcome for `xid`.
@@ -156,7 +174,7 @@ impl Memory {
 
     pub(crate) fn remove(&mut self, xid: &Xid) {
         if let Some(entry) = self.entries.remove(xid) {
-            self.kind(entry.durable).count -= 1;
+            self.age_queue(entry.durable).count -= 1;
         }
     }
 

@@ -1,10 +1,11 @@
-//! The client session table, which tells a client the outcome of a commit whose reply was lost. The broker has one
-//! table, on shard 0, because only a single authority can say that a commit never happened.
+//! The client session table, which tells a client the outcome of a commit whose reply was lost. The
+//! broker has one table, on shard 0, because only a single authority can say that a commit never
+//! happened.
 //!
-//! A commit with a token must be admitted ([`SessionInput::Admit`]) while its parts are gathered, and its outcome is
-//! reported when it ends. A status query sets a fence: a commit up to the queried number that is not yet admitted never
-//! will be. The fence need not be durable, because it only blocks transactions that are currently open, and those do
-//! not survive a restart.
+//! A commit with a token must be admitted ([`SessionInput::Admit`]) while its parts are gathered,
+//! and its outcome is reported when it ends. A status query sets a fence: a commit up to the
+//! queried number that is not yet admitted never will be. The fence need not be durable, because it
+//! only blocks transactions that are currently open, and those do not survive a restart.
 //!
 //! This module must not know about connections or the contents of transactions.
 
@@ -21,7 +22,8 @@ pub struct SessionsConfig {
     pub keep_ms: u64,
     /// Maximum number of remembered sessions. The store keeps the same number.
     pub sessions_max: u32,
-    /// Maximum gaps between the committed numbers of one session. Beyond that, the lowest numbers are forgotten.
+    /// Maximum gaps between the committed numbers of one session. Beyond that, the lowest numbers
+    /// are forgotten.
     pub gaps_max: u32,
 }
 
@@ -54,13 +56,13 @@ pub enum TxStatus {
 /// An input to [`Sessions::handle`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionInput {
-    /// A client announces its session on a new connection. The table knows the session from then on, even without
-    /// commits.
+    /// A client announces its session on a new connection. The table knows the session from then
+    /// on, even without commits.
     Open {
         /// The session.
         session: ClientSession,
-        /// The number of the session's next commit. If the session is new or was forgotten, lower numbers are reported
-        /// as expired.
+        /// The number of the session's next commit. If the session is new or was forgotten, lower
+        /// numbers are reported as expired.
         next: u64,
     },
     /// A home asks whether a commit may proceed. The reply is [`SessionEffect::Admitted`].
@@ -127,6 +129,7 @@ pub enum SessionEffect {
     },
 }
 
+/// What is known about the commits of one client session.
 #[derive(Debug, Default)]
 struct Session {
     /// Commit numbers below this are forgotten.
@@ -142,7 +145,8 @@ struct Session {
     used_ms: u64,
 }
 
-/// The table of client sessions. Records which numbered commits of each session succeeded, and answers status queries.
+/// The table of client sessions. Records which numbered commits of each session succeeded, and
+/// answers status queries.
 #[derive(Debug)]
 pub struct Sessions {
     config: SessionsConfig,
@@ -165,16 +169,21 @@ impl Sessions {
     /// Handles one input at time `broker_ms` and appends the resulting effects to `out`.
     pub fn handle(&mut self, input: SessionInput, broker_ms: u64, out: &mut Vec<SessionEffect>) {
         self.expire(broker_ms);
+
         match input {
-            SessionInput::Open { session, next } => drop(self.touch(session, next, broker_ms)),
+            SessionInput::Open { session, next } => {
+                self.touch(session, next, broker_ms);
+            }
             SessionInput::Admit {
                 txn,
                 session,
                 counter,
             } => {
-                let s = self.touch(session, counter, broker_ms);
-                let granted = counter >= s.fence && counter >= s.floor && !s.committed(counter);
-                let granted = granted && s.in_flight.insert(counter);
+                let state = self.touch(session, counter, broker_ms);
+                let is_allowed = counter >= state.fence
+                    && counter >= state.floor
+                    && !state.is_committed(counter);
+                let granted = is_allowed && state.in_flight.insert(counter);
                 out.push(SessionEffect::Admitted { txn, granted });
             }
             SessionInput::Ended {
@@ -183,12 +192,12 @@ impl Sessions {
                 committed,
             } => {
                 let gaps_max = self.config.gaps_max;
-                let s = self.touch(session, counter, broker_ms);
-                s.in_flight.remove(&counter);
+                let state = self.touch(session, counter, broker_ms);
+                state.in_flight.remove(&counter);
                 if committed {
-                    s.commit(counter, gaps_max);
+                    state.commit(counter, gaps_max);
                 }
-                s.answer(out);
+                state.answer_queries(out);
             }
             SessionInput::Status { to, token } if token.broker != self.config.broker => {
                 out.push(SessionEffect::Status {
@@ -201,13 +210,12 @@ impl Sessions {
                     session: token.session,
                     but: to,
                 });
-                let (known, next) = (
-                    self.sessions.contains_key(&token.session),
-                    token.counter.saturating_add(1),
-                );
-                // An unknown session gets its floor above the queried number, so late commits up to that number are
-                // refused too.
-                let s = self.touch(token.session, next, broker_ms);
+
+                let known = self.sessions.contains_key(&token.session);
+                let next = token.counter.saturating_add(1);
+                // An unknown session gets its floor above the queried number, so late commits up to
+                // that number are refused too.
+                let state = self.touch(token.session, next, broker_ms);
                 if !known {
                     out.push(SessionEffect::Status {
                         to,
@@ -215,9 +223,10 @@ impl Sessions {
                     });
                     return;
                 }
-                s.fence = s.fence.max(next);
-                s.status_queries.push((to, token.counter));
-                s.answer(out);
+
+                state.fence = state.fence.max(next);
+                state.status_queries.push((to, token.counter));
+                state.answer_queries(out);
             }
             SessionInput::Recovered {
                 session,
@@ -244,20 +253,20 @@ impl Sessions {
         self.sessions.is_empty()
     }
 
+    /// Forgets the sessions that are unused for too long or exceed the limit, except for those with
+    /// a pending commit or query.
     fn expire(&mut self, broker_ms: u64) {
         let mut busy = Vec::new();
-        while let Some(&(used, session)) = self.idle.first() {
-            let full = self.sessions.len() - busy.len() > self.config.sessions_max as usize;
-            if used + self.config.keep_ms > broker_ms && !full {
+        while let Some(&(used_ms, session)) = self.idle.first() {
+            let is_over_limit =
+                self.sessions.len() - busy.len() > self.config.sessions_max as usize;
+            if used_ms + self.config.keep_ms > broker_ms && !is_over_limit {
                 break;
             }
-            self.idle.remove(&(used, session));
-            if self
-                .sessions
-                .get(&session)
-                .is_some_and(|s| !s.in_flight.is_empty() || !s.status_queries.is_empty())
-            {
-                busy.push((used, session));
+
+            self.idle.remove(&(used_ms, session));
+            if self.sessions.get(&session).is_some_and(Session::is_busy) {
+                busy.push((used_ms, session));
             } else {
                 self.sessions.remove(&session);
             }
@@ -265,32 +274,39 @@ impl Sessions {
         self.idle.extend(busy);
     }
 
-    /// Marks a session as used, and creates it if needed. An unknown session may be a forgotten one, so its numbers
-    /// below `floor` count as expired.
+    /// Marks a session as used, and creates it if needed. An unknown session may be a forgotten
+    /// one, so its numbers below `floor` count as expired.
     fn touch(&mut self, session: ClientSession, floor: u64, broker_ms: u64) -> &mut Session {
-        let s = self.sessions.entry(session).or_insert_with(|| Session {
+        let state = self.sessions.entry(session).or_insert_with(|| Session {
             floor,
             ..Session::default()
         });
-        self.idle.remove(&(s.used_ms, session));
-        s.used_ms = s.used_ms.max(broker_ms);
-        self.idle.insert((s.used_ms, session));
-        s
+        self.idle.remove(&(state.used_ms, session));
+        state.used_ms = state.used_ms.max(broker_ms);
+        self.idle.insert((state.used_ms, session));
+        state
     }
 }
 
 impl Session {
-    fn committed(&self, counter: u64) -> bool {
+    fn is_busy(&self) -> bool {
+        !self.in_flight.is_empty() || !self.status_queries.is_empty()
+    }
+
+    fn is_committed(&self, counter: u64) -> bool {
         self.runs
             .range(..=counter)
             .next_back()
             .is_some_and(|(_, last)| counter <= *last)
     }
 
+    /// Records a committed number, and forgets the lowest numbers if there are too many gaps.
     fn commit(&mut self, counter: u64, gaps_max: u32) {
-        if self.committed(counter) {
+        if self.is_committed(counter) {
             return;
         }
+
+        // Join the ranges that end just before the number and begin just after it.
         let first = match self.runs.range(..counter).next_back() {
             Some((&first, &last)) if last + 1 == counter => first,
             _ => counter,
@@ -300,6 +316,7 @@ impl Session {
             .and_then(|next| self.runs.remove(&next))
             .unwrap_or(counter);
         self.runs.insert(first, last);
+
         while self.runs.len() > gaps_max as usize + 1 {
             let Some((_, last)) = self.runs.pop_first() else {
                 break;
@@ -309,12 +326,13 @@ impl Session {
     }
 
     /// Answers the pending status queries once no admitted commit is in flight.
-    fn answer(&mut self, out: &mut Vec<SessionEffect>) {
+    fn answer_queries(&mut self, out: &mut Vec<SessionEffect>) {
         if !self.in_flight.is_empty() {
             return;
         }
+
         for (to, counter) in core::mem::take(&mut self.status_queries) {
-            let status = if self.committed(counter) {
+            let status = if self.is_committed(counter) {
                 TxStatus::Committed
             } else if counter < self.floor {
                 TxStatus::Expired

@@ -1,6 +1,7 @@
 //! The state machine of an XA branch. [`transition`] alone decides what each verb does.
 //!
-//! This module must not know about queues, records or waiting requests. `docs/states/branch.md` is generated from it.
+//! This module must not know about queues, records or waiting requests. `docs/states/branch.md` is
+//! generated from it.
 
 use crate::{Cause, Code, Completed, Purpose};
 
@@ -9,8 +10,8 @@ use crate::{Cause, Code, Completed, Purpose};
 pub enum State {
     /// The branch does not exist.
     None,
-    /// Transitional, from `None` to `Associated`: the xid was used before, and the store is deleting the remembered
-    /// outcome.
+    /// Transitional, from `None` to `Associated`: the xid was used before, and the store is
+    /// deleting the remembered outcome.
     Starting,
     /// At least one control is actively associated with the branch.
     Associated,
@@ -26,7 +27,8 @@ pub enum State {
     Committing,
     /// In doubt. The branch survives disconnects, timeouts and restarts until it is decided.
     Prepared,
-    /// Transitional, from `Prepared` to the outcome that the transaction manager or an operator chose.
+    /// Transitional, from `Prepared` to the outcome that the transaction manager or an operator
+    /// chose.
     Deciding,
     /// An operator committed the branch.
     HeuristicCommitted,
@@ -57,7 +59,8 @@ impl State {
         State::Forgetting,
     ];
 
-    /// Returns whether the state is transitional: a record is being built or flushed, and other requests wait for it.
+    /// Returns whether the state is transitional: a record is being built or flushed, and other
+    /// requests wait for it.
     #[must_use]
     pub fn on_its_way(self) -> bool {
         matches!(
@@ -70,8 +73,8 @@ impl State {
         )
     }
 
-    /// Returns whether `recover` lists the branch, which it does from the flush that prepares the branch until the
-    /// flush that removes it.
+    /// Returns whether `recover` lists the branch, which it does from the flush that prepares the
+    /// branch until the flush that removes it.
     #[must_use]
     pub fn listed(self) -> bool {
         matches!(self, State::Prepared | State::Deciding | State::Forgetting)
@@ -188,12 +191,14 @@ pub enum Mine {
 /// The conditions, besides state and verb, that a transition depends on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
-    /// The caller's association. If an unassociated caller sends [`Verb::End`] or [`Verb::Fail`] to a suspended branch,
-    /// this is the association that it ends.
+    /// The caller's association. If an unassociated caller sends [`Verb::End`] or [`Verb::Fail`] to
+    /// a suspended branch, this is the association that it ends.
     pub mine: Mine,
-    /// Whether other associations are active. For [`Verb::Lose`], the lost associations do not count.
+    /// Whether other associations are active. For [`Verb::Lose`], the lost associations do not
+    /// count.
     pub others_active: bool,
-    /// Whether other associations are suspended. For [`Verb::Lose`], the lost associations do not count.
+    /// Whether other associations are suspended. For [`Verb::Lose`], the lost associations do not
+    /// count.
     pub others_suspended: bool,
     /// Whether the branch has any work.
     pub work: bool,
@@ -243,46 +248,54 @@ pub struct Step {
     pub remember: Option<Completed>,
 }
 
-/// Decides what `verb` does to a branch in `state`. Returns `None` if the verb must wait until the branch leaves its
-/// transitional state.
+/// Decides what `verb` does to a branch in `state`. Returns `None` if the verb must wait until the
+/// branch leaves its transitional state.
 #[must_use]
 pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
     use State as S;
     use Verb as V;
+
+    // The kinds of steps: answer and stay, answer and move, answer once a record is durable, and
+    // answer and complete the branch.
     let stay = |code| Step {
         code: Some(code),
         to: state,
         deed: Deed::Nothing,
         remember: None,
     };
-    let go = |code, to, deed| Step {
+    let move_to = |code, to, deed| Step {
         code: Some(code),
         to,
         deed,
         remember: None,
     };
-    let later = |to, deed| Step {
+    let defer = |to, deed| Step {
         code: None,
         to,
         deed,
         remember: None,
     };
-    let end = |code, deed, how| Step {
+    let complete = |code, deed, outcome| Step {
         code: Some(code),
         to: S::None,
         deed,
-        remember: Some(how),
+        remember: Some(outcome),
     };
-    let undo = |cause: Cause| end(cause.code(), Deed::Undo, Completed::RolledBack(cause));
-    let rest = match (facts.others_active, facts.others_suspended) {
-        (true, _) => S::Associated,
-        (false, true) => S::Suspended,
-        (false, false) => S::Idle,
+    let undo = |cause: Cause| complete(cause.code(), Deed::Undo, Completed::RolledBack(cause));
+
+    let state_without_caller = if facts.others_active {
+        S::Associated
+    } else if facts.others_suspended {
+        S::Suspended
+    } else {
+        S::Idle
     };
-    let shared = facts.others_active || facts.others_suspended;
-    let why = facts.cause.unwrap_or(Cause::OperationFailed);
+    let has_others = facts.others_active || facts.others_suspended;
+    let rollback_cause = facts.cause.unwrap_or(Cause::OperationFailed);
+
     Some(match (state, verb) {
-        // A timeout has no effect on a branch that is transitional, prepared or already rollback-only.
+        // A timeout has no effect on a branch that is transitional, prepared or already
+        // rollback-only.
         (S::Starting | S::Preparing | S::Committing | S::Deciding | S::Forgetting, V::Timeout) => {
             stay(Code::Ok)
         }
@@ -290,8 +303,8 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
             return None;
         }
 
-        (S::None, V::Start) if facts.memory_durable => later(S::Starting, Deed::Begin),
-        (S::None, V::Start) => go(Code::Ok, S::Associated, Deed::Begin),
+        (S::None, V::Start) if facts.memory_durable => defer(S::Starting, Deed::Begin),
+        (S::None, V::Start) => move_to(Code::Ok, S::Associated, Deed::Begin),
         (S::None, V::Prepare | V::CommitOnePhase)
             if let Some(Completed::RolledBack(cause)) = facts.memory =>
         {
@@ -308,9 +321,9 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
 
         (_, V::Start) => stay(Code::Duplicate),
 
-        (S::Associated | S::Idle, V::Join) => go(Code::Ok, S::Associated, Deed::Associate),
-        (S::Suspended, V::Resume) => go(Code::Ok, S::Associated, Deed::Associate),
-        (S::RollbackOnly, V::Join | V::Resume) => stay(why.code()),
+        (S::Associated | S::Idle, V::Join) => move_to(Code::Ok, S::Associated, Deed::Associate),
+        (S::Suspended, V::Resume) => move_to(Code::Ok, S::Associated, Deed::Associate),
+        (S::RollbackOnly, V::Join | V::Resume) => stay(rollback_cause.code()),
         (_, V::Join | V::Resume) => stay(Code::Protocol),
 
         (S::Associated | S::Suspended, V::End | V::Suspend | V::Fail)
@@ -318,19 +331,20 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
         {
             stay(Code::Protocol)
         }
-        (S::Associated | S::Suspended, V::End) => go(Code::Ok, rest, Deed::Disassociate),
-        (S::Associated, V::Suspend) if facts.mine == Mine::Active => go(
-            Code::Ok,
-            if facts.others_active {
+        (S::Associated | S::Suspended, V::End) => {
+            move_to(Code::Ok, state_without_caller, Deed::Disassociate)
+        }
+        (S::Associated, V::Suspend) if facts.mine == Mine::Active => {
+            let next = if facts.others_active {
                 S::Associated
             } else {
                 S::Suspended
-            },
-            Deed::Suspend,
-        ),
-        (S::Associated | S::Suspended, V::Fail) => go(Code::Ok, S::RollbackOnly, Deed::Undo),
+            };
+            move_to(Code::Ok, next, Deed::Suspend)
+        }
+        (S::Associated | S::Suspended, V::Fail) => move_to(Code::Ok, S::RollbackOnly, Deed::Undo),
         (S::RollbackOnly, V::End | V::Suspend | V::Fail) => {
-            go(why.code(), state, Deed::Disassociate)
+            move_to(rollback_cause.code(), state, Deed::Disassociate)
         }
         (_, V::End | V::Suspend | V::Fail) => stay(Code::Protocol),
 
@@ -341,23 +355,27 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
         }
         (S::Idle, V::Prepare) if !facts.work => Step {
             remember: None,
-            ..end(Code::ReadOnly, Deed::Nothing, Completed::Committed)
+            ..complete(Code::ReadOnly, Deed::Nothing, Completed::Committed)
         },
         (S::Idle, V::CommitOnePhase) if !facts.work => {
-            end(Code::Ok, Deed::Nothing, Completed::Committed)
+            complete(Code::Ok, Deed::Nothing, Completed::Committed)
         }
-        (S::Idle, V::Prepare) => later(S::Preparing, Deed::Gather(Purpose::Prepare)),
-        (S::Idle, V::CommitOnePhase) => later(S::Committing, Deed::Gather(Purpose::Commit)),
-        (S::Idle, V::Rollback) => end(Code::Ok, Deed::Undo, Completed::RolledBack(Cause::Asked)),
-        (S::RollbackOnly, V::Rollback) => end(Code::Ok, Deed::Undo, Completed::RolledBack(why)),
+        (S::Idle, V::Prepare) => defer(S::Preparing, Deed::Gather(Purpose::Prepare)),
+        (S::Idle, V::CommitOnePhase) => defer(S::Committing, Deed::Gather(Purpose::Commit)),
+        (S::Idle, V::Rollback) => {
+            complete(Code::Ok, Deed::Undo, Completed::RolledBack(Cause::Asked))
+        }
+        (S::RollbackOnly, V::Rollback) => {
+            complete(Code::Ok, Deed::Undo, Completed::RolledBack(rollback_cause))
+        }
 
         (S::Prepared, V::Prepare) => stay(Code::Ok),
         (S::Prepared, V::Commit) if facts.full => stay(Code::Retry),
         (S::Prepared, V::Commit | V::OperatorCommit) => {
-            later(S::Deciding, Deed::Gather(Purpose::Decide))
+            defer(S::Deciding, Deed::Gather(Purpose::Decide))
         }
-        (S::Prepared, V::Rollback | V::OperatorRollback) => later(S::Deciding, Deed::Write),
-        (S::Prepared, V::Force) if facts.has_part => later(S::Deciding, Deed::Write),
+        (S::Prepared, V::Rollback | V::OperatorRollback) => defer(S::Deciding, Deed::Write),
+        (S::Prepared, V::Force) if facts.has_part => defer(S::Deciding, Deed::Write),
 
         (
             S::HeuristicCommitted | S::HeuristicRolledBack | S::HeuristicMixed,
@@ -366,25 +384,25 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
         (
             S::HeuristicCommitted | S::HeuristicRolledBack | S::HeuristicMixed,
             V::Forget | V::OperatorForget,
-        ) => later(S::Forgetting, Deed::Write),
+        ) => defer(S::Forgetting, Deed::Write),
 
-        // Force applies only to existing parts of prepared branches. An unprepared part is deleted with its queue, and
-        // its branch can then no longer commit.
+        // Force applies only to existing parts of prepared branches. An unprepared part is deleted
+        // with its queue, and its branch can then no longer commit.
         (_, V::Force) => stay(Code::NotThere),
 
-        (S::Associated | S::Suspended | S::Idle, V::Lose) if shared => {
-            go(Code::Ok, S::RollbackOnly, Deed::Undo)
+        (S::Associated | S::Suspended | S::Idle, V::Lose) if has_others => {
+            move_to(Code::Ok, S::RollbackOnly, Deed::Undo)
         }
         (S::Associated | S::Suspended | S::Idle, V::Lose) => Step {
             code: Some(Code::Ok),
             ..undo(Cause::Lost)
         },
-        (S::RollbackOnly, V::Lose) if !shared => Step {
+        (S::RollbackOnly, V::Lose) if !has_others => Step {
             code: Some(Code::Ok),
-            ..undo(why)
+            ..undo(rollback_cause)
         },
         (S::Associated | S::Suspended | S::Idle, V::Timeout) => {
-            go(Code::Ok, S::RollbackOnly, Deed::Undo)
+            move_to(Code::Ok, S::RollbackOnly, Deed::Undo)
         }
         (_, V::Lose | V::Timeout) => stay(Code::Ok),
 
