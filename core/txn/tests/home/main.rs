@@ -1,5 +1,5 @@
-//! Tests a home with simulated queues and a simulated store: named scenarios, and random histories checked against a
-//! model and the log.
+//! Tests a home with simulated queues and a simulated store: named scenarios, and random histories
+//! checked against a model and the log.
 
 mod model;
 mod rig;

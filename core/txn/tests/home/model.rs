@@ -1,5 +1,5 @@
-//! Property tests. Random verbs, disconnects, timeouts and crashes are compared with a naive model. The same steps also
-//! run with random delays and are checked against the log.
+//! Property tests. Random verbs, disconnects, timeouts and crashes are compared with a naive model.
+//! The same steps also run with random delays and are checked against the log.
 
 use crate::rig::{World, control, xid};
 use packhorse_model::{ConnectionId, QueueId, TxnId, Xid};
@@ -11,19 +11,28 @@ use std::collections::{BTreeMap, BTreeSet};
 /// One step of a random history.
 #[derive(Clone, Debug)]
 enum Step {
+    /// A client sends a verb for a branch.
     Verb(u8, u8, Verb),
+    /// A client works in a branch. The flag makes the work non-persistent.
     Work(u8, u8, bool),
+    /// An operation of a branch fails.
     Fail(u8),
     LoseConnection(u8),
     LoseControl(u8),
+    /// This many milliseconds pass.
     Pass(u16),
+    /// An operator acts on a branch; see [`act`].
     Operate(u8, u8),
     Declare(u8),
+    /// Ends a local transaction. The flags ask for a rollback and for a token.
     Discharge(u8, bool, bool),
     Status(u8),
     Crash,
+    /// A message in transit arrives.
     Arrive(u8),
+    /// Some more batches become durable.
     Flush(u8),
+    /// Whether the disk is full.
     Space(bool),
 }
 
@@ -82,213 +91,238 @@ const MEMORY_MS: u64 = 60_000;
 /// The model's state of one branch.
 #[derive(Clone, Debug, Default)]
 struct ModelBranch {
-    works: BTreeSet<Control>,
-    rests: BTreeSet<Control>,
-    /// Controls in the order of their last association or suspension. An unassociated caller that ends or resumes a
-    /// suspended branch acts on the first suspended one.
+    active: BTreeSet<Control>,
+    suspended: BTreeSet<Control>,
+    /// Controls in the order of their last association or suspension. An unassociated caller that
+    /// ends or resumes a suspended branch acts on the first suspended one.
     order: Vec<Control>,
     connections: BTreeSet<ConnectionId>,
     queues: BTreeSet<u64>,
+    /// The rollback code, if an operation has failed.
     failed: Option<Code>,
     /// The rollback code, if the work is already undone.
     undone: Option<Code>,
     until_ms: u64,
     in_doubt: bool,
-    force: bool,
+    /// Whether an operator has rolled back a part by force.
+    lost_a_part: bool,
     decided: Option<Code>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Model {
     branches: BTreeMap<Xid, ModelBranch>,
-    /// For each completed branch: its rollback code (`None` if committed), whether that survives a crash, and the time.
+    /// For each completed branch: its rollback code (`None` if committed), whether that survives a
+    /// crash, and the time.
     ended: BTreeMap<Xid, (Option<Code>, bool, u64)>,
     full: bool,
     ms: u64,
 }
 
 impl Model {
-    fn end(&mut self, x: &Xid, how: Option<Code>, durable: bool) {
-        self.branches.remove(x);
-        self.ended.insert(x.clone(), (how, durable, self.ms));
+    fn end(&mut self, xid: &Xid, rollback_code: Option<Code>, durable: bool) {
+        self.branches.remove(xid);
+        self.ended
+            .insert(xid.clone(), (rollback_code, durable, self.ms));
     }
 
-    fn time(&mut self) {
-        for note in self.branches.values_mut() {
-            if !note.in_doubt
-                && note.decided.is_none()
-                && note.undone.is_none()
-                && note.until_ms <= self.ms
+    fn time_out(&mut self) {
+        for branch in self.branches.values_mut() {
+            if !branch.in_doubt
+                && branch.decided.is_none()
+                && branch.undone.is_none()
+                && branch.until_ms <= self.ms
             {
-                note.undone = Some(Code::RolledBackTimeout);
+                branch.undone = Some(Code::RolledBackTimeout);
             }
         }
     }
 
     fn lose(&mut self, lost: impl Fn(&Control) -> bool, connection: Option<ConnectionId>) {
-        for (x, mut note) in self.branches.clone() {
-            let had = note.works.iter().chain(&note.rests).any(&lost);
-            let concerned = had || connection.is_some_and(|c| note.connections.contains(&c));
-            if note.in_doubt || note.decided.is_some() || !concerned {
+        for (xid, mut branch) in self.branches.clone() {
+            let had = branch.active.iter().chain(&branch.suspended).any(&lost);
+            let concerned =
+                had || connection.is_some_and(|control| branch.connections.contains(&control));
+            if branch.in_doubt || branch.decided.is_some() || !concerned {
                 continue;
             }
-            note.works.retain(|c| !lost(c));
-            note.rests.retain(|c| !lost(c));
-            note.order.retain(|c| !lost(c));
-            note.connections.retain(|c| Some(*c) != connection);
-            let code = *note.undone.get_or_insert(Code::RolledBackCommunication);
-            if note.works.is_empty() && note.rests.is_empty() {
-                self.end(&x, Some(code), false);
+
+            branch.active.retain(|control| !lost(control));
+            branch.suspended.retain(|control| !lost(control));
+            branch.order.retain(|control| !lost(control));
+            branch
+                .connections
+                .retain(|control| Some(*control) != connection);
+
+            let code = *branch.undone.get_or_insert(Code::RolledBackCommunication);
+            if branch.active.is_empty() && branch.suspended.is_empty() {
+                self.end(&xid, Some(code), false);
             } else {
-                self.branches.insert(x, note);
+                self.branches.insert(xid, branch);
             }
         }
     }
 
     fn crash(&mut self) {
         self.branches
-            .retain(|_, note| note.in_doubt || note.decided.is_some());
+            .retain(|_, branch| branch.in_doubt || branch.decided.is_some());
         self.ended.retain(|_, (_, durable, _)| *durable);
         self.full = false;
     }
 
-    fn ask(&mut self, c: Control, x: &Xid, verb: Verb) -> Code {
-        let busy = self.branches.values().any(|note| note.works.contains(&c));
+    fn ask(&mut self, control: Control, xid: &Xid, verb: Verb) -> Code {
+        let busy = self
+            .branches
+            .values()
+            .any(|branch| branch.active.contains(&control));
         if matches!(verb, Verb::Start | Verb::Join | Verb::Resume) && busy {
             return Code::Protocol;
         }
-        let Some(mut note) = self.branches.remove(x) else {
-            return self.ask_nothing(c, x, verb);
+
+        let Some(mut branch) = self.branches.remove(xid) else {
+            return self.ask_unknown_xid(control, xid, verb);
         };
-        let idle = note.works.is_empty() && note.rests.is_empty();
-        let suspended = note.works.is_empty() && !note.rests.is_empty();
-        let unprepared = !note.in_doubt && note.decided.is_none();
-        let mut gone = None;
-        let code = if let Some(code) = note.decided {
+
+        let idle = branch.active.is_empty() && branch.suspended.is_empty();
+        let suspended = branch.active.is_empty() && !branch.suspended.is_empty();
+        let unprepared = !branch.in_doubt && branch.decided.is_none();
+
+        // If the branch ends: its rollback code, and whether the outcome is durable.
+        let mut ending = None;
+        let code = if let Some(code) = branch.decided {
             match verb {
                 Verb::Start => Code::Duplicate,
                 Verb::Commit | Verb::Rollback => code,
                 Verb::Forget => return Code::Ok,
                 _ => Code::Protocol,
             }
-        } else if note.in_doubt {
+        } else if branch.in_doubt {
             match verb {
                 Verb::Start => Code::Duplicate,
                 Verb::Prepare => Code::Ok,
                 Verb::Commit if self.full => Code::Retry,
-                Verb::Commit | Verb::Rollback if note.force => {
-                    note.decided = Some(Code::HeuristicMixed);
+                Verb::Commit | Verb::Rollback if branch.lost_a_part => {
+                    branch.decided = Some(Code::HeuristicMixed);
                     Code::HeuristicMixed
                 }
                 Verb::Commit => {
-                    gone = Some((None, true));
+                    ending = Some((None, true));
                     Code::Ok
                 }
                 Verb::Rollback => {
-                    gone = Some((Some(Code::RolledBack), true));
+                    ending = Some((Some(Code::RolledBack), true));
                     Code::Ok
                 }
                 _ => Code::Protocol,
             }
-        } else if let Some(code) = note.undone {
+        } else if let Some(code) = branch.undone {
             match verb {
                 Verb::Start => Code::Duplicate,
                 Verb::End | Verb::Suspend | Verb::Fail => {
-                    note.works.remove(&c);
-                    note.rests.remove(&c);
+                    branch.active.remove(&control);
+                    branch.suspended.remove(&control);
                     code
                 }
                 Verb::Join | Verb::Resume => code,
                 Verb::Prepare | Verb::CommitOnePhase => {
-                    gone = Some((Some(code), false));
+                    ending = Some((Some(code), false));
                     code
                 }
                 Verb::Rollback => {
-                    gone = Some((Some(code), false));
+                    ending = Some((Some(code), false));
                     Code::Ok
                 }
                 _ => Code::Protocol,
             }
         } else {
-            // The verb applies to the caller's own association or, if the branch is suspended, to the first suspended
-            // one.
-            let whose = if note.works.contains(&c) || note.rests.contains(&c) {
-                Some(c)
-            } else if suspended {
-                note.order.iter().find(|o| note.rests.contains(o)).copied()
-            } else {
-                None
-            };
+            // The verb applies to the caller's own association or, if the branch is suspended, to
+            // the first suspended one.
+            let affected =
+                if branch.active.contains(&control) || branch.suspended.contains(&control) {
+                    Some(control)
+                } else if suspended {
+                    branch
+                        .order
+                        .iter()
+                        .find(|other| branch.suspended.contains(other))
+                        .copied()
+                } else {
+                    None
+                };
             match verb {
                 Verb::Start => Code::Duplicate,
                 Verb::Join if !suspended => {
-                    note.join(c);
+                    branch.join(control);
                     Code::Ok
                 }
                 Verb::Resume if suspended => {
-                    note.leave(whose.unwrap());
-                    note.join(c);
+                    branch.leave(affected.unwrap());
+                    branch.join(control);
                     Code::Ok
                 }
-                Verb::End if let Some(whose) = whose => {
-                    note.leave(whose);
+                Verb::End if let Some(affected) = affected => {
+                    branch.leave(affected);
                     Code::Ok
                 }
-                Verb::Suspend if note.works.contains(&c) => {
-                    note.leave(c);
-                    note.rests.insert(c);
-                    note.order.push(c);
+                Verb::Suspend if branch.active.contains(&control) => {
+                    branch.leave(control);
+                    branch.suspended.insert(control);
+                    branch.order.push(control);
                     Code::Ok
                 }
-                Verb::Fail if let Some(whose) = whose => {
-                    note.leave(whose);
-                    note.undone = Some(Code::RolledBack);
+                Verb::Fail if let Some(affected) = affected => {
+                    branch.leave(affected);
+                    branch.undone = Some(Code::RolledBack);
                     Code::Ok
                 }
-                Verb::Prepare | Verb::CommitOnePhase if idle && note.failed.is_some() => {
-                    gone = Some((note.failed, false));
-                    note.failed.unwrap()
+                Verb::Prepare | Verb::CommitOnePhase if idle && branch.failed.is_some() => {
+                    ending = Some((branch.failed, false));
+                    branch.failed.unwrap()
                 }
-                Verb::Prepare if idle && note.queues.is_empty() => return Code::ReadOnly,
+                Verb::Prepare if idle && branch.queues.is_empty() => return Code::ReadOnly,
                 Verb::Prepare if idle => {
-                    note.in_doubt = true;
-                    note.connections.clear();
+                    branch.in_doubt = true;
+                    branch.connections.clear();
                     Code::Ok
                 }
                 Verb::CommitOnePhase if idle => {
-                    gone = Some((None, !note.queues.is_empty()));
+                    ending = Some((None, !branch.queues.is_empty()));
                     Code::Ok
                 }
                 Verb::Rollback if idle => {
-                    gone = Some((Some(Code::RolledBack), false));
+                    ending = Some((Some(Code::RolledBack), false));
                     Code::Ok
                 }
                 _ => Code::Protocol,
             }
         };
-        assert!(unprepared || note.undone.is_none());
-        match gone {
-            Some((how, durable)) => self.end(x, how, durable),
-            None => drop(self.branches.insert(x.clone(), note)),
+
+        assert!(unprepared || branch.undone.is_none());
+        match ending {
+            Some((rollback_code, durable)) => self.end(xid, rollback_code, durable),
+            None => {
+                self.branches.insert(xid.clone(), branch);
+            }
         }
         code
     }
 
-    fn ask_nothing(&mut self, c: Control, x: &Xid, verb: Verb) -> Code {
+    fn ask_unknown_xid(&mut self, control: Control, xid: &Xid, verb: Verb) -> Code {
         let ended = self
             .ended
-            .get(x)
+            .get(xid)
             .filter(|(_, _, at)| at + MEMORY_MS > self.ms)
-            .map(|(how, ..)| *how);
+            .map(|(rollback_code, ..)| *rollback_code);
+
         match (verb, ended) {
             (Verb::Start, _) => {
-                self.ended.remove(x);
-                let mut note = ModelBranch {
+                self.ended.remove(xid);
+                let mut branch = ModelBranch {
                     until_ms: self.ms + TIMEOUT_MS,
                     ..ModelBranch::default()
                 };
-                note.join(c);
-                self.branches.insert(x.clone(), note);
+                branch.join(control);
+                self.branches.insert(xid.clone(), branch);
                 Code::Ok
             }
             (Verb::Commit | Verb::CommitOnePhase, Some(None)) => Code::Ok,
@@ -298,28 +332,30 @@ impl Model {
         }
     }
 
-    fn operate(&mut self, x: &Xid, act: Act) -> Code {
-        let Some(note) = self.branches.get_mut(x) else {
+    fn operate(&mut self, xid: &Xid, act: Act) -> Code {
+        let Some(branch) = self.branches.get_mut(xid) else {
             return Code::NotThere;
         };
-        match (act, note.decided) {
-            (Act::Force(queue), None) if note.in_doubt && note.queues.remove(&queue.0) => {
-                if note.queues.is_empty() {
-                    (note.in_doubt, note.decided) = (false, Some(Code::HeuristicRolledBack));
+
+        match (act, branch.decided) {
+            (Act::Force(queue), None) if branch.in_doubt && branch.queues.remove(&queue.0) => {
+                if branch.queues.is_empty() {
+                    branch.in_doubt = false;
+                    branch.decided = Some(Code::HeuristicRolledBack);
                 }
-                note.force = true;
+                branch.lost_a_part = true;
                 Code::Ok
             }
             (Act::Force(_), _) => Code::NotThere,
             (Act::Forget, Some(_)) => {
-                self.branches.remove(x);
+                self.branches.remove(xid);
                 Code::Ok
             }
             (_, Some(code)) => code,
-            (Act::Commit | Act::Rollback, None) if note.in_doubt => {
-                note.in_doubt = false;
-                note.decided = Some(match act {
-                    _ if note.force => Code::HeuristicMixed,
+            (Act::Commit | Act::Rollback, None) if branch.in_doubt => {
+                branch.in_doubt = false;
+                branch.decided = Some(match act {
+                    _ if branch.lost_a_part => Code::HeuristicMixed,
                     Act::Commit => Code::HeuristicCommitted,
                     _ => Code::HeuristicRolledBack,
                 });
@@ -330,27 +366,27 @@ impl Model {
     }
 
     fn listed(&self) -> Vec<Xid> {
-        let listed = |note: &ModelBranch| note.in_doubt || note.decided.is_some();
+        let listed = |branch: &ModelBranch| branch.in_doubt || branch.decided.is_some();
         self.branches
             .iter()
-            .filter(|(_, note)| listed(note))
-            .map(|(x, _)| x.clone())
+            .filter(|(_, branch)| listed(branch))
+            .map(|(xid, _)| xid.clone())
             .collect()
     }
 }
 
 impl ModelBranch {
-    fn join(&mut self, c: Control) {
-        self.leave(c);
-        self.works.insert(c);
-        self.order.push(c);
-        self.connections.insert(c.connection);
+    fn join(&mut self, control: Control) {
+        self.leave(control);
+        self.active.insert(control);
+        self.order.push(control);
+        self.connections.insert(control.connection);
     }
 
-    fn leave(&mut self, c: Control) {
-        self.works.remove(&c);
-        self.rests.remove(&c);
-        self.order.retain(|o| *o != c);
+    fn leave(&mut self, control: Control) {
+        self.active.remove(&control);
+        self.suspended.remove(&control);
+        self.order.retain(|other| *other != control);
     }
 }
 
@@ -364,10 +400,13 @@ fn new_world() -> World {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
-    /// Runs each step to completion. Every return code and every `recover` result must match the model.
+    /// Runs each step to completion. Every return code and every `recover` result must match the
+    /// model.
     #[test]
     fn replies_match_the_model(steps in prop::collection::vec(step(), 1..120)) {
-        let (mut world, mut model) = (new_world(), Model { ms: 1_000, ..Model::default() });
+        let mut world = new_world();
+        let mut model = Model { ms: 1_000, ..Model::default() };
+
         for step in steps {
             match step {
                 Step::Verb(c, x, verb) => {
@@ -375,26 +414,26 @@ proptest! {
                     prop_assert_eq!(said, model.ask(client(c), &xid(x), verb), "{:?} {} {:?}", client(c), xid(x), verb);
                 }
                 Step::Work(c, x, _) => {
-                    let Some(note) = model.branches.get_mut(&xid(x)) else { continue };
+                    let Some(branch) = model.branches.get_mut(&xid(x)) else { continue };
                     let txn = world.txn(&xid(x));
                     let queue = u64::from(c % 2) + 1;
                     let refused = world.refused.len();
                     world.work(client(c), txn, queue, 1);
                     world.pump();
-                    let takes = note.works.contains(&client(c)) && note.undone.is_none();
+                    let takes = branch.active.contains(&client(c)) && branch.undone.is_none();
                     prop_assert_eq!(world.refused.len() == refused, takes);
                     if takes {
-                        note.queues.insert(queue);
-                    } else if !note.in_doubt && note.decided.is_none() {
+                        branch.queues.insert(queue);
+                    } else if !branch.in_doubt && branch.decided.is_none() {
                         // The refused work still reaches its queue, so the branch must roll back.
-                        note.undone.get_or_insert(note.failed.unwrap_or(Cause::OperationFailed.code()));
+                        branch.undone.get_or_insert(branch.failed.unwrap_or(Cause::OperationFailed.code()));
                     }
                 }
                 Step::Fail(x) => {
-                    let Some(note) = model.branches.get_mut(&xid(x)) else { continue };
+                    let Some(branch) = model.branches.get_mut(&xid(x)) else { continue };
                     let txn = world.txn(&xid(x));
                     world.handle(Input::Failed { txn, cause: Cause::Stale });
-                    note.failed = Some(Code::RolledBackIntegrity);
+                    branch.failed = Some(Code::RolledBackIntegrity);
                 }
                 Step::LoseConnection(c) => {
                     let connection = client(c).connection;
@@ -408,7 +447,7 @@ proptest! {
                 Step::Pass(ms) => {
                     world.advance_ms(u64::from(ms));
                     model.ms += u64::from(ms);
-                    model.time();
+                    model.time_out();
                 }
                 Step::Operate(x, n) => {
                     prop_assert_eq!(world.operate(&xid(x), act(n)), model.operate(&xid(x), act(n)));
@@ -427,9 +466,9 @@ proptest! {
         }
     }
 
-    /// Delays mail and flushes at random. The rig (`rig.rs`) checks each effect and reply against the log. This test
-    /// checks that `recover` always matches the durable log, that confirmed local commits are in the log, and that
-    /// nothing is left pending at the end.
+    /// Delays mail and flushes at random. The rig (`rig.rs`) checks each effect and reply against
+    /// the log. This test checks that `recover` always matches the durable log, that confirmed
+    /// local commits are in the log, and that nothing is left pending at the end.
     #[test]
     fn no_reply_or_effect_precedes_its_durable_record(steps in prop::collection::vec(step(), 1..200)) {
         let mut world = new_world();
@@ -437,6 +476,7 @@ proptest! {
         let mut locals: Vec<(Control, TxnId, Vec<u64>)> = Vec::new();
         let mut commits: Vec<(u32, Vec<u64>)> = Vec::new();
         let mut counter = 0;
+
         for step in steps {
             match step {
                 Step::Verb(c, x, verb) => drop(world.ask(client(c), &xid(x), verb, 0)),
@@ -487,6 +527,7 @@ proptest! {
                 }
                 Step::Flush(n) => world.flush(world.durable + u64::from(n % 4)),
             }
+
             let durable: Vec<Xid> = world.stored(world.durable).branches.into_keys().collect();
             prop_assert_eq!(world.recover(2), durable);
             let committed = world.stored(world.durable).committed;
@@ -499,13 +540,15 @@ proptest! {
                 }
             }
         }
+
         world.pump();
         for connection in [1, 2] {
             world.handle(Input::ConnectionLost { connection: ConnectionId(connection) });
         }
         world.pump();
-        // Only the branches that the log shows as in doubt or heuristically decided remain. Other transactions left no
-        // state behind.
+
+        // Only the branches that the log shows as in doubt or heuristically decided remain. Other
+        // transactions left no state behind.
         let stats = world.home.stats(world.ms);
         prop_assert_eq!((stats.local, stats.branches as usize), (0, world.recover(100).len()));
         let doubtful: BTreeSet<TxnId> = world.home.branches(None, 100, world.ms).iter().map(|view| view.txn).collect();
@@ -526,6 +569,7 @@ proptest! {
         let txn = world.declare(a);
         let ops = world.work(a, txn, 1, 2);
         let mut question = None;
+
         for (what, n) in order {
             match what {
                 0 if question.is_none() => question = Some(world.discharge(a, txn, false, Some(5))),
@@ -534,17 +578,20 @@ proptest! {
                 _ => world.flush(world.durable + u64::from(n % 2)),
             }
         }
+
         if crash {
             let told = world.statuses.clone();
             world.crash();
             world.status(5);
-            // A session whose first commit was lost in the crash is unknown afterwards, so its status is `Expired`.
+            // A session whose first commit was lost in the crash is unknown afterwards, so its
+            // status is `Expired`.
             let now = *world.statuses.last().unwrap();
             let consistent = told.first().is_none_or(|told| now == *told || (*told, now) == (TxStatus::RolledBack, TxStatus::Expired));
             prop_assert!(consistent, "{:?} then {:?}", told, now);
             prop_assert_eq!(now == TxStatus::Committed, ops.iter().all(|op| world.stored(world.durable).committed.contains(op)));
             return Ok(());
         }
+
         let question = question.unwrap_or_else(|| world.discharge(a, txn, false, Some(5)));
         world.pump();
         world.status(5);

@@ -1,6 +1,6 @@
-//! A test rig that runs a home with simulated queues and a simulated store, and can delay every step. It checks the
-//! home's effects against the log alone: nothing is applied before its record is durable, and nothing is undone while
-//! its record may become durable.
+//! A test rig that runs a home with simulated queues and a simulated store, and can delay every
+//! step. It checks the home's effects against the log alone: nothing is applied before its record
+//! is durable, and nothing is undone while its record may become durable.
 
 use packhorse_model::{
     BrokerId, ClientSession, ConnectionId, Now, QueueId, ShardId, Token, TxnId, Xid,
@@ -21,21 +21,22 @@ pub(crate) type Ops = Vec<u64>;
 pub(crate) const BROKER: BrokerId = BrokerId([7; 16]);
 pub(crate) const SESSION: ClientSession = ClientSession([9; 16]);
 
-/// Connection and number of two controls.
-pub(crate) const A: (u64, u32) = (1, 0);
-pub(crate) const B: (u64, u32) = (2, 0);
+/// Two controls, on different connections.
+pub(crate) const A: Control = control(1, 0);
+pub(crate) const B: Control = control(2, 0);
 
 pub(crate) fn world() -> World {
     World::new(|_| {})
 }
 
-pub(crate) fn lose(world: &mut World, connection: u64) {
+/// Reports the loss of a control's connection.
+pub(crate) fn lose(world: &mut World, control: Control) {
     world.handle(Input::ConnectionLost {
-        connection: ConnectionId(connection),
+        connection: control.connection,
     });
 }
 
-pub(crate) fn control(connection: u64, number: u32) -> Control {
+pub(crate) const fn control(connection: u64, number: u32) -> Control {
     Control {
         connection: ConnectionId(connection),
         number,
@@ -95,8 +96,8 @@ pub(crate) struct World {
     pub(crate) durable: u64,
     pub(crate) flights: Vec<InFlight>,
     pub(crate) parts: BTreeMap<(TxnId, QueueId), Staged>,
-    /// Operations that the home ordered dropped or undone, minus those that have arrived and been discarded. Mirrors
-    /// `core/queue`.
+    /// Operations that the home ordered dropped or undone, minus those that have arrived and been
+    /// discarded. Mirrors `core/queue`.
     pub(crate) owed: BTreeMap<(TxnId, QueueId), i64>,
     /// Operations that the home refused.
     pub(crate) refused_ops: BTreeSet<u64>,
@@ -159,12 +160,13 @@ impl World {
         if out.iter().any(|effect| matches!(effect, Effect::Write(_))) {
             self.written += 1;
         }
+
         for effect in out {
-            self.take(effect);
+            self.perform(effect);
         }
     }
 
-    fn take(&mut self, effect: Effect<Ops>) {
+    fn perform(&mut self, effect: Effect<Ops>) {
         match effect {
             Effect::Reply { to, reply } => {
                 self.check_reply(to.question, &reply);
@@ -180,9 +182,9 @@ impl World {
                 operations,
                 purpose,
             } => {
-                let there = purpose != Purpose::Decide || self.parts.contains_key(&(txn, queue));
+                let has_part = purpose != Purpose::Decide || self.parts.contains_key(&(txn, queue));
                 assert!(
-                    there,
+                    has_part,
                     "numbers are asked for of a queue that has no part of {txn}"
                 );
                 self.flights.push(InFlight::Gather {
@@ -239,18 +241,24 @@ impl World {
         }
     }
 
-    /// Returns whether the log has a durable prepare for `txn`, and its decision for the part in `queue` with whether
-    /// that is durable.
+    /// Returns whether the log has a durable prepare for `txn`, and its decision for the part in
+    /// `queue` with whether that is durable.
     fn decision(&self, txn: TxnId, queue: QueueId) -> (bool, Option<(Decision, bool)>) {
         let mut names = BTreeSet::new();
-        let (mut prepared, mut decided) = (false, None);
+        let mut prepared = false;
+        let mut decided = None;
+
         for (ticket, record) in &self.log {
             let durable = *ticket <= self.durable;
             match record {
-                Record::Commit { txn: t, .. } if *t == txn => {
-                    decided = Some((Decision::Commit, durable))
-                }
-                Record::Prepare { txn: t, xid, .. } if *t == txn => {
+                Record::Commit {
+                    txn: record_txn, ..
+                } if *record_txn == txn => decided = Some((Decision::Commit, durable)),
+                Record::Prepare {
+                    txn: record_txn,
+                    xid,
+                    ..
+                } if *record_txn == txn => {
                     prepared = durable;
                     names.insert(xid.clone());
                 }
@@ -260,9 +268,9 @@ impl World {
                 // Forcing the part in another queue does not affect this part.
                 Record::Heuristic {
                     xid,
-                    outcome: Heuristic::PartRolledBack(q),
+                    outcome: Heuristic::PartRolledBack(forced),
                     ..
-                } if names.contains(xid) && *q != queue => {}
+                } if names.contains(xid) && *forced != queue => {}
                 Record::Heuristic { xid, decision, .. } if names.contains(xid) => {
                     decided = Some((*decision, durable));
                 }
@@ -275,11 +283,12 @@ impl World {
 
     fn apply(&mut self, txn: TxnId, queue: QueueId, operations: u64, resolution: Resolution) {
         let (prepared, decided) = self.decision(txn, queue);
-        let writes = self
+        let has_prepare_record = self
             .log
             .iter()
-            .any(|(_, r)| matches!(r, Record::Prepare { txn: t, .. } if *t == txn));
+            .any(|(_, record)| matches!(record, Record::Prepare { txn: record_txn, .. } if *record_txn == txn));
         let mut staged = self.parts.remove(&(txn, queue)).unwrap_or_default();
+
         match resolution {
             Resolution::Prepared => {
                 self.parts.insert((txn, queue), staged);
@@ -290,10 +299,11 @@ impl World {
                 return;
             }
             Resolution::Commit => {
-                let needless =
-                    decided.is_none() && !writes && staged.ops.iter().all(|op| op % 2 == 1);
+                let needs_no_record = decided.is_none()
+                    && !has_prepare_record
+                    && staged.ops.iter().all(|op| op % 2 == 1);
                 assert!(
-                    needless || decided == Some((Decision::Commit, true)),
+                    needs_no_record || decided == Some((Decision::Commit, true)),
                     "committed without a durable record"
                 );
                 assert_eq!(
@@ -307,14 +317,15 @@ impl World {
                 );
             }
             Resolution::Rollback => {
-                let told = decided == Some((Decision::Rollback, true));
+                let is_durable_rollback = decided == Some((Decision::Rollback, true));
                 assert!(
-                    told || decided.is_none() && !writes,
+                    is_durable_rollback || decided.is_none() && !has_prepare_record,
                     "undone, and its record may become durable: {decided:?}"
                 );
                 self.owe(txn, queue, operations as i64 - staged.ops.len() as i64);
             }
         }
+
         let ops = std::mem::take(&mut staged.ops);
         self.applied.push((txn, queue, resolution, ops));
     }
@@ -333,12 +344,13 @@ impl World {
             return;
         };
         let stored = self.stored(self.durable);
-        let completed = |how| {
+        let completed = |expected| {
             stored
                 .completed
                 .iter()
-                .any(|(x, d, _)| x == xid && *d == how)
+                .any(|(other, decision, _)| other == xid && *decision == expected)
         };
+
         match (verb, reply) {
             (Verb::Prepare, Reply::Code(Code::Ok)) => {
                 assert!(
@@ -407,7 +419,8 @@ impl World {
         });
     }
 
-    /// Delivers the in-transit message at index `at`. Returns false if it must wait for another one.
+    /// Delivers the in-transit message at index `at`. Returns false if it must wait for another
+    /// one.
     pub(crate) fn arrive(&mut self, at: usize) -> bool {
         match self.flights[at].clone() {
             InFlight::Operations { txn, queue, ops } => {
@@ -435,6 +448,7 @@ impl World {
                 }
                 staged.closed = true;
                 self.flights.remove(at);
+
                 let part: Ops = staged
                     .ops
                     .iter()
@@ -506,12 +520,16 @@ impl World {
     pub(crate) fn ask(&mut self, control: Control, xid: &Xid, verb: Verb, timeout_ms: u64) -> u32 {
         let to = self.to(control);
         self.asked.insert(to.question, (xid.clone(), verb));
-        let start = matches!(verb, Verb::Start | Verb::Join | Verb::Resume);
-        let start = start.then(|| Start {
-            timeout_ms,
-            local_work: false,
-            client: "test".into(),
-        });
+        let start = if matches!(verb, Verb::Start | Verb::Join | Verb::Resume) {
+            Some(Start {
+                timeout_ms,
+                local_work: false,
+                client: "test".into(),
+            })
+        } else {
+            None
+        };
+
         self.handle(Input::Xa {
             to,
             xid: xid.clone(),
@@ -576,11 +594,13 @@ impl World {
             removes: 0,
             bytes: count * 10,
         };
+
         self.flights.push(InFlight::Operations {
             txn,
             queue,
             ops: ops.clone(),
         });
+
         let refused = self.refused.len();
         self.handle(Input::Work(Work {
             txn,
@@ -684,6 +704,7 @@ impl World {
                     self.replies.get(&to.question)
                 )
             };
+
             assert!(page.xids.len() <= max as usize);
             all.extend(page.xids.iter().cloned());
             if !page.more {
@@ -702,7 +723,7 @@ impl World {
         let mut outcomes = self
             .applied
             .iter()
-            .filter(|(t, ..)| *t == txn)
+            .filter(|(other, ..)| *other == txn)
             .map(|(_, _, outcome, _)| *outcome);
         outcomes.next() == Some(Resolution::Rollback)
             && outcomes.all(|outcome| outcome == Resolution::Rollback)
@@ -730,9 +751,11 @@ impl World {
         self.flights.clear();
         self.parts.clear();
         self.owed.clear();
+
         self.config.run += 1;
         self.home = Home::new(self.config);
         self.sessions = Sessions::new(SessionsConfig::new(BROKER));
+
         for (branch, ops) in stored.branches.into_values() {
             let decided = !matches!(
                 branch.decided,
@@ -752,6 +775,7 @@ impl World {
             }
             self.handle(Input::Recovered(Box::new(Recovered::Branch(branch))));
         }
+
         for (xid, decision, at_ms) in stored.completed {
             self.handle(Input::Recovered(Box::new(Recovered::Completed {
                 xid,
@@ -759,6 +783,7 @@ impl World {
                 at_ms,
             })));
         }
+
         if !stored.counters.is_empty() {
             let runs = stored.counters.iter().map(|n| (*n, *n)).collect();
             self.session(SessionInput::Recovered {
@@ -773,7 +798,7 @@ impl World {
 
 impl Stored {
     fn complete(&mut self, xid: &Xid, decision: Decision, at_ms: u64) {
-        self.completed.retain(|(x, ..)| x != xid);
+        self.completed.retain(|(other, ..)| other != xid);
         self.completed.push((xid.clone(), decision, at_ms));
     }
 
@@ -802,27 +827,30 @@ impl Stored {
                 at_ms,
             } => {
                 let mut volatile = 0;
-                let figures = figures.iter().filter_map(|(queue, part)| {
-                    let (_, ops) = parts.iter().find(|(q, _)| q == queue).unwrap();
-                    volatile += part.operations() - ops.len() as u64;
+                let mut surviving = Vec::new();
+                for (queue, part) in figures {
+                    let (_, ops) = parts.iter().find(|(other, _)| other == queue).unwrap();
                     let adds = ops.len() as u64;
-                    (adds > 0).then_some((
-                        *queue,
-                        Part {
-                            adds,
-                            removes: 0,
-                            bytes: adds * 10,
-                        },
-                    ))
-                });
-                let figures = figures.collect();
+                    volatile += part.operations() - adds;
+                    if adds > 0 {
+                        surviving.push((
+                            *queue,
+                            Part {
+                                adds,
+                                removes: 0,
+                                bytes: adds * 10,
+                            },
+                        ));
+                    }
+                }
+
                 let branch = RecoveredBranch {
                     txn: *txn,
                     xid: xid.clone(),
                     client: client.clone(),
                     wall_ms: *wall_ms,
                     at_ms: *at_ms,
-                    parts: figures,
+                    parts: surviving,
                     lost: Vec::new(),
                     volatile,
                     decided: None,
@@ -848,7 +876,9 @@ impl Stored {
                 if *decision == Decision::Commit {
                     for (queue, ops) in &ops {
                         assert!(
-                            parts.iter().any(|(q, drawn)| q == queue && drawn == ops),
+                            parts
+                                .iter()
+                                .any(|(other, drawn)| other == queue && drawn == ops),
                             "numbers for all of it"
                         );
                     }
@@ -869,17 +899,15 @@ impl Stored {
                     .branches
                     .get_mut(xid)
                     .expect("what is decided was prepared");
-                let (who, reason, wall_ms) = (who.clone(), reason.clone(), *wall_ms);
                 let act = match (outcome, decision) {
                     (Heuristic::PartRolledBack(queue), _) => {
-                        branch.parts.retain(|(q, _)| q != queue);
+                        branch.parts.retain(|(other, _)| other != queue);
                         ops.remove(queue);
-                        let (who, reason) = (who.clone(), reason.clone());
                         branch.lost.push(LostPart {
                             queue: *queue,
-                            who,
-                            reason,
-                            wall_ms,
+                            who: who.clone(),
+                            reason: reason.clone(),
+                            wall_ms: *wall_ms,
                         });
                         Act::Force(*queue)
                     }
@@ -892,15 +920,15 @@ impl Stored {
                 let audit = Audit {
                     xid: xid.clone(),
                     act,
-                    who,
-                    reason,
-                    wall_ms,
+                    who: who.clone(),
+                    reason: reason.clone(),
+                    wall_ms: *wall_ms,
                 };
                 branch.decided = Some((*outcome, Box::new(audit)));
             }
             Record::Forget { xid } => {
                 self.branches.remove(xid);
-                self.completed.retain(|(x, ..)| x != xid);
+                self.completed.retain(|(other, ..)| other != xid);
             }
         }
     }

@@ -1,5 +1,5 @@
-//! The fault scenarios of `docs/reference/fault-scenarios.md` that concern the state machine. Test names start with the
-//! scenario's number.
+//! The fault scenarios of `docs/reference/fault-scenarios.md` that concern the state machine. Test
+//! names start with the scenario's number.
 
 use crate::rig::{A, B, BROKER, World, control, lose, world, xid};
 use packhorse_model::{BrokerId, QueueId, Xid, XidError};
@@ -9,7 +9,9 @@ use std::slice;
 
 #[test]
 fn fs_36_ended_with_fail_then_prepared_and_committed() {
-    let (mut world, a, x) = (world(), control(A.0, A.1), xid(1));
+    let mut world = world();
+    let a = A;
+    let x = xid(1);
     let (txn, _) = world.working(a, &x);
     assert_eq!(world.xa(a, &x, Verb::Fail), Code::Ok);
     assert!(world.rolled_back(txn), "the work is undone at once");
@@ -20,18 +22,22 @@ fn fs_36_ended_with_fail_then_prepared_and_committed() {
 
 #[test]
 fn fs_37_a_timeout_unlocks_messages_at_once_and_later_verbs_report_it() {
-    let (mut world, a, x) = (world(), control(A.0, A.1), xid(1));
+    let mut world = world();
+    let a = A;
+    let x = xid(1);
     let question = world.ask(a, &x, Verb::Start, 1_000);
     assert_eq!(world.code(question), Code::Ok);
     let txn = world.txn(&x);
     world.work(a, txn, 1, 1);
     world.settle();
     assert_eq!(world.home.next_deadline(), Some((world.ms + 1_000) * 1000));
+
     world.advance_ms(999);
     assert!(world.applied.is_empty());
     world.advance_ms(1);
     assert!(world.rolled_back(txn));
     assert_eq!(world.home.next_deadline(), None);
+
     world.work(a, txn, 1, 1);
     assert_eq!(world.refused, [NoWork::RolledBack(Cause::Timeout)]);
     assert_eq!(world.xa(a, &x, Verb::End), Code::RolledBackTimeout);
@@ -50,8 +56,8 @@ fn fs_37_a_timeout_unlocks_messages_at_once_and_later_verbs_report_it() {
 
 #[test]
 fn fs_39_every_state_and_verb_pair_is_reached_through_requests() {
-    // `states.rs` tests the transition function alone. This test reaches each state through verbs and checks the home's
-    // replies.
+    // `states.rs` tests the transition function alone. This test reaches each state through verbs
+    // and checks the home's replies.
     const CELLS: &str = "
                   Start Join       Resume     End        Suspend    Fail       Prepare     Commit  CommitOnePhase Rollback Forget
 none              OK    NOTA       NOTA       NOTA       NOTA       NOTA       NOTA        NOTA    NOTA           NOTA     NOTA
@@ -69,17 +75,20 @@ h-committed       DUPID PROTO      PROTO      PROTO      PROTO      PROTO      P
 h-rolled-back     DUPID PROTO      PROTO      PROTO      PROTO      PROTO      PROTO       HEURRB  PROTO          HEURRB   OK
 h-mixed           DUPID PROTO      PROTO      PROTO      PROTO      PROTO      PROTO       HEURMIX PROTO          HEURMIX  OK
 ";
+
     let mut lines = CELLS
         .trim_start_matches('\n')
         .lines()
         .map(|line| line.split_whitespace().collect::<Vec<_>>());
     let verbs = lines.next().unwrap();
     assert_eq!(verbs.len(), 11);
+
     let mut cells = 0;
     for row in lines {
         for (at, verb) in Verb::ALL[..11].iter().enumerate() {
             assert_eq!(verbs[at], format!("{verb:?}"));
-            // An unassociated control sends the verb. States that survive a crash are tested again after one.
+            // An unassociated control sends the verb. States that survive a crash are tested again
+            // after one.
             let survives = [
                 "prepared",
                 "committed",
@@ -88,12 +97,14 @@ h-mixed           DUPID PROTO      PROTO      PROTO      PROTO      PROTO      P
                 "h-mixed",
             ]
             .contains(&row[0]);
-            for crash in [false, true].into_iter().take(1 + usize::from(survives)) {
+            let crashes: &[bool] = if survives { &[false, true] } else { &[false] };
+            for &crash in crashes {
                 let mut world = world();
                 drive_to_state(&mut world, row[0]);
                 if crash {
                     world.crash();
                 }
+
                 let code = world.xa(control(9, 0), &xid(1), *verb);
                 let name = code
                     .name()
@@ -114,7 +125,8 @@ h-mixed           DUPID PROTO      PROTO      PROTO      PROTO      PROTO      P
 
 /// Puts branch 1 into the state `case`, using verbs from connection 1.
 fn drive_to_state(world: &mut World, case: &str) {
-    let (a, x) = (control(A.0, A.1), xid(1));
+    let a = A;
+    let x = xid(1);
     let asked: &[Verb] = match case {
         "none" => &[],
         "associated" | "lost" => &[Verb::Start],
@@ -128,6 +140,7 @@ fn drive_to_state(world: &mut World, case: &str) {
         }
         other => panic!("the table has a row `{other}`, and nothing here brings a branch there"),
     };
+
     for verb in asked {
         assert_eq!(world.xa(a, &x, *verb), Code::Ok, "{case}: {verb:?}");
         if *verb == Verb::Start && case != "idle,no-work" {
@@ -142,8 +155,9 @@ fn drive_to_state(world: &mut World, case: &str) {
             }
         }
     }
+
     match case {
-        "lost" => lose(world, A.0),
+        "lost" => lose(world, A),
         "h-committed" => assert_eq!(world.operate(&x, Act::Commit), Code::Ok),
         "h-rolled-back" => assert_eq!(world.operate(&x, Act::Rollback), Code::Ok),
         "h-mixed" => {
@@ -156,7 +170,8 @@ fn drive_to_state(world: &mut World, case: &str) {
 
 #[test]
 fn fs_39_xids_differ_by_each_field_and_are_bounded() {
-    let (mut world, a) = (world(), control(A.0, A.1));
+    let mut world = world();
+    let a = A;
     let x = Xid::new(1, b"g", b"b").unwrap();
     for other in [
         Xid::new(2, b"g", b"b"),
@@ -172,6 +187,7 @@ fn fs_39_xids_differ_by_each_field_and_are_bounded() {
         "none of them is this one"
     );
     assert_eq!(world.recover(2).len(), 3);
+
     assert!(Xid::new(0, &[1; 64], &[2; 64]).is_ok());
     let long = XidError::TooLong {
         part: "global id",
@@ -187,7 +203,9 @@ fn fs_39_xids_differ_by_each_field_and_are_bounded() {
 
 #[test]
 fn fs_39_preconditions_of_start() {
-    let (mut world, a, x) = (world(), control(A.0, A.1), xid(1));
+    let mut world = world();
+    let a = A;
+    let x = xid(1);
     let to = world.to(a);
     let start = Start {
         timeout_ms: 0,
@@ -201,6 +219,7 @@ fn fs_39_preconditions_of_start() {
         start: Some(start),
     });
     assert_eq!(world.code(to.question), Code::Outside);
+
     world.working(a, &x);
     assert_eq!(
         world.xa(a, &xid(2), Verb::Start),
@@ -214,6 +233,7 @@ fn fs_39_preconditions_of_start() {
         Code::Ok,
         "what rests does not count"
     );
+
     let to = world.to(a);
     world.handle(Input::Xa {
         to,
@@ -226,7 +246,10 @@ fn fs_39_preconditions_of_start() {
 
 #[test]
 fn fs_40_a_suspended_branch_resumes_on_the_same_or_another_connection() {
-    let (mut world, a, b, x) = (world(), control(A.0, A.1), control(B.0, B.1), xid(1));
+    let mut world = world();
+    let a = A;
+    let b = B;
+    let x = xid(1);
     let (txn, _) = world.working(a, &x);
     for resumes in [a, b] {
         assert_eq!(world.xa(a, &x, Verb::Suspend), Code::Ok);
@@ -242,6 +265,7 @@ fn fs_40_a_suspended_branch_resumes_on_the_same_or_another_connection() {
         assert_eq!(world.xa(resumes, &x, Verb::Resume), Code::Ok);
         world.work(resumes, txn, 1, 1);
     }
+
     assert_eq!(world.refused, []);
     assert_eq!(world.xa(b, &x, Verb::Suspend), Code::Ok);
     assert_eq!(world.xa(a, &x, Verb::Rollback), Code::Protocol);
@@ -253,11 +277,14 @@ fn fs_40_a_suspended_branch_resumes_on_the_same_or_another_connection() {
 #[test]
 fn fs_40_the_session_of_a_suspended_branch_closes() {
     for whole_connection in [false, true] {
-        let (mut world, a, b, x) = (world(), control(A.0, A.1), control(B.0, B.1), xid(1));
+        let mut world = world();
+        let a = A;
+        let b = B;
+        let x = xid(1);
         let (txn, _) = world.working(a, &x);
         world.xa(a, &x, Verb::Suspend);
         if whole_connection {
-            lose(&mut world, A.0);
+            lose(&mut world, A);
         } else {
             world.handle(Input::ControlLost { control: a });
         }
@@ -284,7 +311,9 @@ fn fs_41_a_heuristic_decision_survives_a_crash() {
             Resolution::Rollback,
         ),
     ] {
-        let (mut world, a, x) = (world(), control(A.0, A.1), xid(1));
+        let mut world = world();
+        let a = A;
+        let x = xid(1);
         let (txn, ops) = world.prepared(a, &x);
         assert_eq!(world.operate(&x, act), Code::Ok);
         assert_eq!(
@@ -303,6 +332,7 @@ fn fs_41_a_heuristic_decision_survives_a_crash() {
             ),
             (1, "ann", "stuck")
         );
+
         world.crash();
         assert_eq!(world.recover(5), slice::from_ref(&x));
         let view = world.home.branch(&x, world.ms).unwrap();
@@ -312,6 +342,7 @@ fn fs_41_a_heuristic_decision_survives_a_crash() {
             (act, "ann", "stuck")
         );
         assert_eq!(view.age_ms, 0);
+
         assert_eq!(world.xa(a, &x, Verb::Rollback), code);
         assert_eq!(world.xa(a, &x, Verb::Commit), code, "the state is kept");
         assert_eq!(
@@ -319,6 +350,7 @@ fn fs_41_a_heuristic_decision_survives_a_crash() {
             code,
             "what is decided stays decided"
         );
+
         assert_eq!(world.xa(a, &x, Verb::Forget), Code::Ok);
         assert!(world.recover(5).is_empty());
         let committed = world.stored(world.durable).committed;
@@ -326,6 +358,7 @@ fn fs_41_a_heuristic_decision_survives_a_crash() {
             ops.iter()
                 .all(|op| committed.contains(op) == (act == Act::Commit))
         );
+
         world.crash();
         assert_eq!(world.xa(a, &x, Verb::Forget), Code::NotThere);
     }
@@ -338,7 +371,9 @@ fn fs_41_and_fs_43_a_part_is_rolled_back_by_force() {
         (Verb::Rollback, Resolution::Rollback),
     ] {
         for crash in [false, true] {
-            let (mut world, a, x) = (world(), control(A.0, A.1), xid(1));
+            let mut world = world();
+            let a = A;
+            let x = xid(1);
             let (txn, ops) = world.prepared(a, &x);
             assert_eq!(world.operate(&x, Act::Force(QueueId(5))), Code::NotThere);
             assert_eq!(world.operate(&x, Act::Force(QueueId(1))), Code::Ok);
@@ -349,6 +384,7 @@ fn fs_41_and_fs_43_a_part_is_rolled_back_by_force() {
             if crash {
                 world.crash();
             }
+
             let view = world.home.branch(&x, world.ms).unwrap();
             assert_eq!(
                 (view.state, view.lost[0].queue),
@@ -359,6 +395,7 @@ fn fs_41_and_fs_43_a_part_is_rolled_back_by_force() {
                 Act::Force(QueueId(1)),
                 "crash or not"
             );
+
             assert_eq!(world.xa(a, &x, decision), Code::HeuristicMixed);
             assert_eq!(
                 world.applied[1..],
@@ -367,13 +404,17 @@ fn fs_41_and_fs_43_a_part_is_rolled_back_by_force() {
             if crash {
                 world.crash();
             }
+
             assert_eq!(world.recover(5), slice::from_ref(&x));
             assert_eq!(world.xa(a, &x, Verb::Commit), Code::HeuristicMixed);
             assert_eq!(world.operate(&x, Act::Forget), Code::Ok);
             assert!(world.recover(5).is_empty());
         }
     }
-    let (mut world, a, x) = (world(), control(A.0, A.1), xid(1));
+
+    let mut world = world();
+    let a = A;
+    let x = xid(1);
     world.xa(a, &x, Verb::Start);
     let txn = world.txn(&x);
     world.work(a, txn, 1, 1);
@@ -390,7 +431,10 @@ fn fs_41_and_fs_43_a_part_is_rolled_back_by_force() {
 
 #[test]
 fn fs_42_two_connections_in_one_branch() {
-    let (mut world, a, b, x) = (world(), control(A.0, A.1), control(B.0, B.1), xid(1));
+    let mut world = world();
+    let a = A;
+    let b = B;
+    let x = xid(1);
     assert!(world.home.is_same(BROKER) && !world.home.is_same(BrokerId([8; 16])));
     let (txn, mut ops) = world.working(a, &x);
     assert_eq!(world.xa(b, &x, Verb::Join), Code::Ok);
@@ -403,6 +447,7 @@ fn fs_42_two_connections_in_one_branch() {
     );
     assert_eq!(world.xa(b, &x, Verb::End), Code::Ok);
     assert_eq!(world.xa(a, &x, Verb::Prepare), Code::Ok);
+
     world.crash();
     assert_eq!(world.xa(control(3, 0), &x, Verb::Commit), Code::Ok);
     let committed = world.stored(world.durable).committed;
@@ -412,17 +457,22 @@ fn fs_42_two_connections_in_one_branch() {
 #[test]
 fn fs_30_the_connection_is_lost_before_during_and_after_the_prepare() {
     // Disconnect during the prepare: the record may become durable, so the home waits for it.
-    let (mut world, a, b, x) = (world(), control(A.0, A.1), control(B.0, B.1), xid(1));
+    let mut world = world();
+    let a = A;
+    let b = B;
+    let x = xid(1);
     let (_, ops) = world.working(a, &x);
     world.xa(a, &x, Verb::End);
     world.ask(a, &x, Verb::Prepare, 0);
     world.settle();
     assert_eq!(world.log.len(), 1);
-    lose(&mut world, A.0);
+
+    lose(&mut world, A);
     assert!(world.applied.is_empty() && world.recover(5).is_empty());
     let commit = world.ask(b, &x, Verb::Commit, 0);
     assert!(!world.replies.contains_key(&commit), "it waits");
     let heuristic = world.operate_later(&x, Act::Rollback);
+
     world.flush(1);
     assert_eq!(world.recover(5), slice::from_ref(&x));
     world.pump();
@@ -434,15 +484,17 @@ fn fs_30_the_connection_is_lost_before_during_and_after_the_prepare() {
         ops.iter()
             .all(|op| world.stored(world.durable).committed.contains(op))
     );
+
     // Disconnect before the prepare: the work is undone, and a late prepare reports the cause.
     let (txn, _) = world.working(a, &x);
     world.xa(a, &x, Verb::End);
-    lose(&mut world, A.0);
+    lose(&mut world, A);
     assert!(world.rolled_back(txn));
     assert_eq!(
         world.xa(b, &x, Verb::Prepare),
         Code::RolledBackCommunication
     );
+
     world.advance_ms(600_000);
     assert_eq!(
         world.xa(b, &x, Verb::Prepare),
@@ -453,7 +505,8 @@ fn fs_30_the_connection_is_lost_before_during_and_after_the_prepare() {
 
 #[test]
 fn fs_26_to_fs_29_crashes_around_the_records() {
-    let (a, x) = (control(A.0, A.1), xid(1));
+    let a = A;
+    let x = xid(1);
     for (flushed, listed) in [(0, 0), (1, 1)] {
         let mut world = world();
         world.working(a, &x);
@@ -468,6 +521,7 @@ fn fs_26_to_fs_29_crashes_around_the_records() {
             [Code::NotThere, Code::Ok][listed]
         );
     }
+
     for flushed in [1, 2] {
         let mut world = world();
         let (_, ops) = world.prepared(a, &x);
@@ -491,7 +545,9 @@ fn fs_26_to_fs_29_crashes_around_the_records() {
 #[test]
 fn fs_34_and_fs_35_an_operation_in_the_branch_failed() {
     for cause in [Cause::Stale, Cause::Full] {
-        let (mut world, a, x) = (world(), control(A.0, A.1), xid(1));
+        let mut world = world();
+        let a = A;
+        let x = xid(1);
         let (txn, _) = world.working(a, &x);
         world.xa(a, &x, Verb::End);
         // Only the queue knows of the failure, and reports it when its part is gathered.
@@ -501,6 +557,7 @@ fn fs_34_and_fs_35_an_operation_in_the_branch_failed() {
         assert_eq!(world.xa(a, &x, Verb::Prepare), cause.code());
         world.crash();
         assert!(world.recover(5).is_empty());
+
         // The same in a local transaction.
         let txn = world.declare(a);
         world.work(a, txn, 1, 2);
@@ -516,17 +573,21 @@ fn fs_34_and_fs_35_an_operation_in_the_branch_failed() {
 
 #[test]
 fn fs_38_no_work_and_work_that_is_not_persistent() {
-    let (mut world, a, x) = (world(), control(A.0, A.1), xid(1));
+    let mut world = world();
+    let a = A;
+    let x = xid(1);
     world.xa(a, &x, Verb::Start);
     world.xa(a, &x, Verb::End);
     assert_eq!(world.xa(a, &x, Verb::Prepare), Code::ReadOnly);
     assert!(world.recover(5).is_empty());
+
     world.xa(a, &x, Verb::Start);
     let txn = world.txn(&x);
     world.work_with(a, txn, 1, 3, true);
     world.xa(a, &x, Verb::End);
     assert_eq!(world.xa(a, &x, Verb::Prepare), Code::Ok);
     assert_eq!(world.home.branch(&x, world.ms).unwrap().volatile, 3);
+
     world.crash();
     assert_eq!(world.recover(5), slice::from_ref(&x));
     assert_eq!(world.xa(a, &x, Verb::Commit), Code::Ok);
@@ -535,7 +596,8 @@ fn fs_38_no_work_and_work_that_is_not_persistent() {
 
 #[test]
 fn fs_44_a_lost_commit_reply_is_resolved() {
-    let (mut world, a) = (world(), control(A.0, A.1));
+    let mut world = world();
+    let a = A;
     world.open_session(1);
     let txn = world.declare(a);
     world.work(a, txn, 1, 1);
@@ -546,9 +608,11 @@ fn fs_44_a_lost_commit_reply_is_resolved() {
     assert!(world.statuses.is_empty(), "a commit in flight is awaited");
     world.pump();
     assert_eq!(world.statuses, [TxStatus::Committed]);
+
     world.crash();
     world.status(1);
     assert_eq!(world.statuses[1..], [TxStatus::Committed]);
+
     // A commit that was not admitted before the status query is refused.
     let txn = world.declare(a);
     world.work(a, txn, 1, 1);
@@ -558,12 +622,14 @@ fn fs_44_a_lost_commit_reply_is_resolved() {
     world.pump();
     assert_eq!(world.replies[&question], Reply::RolledBack(Cause::Fenced));
     assert!(world.rolled_back(txn));
+
     // The next commit number is still admitted.
     let txn = world.declare(a);
     world.work(a, txn, 1, 1);
     let question = world.discharge(a, txn, false, Some(3));
     world.pump();
     assert_eq!(world.replies[&question], Reply::Committed);
+
     // A failed commit is reported as rolled back, whether it failed before or after its admission.
     let txn = world.declare(a);
     world.work(a, txn, 1, 1);
@@ -574,6 +640,7 @@ fn fs_44_a_lost_commit_reply_is_resolved() {
     world.discharge(a, txn, false, Some(4));
     world.status(4);
     assert_eq!(world.statuses.pop(), Some(TxStatus::RolledBack));
+
     let txn = world.declare(a);
     world.work(a, txn, 1, 1);
     world.fail_at(txn, 1, Cause::Full);
@@ -582,6 +649,7 @@ fn fs_44_a_lost_commit_reply_is_resolved() {
     assert_eq!(world.replies[&question], Reply::RolledBack(Cause::Full));
     world.status(5);
     assert_eq!(world.statuses.pop(), Some(TxStatus::RolledBack));
+
     // A commit that a crash interrupts before the flush is reported as rolled back.
     let txn = world.declare(a);
     world.work(a, txn, 1, 1);
@@ -590,6 +658,7 @@ fn fs_44_a_lost_commit_reply_is_resolved() {
     world.crash();
     world.status(6);
     assert_eq!(world.statuses[3..], [TxStatus::RolledBack]);
+
     world.advance_ms(600_000);
     world.status(3);
     assert_eq!(world.statuses[4..], [TxStatus::Expired]);

@@ -110,6 +110,7 @@ fn numbers_commit_in_any_order_and_gaps_are_known() {
         table.commit(1, counter);
     }
     assert!(!table.admit(1, 4), "a number commits once");
+
     for counter in 1..=10 {
         let committed = [1, 3, 4, 5, 9].contains(&counter);
         let expected = if committed {
@@ -172,11 +173,13 @@ fn a_forgotten_session_that_reopens_does_not_deny_earlier_commits() {
         Some(TxStatus::Committed),
         "a second connection changes nothing"
     );
+
     // The session expires and is reopened, and its client asks about an old commit.
     table.ms += 600_000;
     table.open(1, 4);
     assert_eq!(table.status(1, 3), Some(TxStatus::Expired));
     table.commit(1, 4);
+
     // The session expires and then commits again on a connection that was idle meanwhile.
     table.ms += 600_000;
     table.commit(1, 8);
@@ -187,7 +190,10 @@ fn a_forgotten_session_that_reopens_does_not_deny_earlier_commits() {
 
 #[test]
 fn the_table_is_bounded_in_time_sessions_and_gaps() {
-    let mut table = Table::new(|config| (config.sessions_max, config.gaps_max) = (2, 1));
+    let mut table = Table::new(|config| {
+        config.sessions_max = 2;
+        config.gaps_max = 1;
+    });
     table.commit(1, 1);
     table.ms = 599_999;
     assert_eq!(table.status(1, 1), Some(TxStatus::Committed));
@@ -197,14 +203,18 @@ fn the_table_is_bounded_in_time_sessions_and_gaps() {
         Some(TxStatus::Expired),
         "ten minutes after its last use"
     );
+
     for counter in [1, 3, 5] {
         table.commit(2, counter);
     }
-    // Three ranges exceed the limit of one gap, so the lowest range and all numbers below it are forgotten.
+    // Three ranges exceed the limit of one gap, so the lowest range and all numbers below it are
+    // forgotten.
     assert_eq!(table.status(2, 1), Some(TxStatus::Expired));
     let known: Vec<_> = (2..=5).map(|counter| table.status(2, counter)).collect();
-    let (committed, rolled_back) = (Some(TxStatus::Committed), Some(TxStatus::RolledBack));
+    let committed = Some(TxStatus::Committed);
+    let rolled_back = Some(TxStatus::RolledBack);
     assert_eq!(known, [rolled_back, committed, rolled_back, committed]);
+
     for session in 3..=9 {
         table.ms += 1;
         table.commit(session, 1);
@@ -212,6 +222,7 @@ fn the_table_is_bounded_in_time_sessions_and_gaps() {
     }
     assert_eq!(table.status(9, 1), Some(TxStatus::Committed));
     assert_eq!(table.status(2, 5), Some(TxStatus::Expired));
+
     // A session with a commit in flight is never evicted.
     assert!(table.admit(20, 1));
     for session in 21..=25 {

@@ -1,4 +1,5 @@
-//! Checks every cell of the branch state table, and generates `docs/states/branch.md` from the code.
+//! Checks every cell of the branch state table, and generates `docs/states/branch.md` from the
+//! code.
 #![expect(
     clippy::disallowed_methods,
     reason = "the snapshot is a file of the repository"
@@ -11,11 +12,13 @@ use std::path::Path;
 
 /// The expected result of each verb (column) in each case (row), written independently of the code.
 ///
-/// A cell such as `OK>A:b=C` gives the reply, the next state if it changes, the action, and the remembered outcome.
+/// A cell such as `OK>A:b=C` gives the reply, the next state if it changes, the action, and the
+/// remembered outcome.
 ///
-/// - Reply: `-` means that it is sent after the flush, and `wait` that the request waits for the flush in progress.
-/// - Action: `b` begin, `a` associate, `d` disassociate, `s` suspend, `u` undo, `w` write, and `gp`, `gc`, `gd` gather
-///   for a prepare, commit or decision.
+/// - Reply: `-` means that it is sent after the flush, and `wait` that the request waits for the
+///   flush in progress.
+/// - Action: `b` begin, `a` associate, `d` disassociate, `s` suspend, `u` undo, `w` write, and
+///   `gp`, `gc`, `gd` gather for a prepare, commit or decision.
 /// - Remembered outcome: `C` committed, `R` rolled back.
 const TABLE: &str = "
 case              Start   Join        Resume      End             Suspend         Fail            Prepare           Commit   CommitOnePhase     Rollback   Forget  OperatorCommit OperatorRollback OperatorForget Force  Lose      Timeout
@@ -65,10 +68,11 @@ fn cases() -> Vec<(&'static str, State, Facts)> {
         mine: Mine::Active,
         ..work
     };
-    let rests = Facts {
+    let suspended = Facts {
         mine: Mine::Suspended,
         ..work
     };
+
     vec![
         ("N", S::None, none),
         ("N,committed", S::None, memory(Completed::Committed, true)),
@@ -109,16 +113,16 @@ fn cases() -> Vec<(&'static str, State, Facts)> {
             S::Associated,
             Facts {
                 others_active: true,
-                ..rests
+                ..suspended
             },
         ),
-        ("S", S::Suspended, rests),
+        ("S", S::Suspended, suspended),
         (
             "S,two",
             S::Suspended,
             Facts {
                 others_suspended: true,
-                ..rests
+                ..suspended
             },
         ),
         ("I", S::Idle, work),
@@ -205,6 +209,7 @@ fn cell(state: State, verb: Verb, facts: &Facts) -> String {
     else {
         return "wait".into();
     };
+
     let mut text: String = answer.map_or("-", code).into();
     if to != state {
         write!(text, ">{}", short(to)).unwrap();
@@ -265,6 +270,7 @@ fn every_case_of_state_and_verb_is_decided_as_the_table_says() {
         (rows.len(), columns.len()),
         (cases.len(), Verb::ALL.len() + 1)
     );
+
     for (row, (name, state, facts)) in rows.iter().zip(&cases) {
         assert_eq!((row[0], row.len()), (*name, columns.len()));
         assert_eq!(
@@ -280,6 +286,7 @@ fn every_case_of_state_and_verb_is_decided_as_the_table_says() {
             assert_eq!(cell(*state, verb, facts), row[at + 1], "{name} {verb:?}");
         }
     }
+
     for state in State::ALL {
         assert!(
             cases.iter().any(|(_, of, _)| *of == state),
@@ -338,6 +345,7 @@ fn page() -> String {
             format!("{state:?}")
         }
     };
+
     let mut arrows = Vec::new();
     for (_, state, facts) in cases() {
         for verb in Verb::ALL {
@@ -351,6 +359,7 @@ fn page() -> String {
         }
     }
     out.extend(arrows);
+
     for (from, to) in [
         ("Starting", "Associated"),
         ("Preparing", "Prepared"),
@@ -367,6 +376,7 @@ fn page() -> String {
     out.push_str(
         "```\n\nIn the tables, `later` means that the reply is sent once the record is durable.\n",
     );
+
     for (at, verb) in Verb::ALL.into_iter().enumerate() {
         write!(out, "\n## {verb:?}\n\n| State | Case | Reply | Next state | Action |\n|---|---|---|---|---|\n")
             .unwrap();
@@ -377,6 +387,7 @@ fn page() -> String {
                 writeln!(out, "| {state:?} | {case} | waits | | |").unwrap();
                 continue;
             };
+
             let code = code.map_or("later", Code::name);
             let to = if to == state {
                 String::new()
