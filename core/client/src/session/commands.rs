@@ -30,7 +30,8 @@ pub struct ConsumerStatus {
     pub buffered_bytes: usize,
     /// Whether a further message has arrived in part.
     pub is_receiving: bool,
-    /// Whether the broker has created the queue or topic for this consumer. Only Packhorse reports that.
+    /// Whether the broker has created the queue or topic for this consumer. Only Packhorse reports
+    /// that.
     pub has_created: bool,
 }
 
@@ -46,24 +47,18 @@ impl Machine {
     }
 
     fn producer(&mut self, key: LinkKey) -> Option<(&mut Producer, &mut Context)> {
-        Some((
-            self.sessions
-                .get_mut(&key.session)?
-                .producers
-                .get_mut(&key.number)?,
-            &mut self.cx,
-        ))
+        let session = self.sessions.get_mut(&key.session)?;
+        let producer = session.producers.get_mut(&key.number)?;
+        Some((producer, &mut self.cx))
     }
 
     fn consumer(&mut self, key: LinkKey) -> Result<(&mut Consumer, &mut Context), Error> {
         let (session, cx) = self.session(key.session)?;
-        Ok((
-            session
-                .consumers
-                .get_mut(&key.number)
-                .ok_or_else(|| Error::closed("consumer"))?,
-            cx,
-        ))
+        let consumer = session
+            .consumers
+            .get_mut(&key.number)
+            .ok_or_else(|| Error::closed("consumer"))?;
+        Ok((consumer, cx))
     }
 
     /// Opens a session. Close it even if the ticket fails.
@@ -84,14 +79,17 @@ impl Machine {
         self.check()?;
         let exhausted = || illegal("the connection has used up its session numbers; open another");
         self.last_session = self.last_session.checked_add(1).ok_or_else(exhausted)?;
-        let (key, request) = (SessionKey(self.last_session), self.cx.request(ticket));
-        self.sessions
-            .insert(key, Session::new(&self.cx, key, mode, request));
+
+        let key = SessionKey(self.last_session);
+        let request = self.cx.request(ticket);
+        let session = Session::new(&self.cx, key, mode, request);
+        self.sessions.insert(key, session);
         self.is_dirty = true;
         Ok(key)
     }
 
-    /// Completes a session's sends or rolls its transaction back, returns its deliveries, and ends it.
+    /// Completes a session's sends or rolls its transaction back, returns its deliveries, and ends
+    /// it.
     pub fn close_session(&mut self, key: SessionKey, ticket: u64) {
         let request = self.cx.request(ticket);
         match self.sessions.get_mut(&key) {
@@ -108,7 +106,8 @@ impl Machine {
         }
     }
 
-    /// Commits a transacted session's work. Without any, it repeats the error of the last commit until that is cleared.
+    /// Commits a transacted session's work. Without any, it repeats the error of the last commit
+    /// until that is cleared.
     pub fn commit(&mut self, key: SessionKey, ticket: u64) -> Result<(), Error> {
         let allowed = |mode| mode == Mode::Local(AckMode::Transacted);
         self.enqueue(
@@ -152,16 +151,13 @@ impl Machine {
         xid: Xid,
         ticket: u64,
     ) -> Result<(), Error> {
-        self.enqueue_xa(
-            key,
-            XaCall::Verb {
-                verb,
-                xid,
-                sent_to: None,
-                is_repeat: false,
-            },
-            ticket,
-        )
+        let call = XaCall::Verb {
+            verb,
+            xid,
+            sent_to: None,
+            is_repeat: false,
+        };
+        self.enqueue_xa(key, call, ticket)
     }
 
     /// Lists the prepared and heuristically completed branches, as [`Reply::Branches`].
@@ -179,18 +175,21 @@ impl Machine {
         )
     }
 
+    /// Queues an operation if the session's mode is `allowed`, and otherwise fails with
+    /// `error_text`.
     fn enqueue(
         &mut self,
         key: SessionKey,
         action: Action,
         ticket: u64,
         allowed: fn(Mode) -> bool,
-        otherwise: &str,
+        error_text: &str,
     ) -> Result<(), Error> {
         let (session, cx) = self.session(key)?;
         if !allowed(session.mode) {
-            return Err(illegal(otherwise));
+            return Err(illegal(error_text));
         }
+
         session.operations.push_back(Operation {
             request: Some(cx.request(ticket)),
             action,
@@ -209,16 +208,19 @@ impl Machine {
     ) -> Result<LinkKey, Error> {
         let (session, cx) = self.session(session)?;
         check_address(cx, &address)?;
-        options.at_most_once &= !session.mode.is_transactional();
+
+        if session.mode.is_transactional() {
+            options.at_most_once = false;
+        }
         // The sends of a transaction are never repeated, so they need no numbers.
         let may_resend = cx.config.reconnects || options.resume.is_some();
         let is_numbered = may_resend && !options.at_most_once && !session.mode.is_transactional();
-        let (key, request) = (session.next_link()?, cx.request(ticket));
+
+        let key = session.next_link()?;
+        let request = cx.request(ticket);
         let link = Link::new(cx, key, options.link_name.take(), Some(request));
-        session.producers.insert(
-            key.number,
-            Producer::new(link, address, options, is_numbered),
-        );
+        let producer = Producer::new(link, address, options, is_numbered);
+        session.producers.insert(key.number, producer);
         self.is_dirty = true;
         Ok(key)
     }
@@ -232,34 +234,39 @@ impl Machine {
         ticket: u64,
     ) -> Result<LinkKey, Error> {
         let (session, cx) = self.session(session)?;
-        options.at_most_once &=
-            !session.mode.is_transactional() && !matches!(origin, Origin::Browse(_));
-        let (key, terminus) = (session.next_link()?, Terminus { origin, options });
+        if session.mode.is_transactional() || matches!(origin, Origin::Browse(_)) {
+            options.at_most_once = false;
+        }
+
+        let key = session.next_link()?;
+        let terminus = Terminus { origin, options };
         terminus.check_support(cx)?;
-        let (name, request) = (terminus.link_name(cx, key)?, cx.request(ticket));
-        session.consumers.insert(
-            key.number,
-            Consumer::new(Link::new(cx, key, name, Some(request)), terminus),
-        );
+        let name = terminus.link_name(cx, key)?;
+
+        let request = cx.request(ticket);
+        let link = Link::new(cx, key, name, Some(request));
+        session
+            .consumers
+            .insert(key.number, Consumer::new(link, terminus));
         self.is_dirty = true;
         Ok(key)
     }
 
-    /// Closes a producer after its pending sends, or a consumer. Seen deliveries stay with the session.
+    /// Closes a producer after its pending sends, or a consumer. Seen deliveries stay with the
+    /// session.
     pub fn close_link(&mut self, key: LinkKey, ticket: u64) {
         let request = self.cx.request(ticket);
-        match self
-            .sessions
-            .get_mut(&key.session)
-            .and_then(|session| session.links().find(|link| link.key == key))
-        {
+        let session = self.sessions.get_mut(&key.session);
+        let link = session.and_then(|session| session.links().find(|link| link.key == key));
+        match link {
             Some(link) => link.close(&mut self.cx, request),
             None => self.cx.finish(request, Ok(Reply::Done)),
         }
         self.is_dirty = true;
     }
 
-    /// Takes `message` and uses the ticket, unless the buffer is full or a commit or rollback is in progress.
+    /// Takes `message` and uses the ticket, unless the buffer is full or a commit or rollback is in
+    /// progress.
     pub fn poll_send(
         &mut self,
         key: LinkKey,
@@ -272,20 +279,23 @@ impl Machine {
             .producers
             .get_mut(&key.number)
             .ok_or_else(|| Error::closed("producer"))?;
+
         if !takes_work || !producer.has_capacity() && !producer.link.is_closing() {
             return producer.link.wait();
         }
+
         session.work.is_dirty = session.mode.is_transactional();
-        let mut result = message
-            .problem
-            .take()
-            .map_or_else(|| producer.link.check("producer"), Err);
+        let mut result = match message.problem.take() {
+            Some(error) => Err(error),
+            None => producer.link.check("producer"),
+        };
         if message.is_delayed && !cx.broker.offers("DELAYED_DELIVERY") {
             result = Err(unsupported("delivery delay"));
         }
+
         match &result {
             Err(error) if session.work.is_dirty => {
-                drop(session.work.failure.get_or_insert_with(|| error.clone()))
+                session.work.failure.get_or_insert_with(|| error.clone());
             }
             Err(_) => {}
             // The commit will report the failure.
@@ -302,7 +312,8 @@ impl Machine {
         Poll::Ready(result)
     }
 
-    /// Appends encoded bytes to the streamed message with `ticket`. Returns false if that send has already finished.
+    /// Appends encoded bytes to the streamed message with `ticket`. Returns false if that send has
+    /// already finished.
     pub fn poll_upload(
         &mut self,
         key: LinkKey,
@@ -310,11 +321,12 @@ impl Machine {
         chunk: &Bytes,
         is_last: bool,
     ) -> Poll<bool> {
-        let poll = self
-            .producer(key)
-            .map_or(Poll::Ready(false), |(producer, _)| {
-                producer.poll_upload(ticket, chunk, is_last)
-            });
+        let Some((producer, _)) = self.producer(key) else {
+            self.is_dirty = true;
+            return Poll::Ready(false);
+        };
+
+        let poll = producer.poll_upload(ticket, chunk, is_last);
         self.is_dirty |= poll.is_ready();
         poll
     }
@@ -334,14 +346,16 @@ impl Machine {
             .unwrap_or_default()
     }
 
-    /// Fails if a consumer is closed or has failed. Otherwise the next change is reported by [`Notice::Ready`].
+    /// Fails if a consumer is closed or has failed. Otherwise the next change is reported by
+    /// [`Notice::Ready`].
     pub fn watch_consumer(&mut self, key: LinkKey) -> Result<(), Error> {
-        let link = &mut self.consumer(key)?.0.link;
-        let _: Poll<()> = link.wait();
-        link.check("consumer")
+        let (consumer, _) = self.consumer(key)?;
+        let _: Poll<()> = consumer.link.wait();
+        consumer.link.check("consumer")
     }
 
-    /// Takes a buffered message, which counts as seen. The caller settles it, also in [`AckMode::Auto`].
+    /// Takes a buffered message, which counts as seen. The caller settles it, also in
+    /// [`AckMode::Auto`].
     pub fn poll_receive(&mut self, key: LinkKey) -> Poll<Result<Incoming, Error>> {
         let (session, cx) = self.session(key.session)?;
         let takes_work = session.takes_work();
@@ -350,14 +364,16 @@ impl Machine {
             .get_mut(&key.number)
             .ok_or_else(|| Error::closed("consumer"))?;
         consumer.link.check("consumer")?;
-        let (browses, was_paused) = (consumer.terminus.browses(), consumer.needs_pause());
-        let Some(taken) = (if browses || takes_work? {
-            consumer.take(cx, session.generation)
-        } else {
-            None
-        }) else {
+
+        let browses = consumer.terminus.browses();
+        let was_paused = consumer.needs_pause();
+        if !browses && !takes_work? {
+            return consumer.link.wait();
+        }
+        let Some(taken) = consumer.take(cx, session.generation) else {
             return consumer.link.wait();
         };
+
         session.work.is_dirty |= session.mode.is_transactional() && !browses;
         let is_due = consumer.is_credit_due(cx) || was_paused;
         if let Err((key, error)) = &taken
@@ -369,30 +385,26 @@ impl Machine {
         Poll::Ready(taken.map_err(|(_, error)| error))
     }
 
-    /// Makes a consumer without prefetch fetch one message, unless one is on its way. Returns whether it did.
+    /// Makes a consumer without prefetch fetch one message, unless one is on its way. Returns
+    /// whether it did.
     pub fn pull(&mut self, key: LinkKey) -> bool {
-        let Ok((
-            Consumer {
-                terminus,
-                credit,
-                inbox,
-                ..
-            },
-            _,
-        )) = self.consumer(key)
-        else {
+        let Ok((consumer, _)) = self.consumer(key) else {
             return false;
         };
-        let is_needed = terminus.options.prefetch == 0
-            && credit.requested == 0
-            && inbox.len() == 0
-            && !inbox.is_assembling();
-        credit.requested += u32::from(is_needed);
-        self.is_dirty |= is_needed;
+
+        let is_needed = consumer.terminus.options.prefetch == 0
+            && consumer.credit.requested == 0
+            && consumer.inbox.len() == 0
+            && !consumer.inbox.is_assembling();
+        if is_needed {
+            consumer.credit.requested += 1;
+            self.is_dirty = true;
+        }
         is_needed
     }
 
-    /// Lets the broker send `count` more messages to a consumer without prefetch, in place of its current credit.
+    /// Lets the broker send `count` more messages to a consumer without prefetch, in place of its
+    /// current credit.
     pub fn set_credit(&mut self, key: LinkKey, count: u32) -> Result<(), Error> {
         let (consumer, _) = self.consumer(key)?;
         consumer.link.check("consumer")?;
@@ -404,7 +416,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Asks the broker to use a consumer's credit for the messages that are ready, and to give up the rest.
+    /// Asks the broker to use a consumer's credit for the messages that are ready, and to give up
+    /// the rest.
     pub fn drain(&mut self, key: LinkKey, ticket: u64) -> Result<(), Error> {
         let (consumer, cx) = self.consumer(key)?;
         consumer.link.check("consumer")?;
@@ -415,27 +428,20 @@ impl Machine {
 
     /// Returns the state of a consumer's buffer, or zeros if it is closed.
     pub fn consumer_status(&mut self, key: LinkKey) -> ConsumerStatus {
-        let Ok((
-            Consumer {
-                link,
-                inbox,
-                credit,
-                terminus,
-                has_created,
-                ..
-            },
-            cx,
-        )) = self.consumer(key)
-        else {
+        let Ok((consumer, cx)) = self.consumer(key) else {
             return ConsumerStatus::default();
         };
-        let prefetching = link.attached().filter(|_| terminus.options.prefetch > 0);
+
+        let credit = match consumer.link.attached() {
+            Some(id) if consumer.terminus.options.prefetch > 0 => cx.engine().credit(id),
+            _ => consumer.credit.requested,
+        };
         ConsumerStatus {
-            credit: prefetching.map_or(credit.requested, |id| cx.engine().credit(id)),
-            buffered: inbox.len(),
-            buffered_bytes: inbox.bytes(),
-            is_receiving: inbox.is_assembling(),
-            has_created: *has_created,
+            credit,
+            buffered: consumer.inbox.len(),
+            buffered_bytes: consumer.inbox.bytes(),
+            is_receiving: consumer.inbox.is_assembling(),
+            has_created: consumer.has_created,
         }
     }
 
@@ -446,15 +452,13 @@ impl Machine {
         if consumer.link.attached().is_none() {
             return consumer.link.wait();
         }
-        Poll::Ready(
-            consumer
-                .address
-                .as_deref()
-                .ok_or_else(|| Error::protocol("a source has no address")),
-        )
+
+        let address = consumer.address.as_deref();
+        Poll::Ready(address.ok_or_else(|| Error::protocol("a source has no address")))
     }
 
-    /// Gives a delivery its outcome. With a ticket, the broker confirms when the outcome is durable.
+    /// Gives a delivery its outcome. With a ticket, the broker confirms when the outcome is
+    /// durable.
     ///
     /// Accepting a delivery that already has an outcome does nothing.
     pub fn settle(
@@ -473,15 +477,16 @@ impl Machine {
         if ticket.is_some() && !cx.is_packhorse() {
             return Err(unsupported("confirmed acknowledgements"));
         }
-        let (may_repeat, request) = (
-            outcome == Outcome::Accept && ticket.is_none(),
-            ticket.map(|ticket| cx.request(ticket)),
-        );
+
+        let may_repeat = outcome == Outcome::Accept && ticket.is_none();
+        let request = ticket.map(|ticket| cx.request(ticket));
         let error = match session.settle(cx, key, outcome, request) {
             Ok(false) if !may_repeat => illegal("the delivery has already been settled"),
             Ok(_) => return Ok(()),
             Err(error) => error,
         };
+
+        // With a ticket, the error is reported through the ticket.
         let Some(request) = request else {
             return Err(error);
         };
@@ -500,7 +505,8 @@ impl Machine {
         Poll::Ready(chunk)
     }
 
-    /// Frees the rest of a streamed delivery. Call it for each one, also after reading it to its end.
+    /// Frees the rest of a streamed delivery. Call it for each one, also after reading it to its
+    /// end.
     pub fn discard_body(&mut self, key: DeliveryKey) {
         if let Ok((consumer, _)) = self.consumer(key.consumer) {
             consumer.inbox.discard_body(key.serial);

@@ -1,4 +1,5 @@
-//! A consumer: takes transfers, hands messages to the application, and gives back what it does not need.
+//! A consumer: takes transfers, hands messages to the application, and gives back what it does not
+//! need.
 
 use super::context::{Context, RequestId};
 use super::credit::Credit;
@@ -45,6 +46,7 @@ pub(super) struct Consumer {
     /// Whether the broker offers the rollback extension on this link.
     is_enrolled: bool,
     pub(super) has_created: bool,
+    /// The tag id of the last delivery that reached the application, for the rollback extension.
     last_seen: Option<u64>,
     /// The delivery-ids of discarded messages that have yet to be released.
     unwanted: Vec<u32>,
@@ -91,10 +93,8 @@ impl Consumer {
                 ..cx.config.first_tag
             },
         };
-        if let Err(error) = self
-            .link
-            .on_attach_sent(self.terminus.attach(cx, session, &self.link, enrollment))
-        {
+        let result = self.terminus.attach(cx, session, &self.link, enrollment);
+        if let Err(error) = self.link.on_attach_sent(result) {
             self.fail(cx, &error);
         }
     }
@@ -105,6 +105,7 @@ impl Consumer {
         if let Err(error) = self.terminus.verify(source) {
             return self.fail(cx, &error);
         }
+
         self.address = source.address.map(String::from);
         self.is_enrolled = reply.offered_capabilities.contains(rollback::CAPABILITY);
         self.has_created |= reply
@@ -123,20 +124,23 @@ impl Consumer {
         if frame.first {
             self.begin_delivery(cx, frame, epoch);
         }
+
         let serial = self.inbox.arriving();
         self.inbox.push(frame, &self.terminus.options);
         if !self.inbox.is_assembling() {
             self.link.wake(cx);
         }
+
         if frame.last && !frame.first {
-            // No `flow` goes out in the middle of a delivery, and the next one may begin in the same read.
+            // No `flow` goes out in the middle of a delivery, and the next one may begin in the
+            // same read.
             self.update_credit(cx, frame.link);
             cx.engine().settle_now();
         }
+
         if frame.aborted
-            && serial
-                .and_then(|serial| self.unsettled.find(serial))
-                .is_some()
+            && let Some(serial) = serial
+            && self.unsettled.find(serial).is_some()
         {
             return Err(Error::new(
                 ErrorKind::Rejected,
@@ -147,9 +151,19 @@ impl Consumer {
     }
 
     fn begin_delivery(&mut self, cx: &mut Context, frame: &TransferEvent<'_>, epoch: u32) {
-        let tag = Tag::read(frame.tag).filter(|_| self.is_enrolled);
+        // A delivery of an earlier epoch was sent before the last rollback.
+        let tag = if self.is_enrolled {
+            Tag::read(frame.tag)
+        } else {
+            None
+        };
         let is_current = tag.is_none_or(|tag| tag.epoch == epoch);
-        let id = (!frame.settled).then_some(frame.delivery_id);
+
+        let id = if frame.settled {
+            None
+        } else {
+            Some(frame.delivery_id)
+        };
         let envelope = Envelope {
             serial: self.next_serial,
             id,
@@ -158,15 +172,19 @@ impl Consumer {
         self.next_serial += 1;
         self.inbox
             .begin(envelope, is_current && self.flow != Flow::Stopping);
+
         match self.flow {
             Flow::RollingBack(_) => {}
-            _ if !is_current => drop(cx.engine().discount_delivery(frame.link, frame.delivery_id)),
+            _ if !is_current => {
+                let _ = cx.engine().discount_delivery(frame.link, frame.delivery_id);
+            }
             Flow::Stopping => self.unwanted.extend(id),
             _ => self.credit.requested = self.credit.requested.saturating_sub(1),
         }
     }
 
-    /// Takes the next message, which counts as seen from now on. An error comes with the key of its message.
+    /// Takes the next message, which counts as seen from now on. An error comes with the key of its
+    /// message.
     pub(super) fn take(
         &mut self,
         cx: &mut Context,
@@ -182,6 +200,7 @@ impl Consumer {
             serial: envelope.serial,
             generation,
         };
+
         if extent == Extent::TooLarge {
             self.unwanted.extend(envelope.id);
             let max = self.terminus.options.max_message_bytes;
@@ -191,11 +210,13 @@ impl Consumer {
             self.link.fail(cx, &Error::new(ErrorKind::TooLarge, text));
             return self.link.error.clone().map(|error| Err((key, error)));
         }
+
         let is_streamed = extent == Extent::Streamed;
         self.last_seen = envelope.tag_id;
         match (envelope.id, self.link.attached()) {
             (Some(id), _) if !self.terminus.browses() => self.unsettled.push(envelope.serial, id),
-            // Another broker may consume what it was asked to copy. Left unsettled, such messages return.
+            // Another broker may consume what it was asked to copy. Left unsettled, such messages
+            // return.
             (Some(id), Some(link)) if cx.is_packhorse() && !is_streamed => {
                 let _ = cx
                     .engine()
@@ -203,17 +224,21 @@ impl Consumer {
             }
             _ => {}
         }
-        let length = (!is_streamed).then_some(bytes.len() as u64);
+
+        let length = if is_streamed {
+            None
+        } else {
+            Some(bytes.len() as u64)
+        };
         let layout = match MessageView::parse_prefix(&bytes, length, &Limits::default()) {
             Ok(view) => view.map(|view| *view.layout()),
             Err(_) if self.terminus.options.accept_undecodable => None,
             Err(why) => {
-                return Some(Err((
-                    key,
-                    Error::new(ErrorKind::Decode, format!("malformed message: {why}")),
-                )));
+                let error = Error::new(ErrorKind::Decode, format!("malformed message: {why}"));
+                return Some(Err((key, error)));
             }
         };
+
         Some(Ok(Incoming {
             key,
             bytes,
@@ -228,7 +253,8 @@ impl Consumer {
 
     /// Sends the outcome of a delivery, if it has one and has arrived completely.
     pub(super) fn send_outcome(&mut self, cx: &mut Context, serial: u64) {
-        if let (Some(link), Some(index)) = (self.link.attached(), self.unsettled.find(serial))
+        if let Some(link) = self.link.attached()
+            && let Some(index) = self.unsettled.find(serial)
             && self.inbox.arriving() != Some(serial)
         {
             self.unsettled.send(cx, link, index);
@@ -236,21 +262,24 @@ impl Consumer {
     }
 
     pub(super) fn settle_all(&mut self, cx: &mut Context, outcome: &Outcome) {
-        if let Some(link) = self.link.attached().filter(|_| self.terminus.acquires()) {
+        if let Some(link) = self.link.attached()
+            && self.terminus.acquires()
+        {
             self.unsettled
                 .send_all(cx, link, outcome, self.inbox.arriving());
         }
     }
 
-    /// Stops buffering a body that the application has not read to its end. Returns whether it is still arriving.
+    /// Stops buffering a body that the application has not read to its end. Returns whether it is
+    /// still arriving.
     pub(super) fn skip_unread_body(&mut self, cx: &mut Context) -> bool {
-        let Some(serial) = self
-            .inbox
-            .arriving()
-            .filter(|serial| self.unsettled.find(*serial).is_some())
-        else {
+        let Some(serial) = self.inbox.arriving() else {
             return false;
         };
+        if self.unsettled.find(serial).is_none() {
+            return false;
+        }
+
         self.inbox.discard_body(serial);
         self.link.wake(cx);
         true
@@ -265,38 +294,42 @@ impl Consumer {
         self.flow == Flow::Running && self.link.attached().and_then(due).is_some()
     }
 
-    /// Returns whether only the session window can stop the broker: in a streamed body, or if it ignores lowered credit.
+    /// Returns whether only the session window can stop the broker: in a streamed body, or if it
+    /// ignores lowered credit.
     pub(super) fn needs_pause(&self) -> bool {
-        let excess = self
-            .inbox
-            .bytes()
-            .checked_sub(self.terminus.options.prefetch_bytes);
-        excess.is_some_and(|excess| {
-            self.inbox.is_streaming() || excess > MAX_EXCESS_BYTES && self.inbox.len() > 2
-        })
+        let prefetch_bytes = self.terminus.options.prefetch_bytes;
+        let Some(excess) = self.inbox.bytes().checked_sub(prefetch_bytes) else {
+            return false;
+        };
+        self.inbox.is_streaming() || (excess > MAX_EXCESS_BYTES && self.inbox.len() > 2)
     }
 
     fn is_full(&self) -> bool {
         self.inbox.bytes() >= self.terminus.options.prefetch_bytes
     }
 
+    /// Returns whether the broker has no credit left, and no delivery is being assembled.
     fn is_quiet(&self, cx: &mut Context, id: LinkId) -> bool {
         self.credit.outstanding(cx.engine(), id) == 0
             && (self.inbox.arriving().is_none() || self.inbox.is_streaming())
     }
 
-    /// Issues credit, or proceeds with closing. A closing link stays attached while the session `is_busy`.
+    /// Issues credit, or proceeds with closing. A closing link stays attached while the session
+    /// `is_busy`.
     pub(super) fn advance(&mut self, cx: &mut Context, is_busy: bool) {
         if let Some(id) = self.link.attached() {
             self.credit.repeat_drain_if_due(cx, id);
         }
+
         let holds_seen = self.terminus.acquires() && self.unsettled.len() > 0;
         let is_needed =
             is_busy || holds_seen || self.unsettled.awaits_confirms() || self.inbox.is_streaming();
+
         match self.link.state {
             LinkState::Attached(id) if self.link.is_usable() => self.update_credit(cx, id),
             _ if self.link.is_usable() => {}
-            // Packhorse returns the deliveries of a closed link as unseen. Other brokers may count an attempt.
+            // Packhorse returns the deliveries of a closed link as unseen. Other brokers may count
+            // an attempt.
             LinkState::Attached(_)
                 if is_needed || !cx.is_packhorse() && self.terminus.acquires() =>
             {
@@ -313,6 +346,7 @@ impl Consumer {
         }
     }
 
+    /// Completes a drain, issues the credit that is due, and starts the next drain.
     fn update_credit(&mut self, cx: &mut Context, id: LinkId) {
         if self.flow == Flow::Draining && (self.is_full() || self.is_quiet(cx, id)) {
             self.flow = Flow::Running;
@@ -322,15 +356,19 @@ impl Consumer {
             cx.finish_all(self.sent_drains.drain(..), &Ok(Reply::Done));
             self.link.wake(cx);
         }
+
         if self.flow != Flow::Running {
             return;
         }
-        if let Some(credit) =
-            self.credit
-                .due(cx.engine().credit(id), &self.terminus.options, &self.inbox)
+
+        let current = cx.engine().credit(id);
+        if let Some(credit) = self
+            .credit
+            .due(current, &self.terminus.options, &self.inbox)
         {
             self.credit.grant(cx.engine(), id, credit);
         }
+
         if self.is_full() || self.is_quiet(cx, id) {
             cx.finish_all(self.queued_drains.drain(..), &Ok(Reply::Done));
         } else if !self.queued_drains.is_empty() {
@@ -340,6 +378,7 @@ impl Consumer {
         }
     }
 
+    /// Changes the flow. Drains that are interrupted by this are sent again later.
     fn set_flow(&mut self, flow: Flow) {
         self.flow = flow;
         self.queued_drains.append(&mut self.sent_drains);
@@ -406,7 +445,8 @@ impl Consumer {
     pub(super) fn restart(&mut self, cx: &mut Context, cause: &Error) {
         self.unsettled.clear(cx, cause);
         self.unwanted.clear();
-        (self.valid_from, self.last_seen) = (self.next_serial, None);
+        self.valid_from = self.next_serial;
+        self.last_seen = None;
         self.set_flow(Flow::Running);
         self.link.wake(cx);
     }

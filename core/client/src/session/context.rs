@@ -1,4 +1,5 @@
-//! What all sessions share: the current connection, the time, pending tickets and notices for the caller.
+//! What all sessions share: the current connection, the time, pending tickets and notices for the
+//! caller.
 
 use super::options::millis;
 use super::{Config, Error, LinkKey, Xid};
@@ -90,16 +91,13 @@ impl BrokerInfo {
 impl FailoverServer {
     fn read(entry: Value<'_>) -> Option<FailoverServer> {
         let entry = entry.as_map()?;
-        let (text, port) = (
-            |key| entry.get(key)?.as_text().map(String::from),
-            entry.get("port")?,
-        );
+        let text = |key| entry.get(key)?.as_text().map(String::from);
+
         // Artemis sends the port as a string.
-        let port = port
-            .as_integer()
-            .or_else(|| port.as_text()?.parse().ok())?
-            .try_into()
-            .ok()?;
+        let port = entry.get("port")?;
+        let port = port.as_integer().or_else(|| port.as_text()?.parse().ok())?;
+        let port = u16::try_from(port).ok()?;
+
         Some(FailoverServer {
             host: text("network-host")?,
             port,
@@ -108,7 +106,8 @@ impl FailoverServer {
     }
 }
 
-/// A ticket under the request timeout. Unlike a ticket it is never reused, so finishing it twice is harmless.
+/// A ticket under the request timeout. Unlike a ticket it is never reused, so finishing it twice is
+/// harmless.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RequestId(u64);
 
@@ -147,7 +146,8 @@ impl Context {
         }
     }
 
-    /// Commands to the engine fail when their link has just ended. That is ignored, because the end is an event too.
+    /// Returns the protocol engine. Its commands fail when their link has just ended. Callers
+    /// ignore that, because the end is also reported as an event.
     pub(super) fn engine(&mut self) -> &mut Connection {
         &mut self.client.connection
     }
@@ -163,12 +163,17 @@ impl Context {
 
     /// Returns a new commit token, if the outcome could be asked for later.
     pub(super) fn next_token(&mut self) -> Option<TxStatus> {
-        let broker = self.broker.id.filter(|_| self.config.reconnects)?;
+        let broker = self.broker.id?;
+        if !self.config.reconnects {
+            return None;
+        }
+
+        let counter = self.next_commit;
         self.next_commit += 1;
         Some(TxStatus {
             broker,
             session: self.config.id,
-            counter: self.next_commit - 1,
+            counter,
         })
     }
 
@@ -178,13 +183,8 @@ impl Context {
 
     /// Starts a request timeout that no caller waits for.
     pub(super) fn watchdog(&mut self) -> RequestId {
-        self.add_request(
-            None,
-            Some(
-                self.now_ms
-                    .saturating_add(millis(self.config.request_timeout).max(1)),
-            ),
-        )
+        let timeout_ms = millis(self.config.request_timeout).max(1);
+        self.add_request(None, Some(self.now_ms.saturating_add(timeout_ms)))
     }
 
     pub(super) fn is_watchdog(&self, id: RequestId) -> bool {
@@ -195,21 +195,20 @@ impl Context {
 
     fn add_request(&mut self, ticket: Option<u64>, deadline_ms: Option<u64>) -> RequestId {
         self.last_request += 1;
+        let id = RequestId(self.last_request);
         self.requests.insert(
-            RequestId(self.last_request),
+            id,
             Request {
                 ticket,
                 deadline_ms,
             },
         );
-        RequestId(self.last_request)
+        id
     }
 
     pub(super) fn finish(&mut self, id: RequestId, result: Result<Reply, Error>) {
-        if let Some(Request {
-            ticket: Some(ticket),
-            ..
-        }) = self.requests.remove(&id)
+        if let Some(request) = self.requests.remove(&id)
+            && let Some(ticket) = request.ticket
         {
             self.notices.push_back(Notice::Done(ticket, result));
         }
@@ -220,33 +219,34 @@ impl Context {
         ids: impl IntoIterator<Item = RequestId>,
         result: &Result<Reply, Error>,
     ) {
-        ids.into_iter()
-            .for_each(|id| self.finish(id, result.clone()));
+        for id in ids {
+            self.finish(id, result.clone());
+        }
     }
 
     pub(super) fn fail_requests(&mut self, error: &Error) {
-        let requests = core::mem::take(&mut self.requests).into_values();
-        self.notices.extend(
-            requests.filter_map(|request| Some(Notice::Done(request.ticket?, Err(error.clone())))),
-        );
+        for request in core::mem::take(&mut self.requests).into_values() {
+            if let Some(ticket) = request.ticket {
+                self.notices
+                    .push_back(Notice::Done(ticket, Err(error.clone())));
+            }
+        }
     }
 
+    /// Sets the time, and starts the timeouts of the requests that were made since the last call.
     pub(super) fn set_time(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
-        for request in self
-            .requests
-            .values_mut()
-            .rev()
-            .take_while(|request| request.deadline_ms.is_none())
-        {
+        for request in self.requests.values_mut().rev() {
+            if request.deadline_ms.is_some() {
+                break;
+            }
             request.deadline_ms = Some(now_ms.saturating_add(millis(self.config.request_timeout)));
         }
     }
 
     /// Returns the request that expires first, and its deadline.
     pub(super) fn oldest_request(&self) -> Option<(RequestId, u64)> {
-        self.requests
-            .first_key_value()
-            .and_then(|(id, request)| Some((*id, request.deadline_ms?)))
+        let (id, request) = self.requests.first_key_value()?;
+        Some((*id, request.deadline_ms?))
     }
 }

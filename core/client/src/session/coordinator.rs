@@ -1,10 +1,12 @@
 //! A session's coordinator link, and the requests that the session makes without being asked.
 //!
-//! * It *declares* the next transaction right behind the end of the last one, so that this costs no round trip.
-//! * It *registers* by committing an empty transaction. A broker remembers a client session across a crash only by its
-//!   commits, so without this a crash during the first commit would leave that commit in doubt.
-//! * After a reconnect it *fences*: a status query closes the old connection at the broker, which returns the messages
-//!   of the old transaction before any consumer attaches.
+//! * It *declares* the next transaction right behind the end of the last one, so that this costs no
+//!   round trip.
+//! * It *registers* by committing an empty transaction. A broker remembers a client session across
+//!   a crash only by its commits, so without this a crash during the first commit would leave that
+//!   commit in doubt.
+//! * After a reconnect it *fences*: a status query closes the old connection at the broker, which
+//!   returns the messages of the old transaction before any consumer attaches.
 
 use super::context::Context;
 use super::link::{Link, LinkState};
@@ -32,16 +34,24 @@ pub(super) enum Purpose {
     Operation,
 }
 
+/// A commit by which a broker knows the client session.
+#[derive(Clone, Copy)]
+struct Registration {
+    broker: [u8; 16],
+    at_ms: u64,
+}
+
 pub(super) struct Coordinator {
     pub(super) link: Link,
     /// The token to ask for after a reconnect.
     pub(super) fence: Option<TxStatus>,
     unanswered: Vec<Purpose>,
     uses_tokens: bool,
-    /// False once the broker has refused a `declare`, perhaps because the ending transaction counted toward a limit.
+    /// False once the broker has refused a `declare`, perhaps because the ending transaction
+    /// counted toward a limit.
     declares_early: bool,
-    /// The broker and the time of the last commit with a token.
-    registration: Option<([u8; 16], u64)>,
+    /// The last commit with a token.
+    registration: Option<Registration>,
 }
 
 impl Coordinator {
@@ -56,20 +66,21 @@ impl Coordinator {
         }
     }
 
-    /// Sends a request behind all earlier settlements. Returns false if it must be tried again later.
+    /// Sends a request behind all earlier settlements. Returns false if it must be tried again
+    /// later.
     pub(super) fn send(
         &mut self,
         cx: &mut Context,
         purpose: Purpose,
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> bool {
-        let Some(id) = self
-            .link
-            .attached()
-            .filter(|_| !self.unanswered.contains(&purpose))
-        else {
+        let Some(id) = self.link.attached() else {
             return false;
         };
+        if self.unanswered.contains(&purpose) {
+            return false;
+        }
+
         let mut message = Vec::new();
         encode(&mut message);
         cx.engine().settle_now();
@@ -77,7 +88,9 @@ impl Coordinator {
             .client
             .send(id, purpose as u64, false, &[Piece::Copy(&message)])
             .is_ok();
-        self.unanswered.extend(is_sent.then_some(purpose));
+        if is_sent {
+            self.unanswered.push(purpose);
+        }
         is_sent
     }
 
@@ -113,12 +126,16 @@ impl Coordinator {
     }
 
     pub(super) fn on_committed(&mut self, cx: &Context) {
-        self.registration = cx.broker.id.map(|broker| (broker, cx.now_ms));
+        self.registration = cx.broker.id.map(|broker| Registration {
+            broker,
+            at_ms: cx.now_ms,
+        });
     }
 
     fn needs_registration(&self, cx: &Context) -> bool {
-        let is_current =
-            |(broker, at_ms)| Some(broker) == cx.broker.id && cx.now_ms < at_ms + REGISTRATION_MS;
+        let is_current = |Registration { broker, at_ms }| {
+            Some(broker) == cx.broker.id && cx.now_ms < at_ms + REGISTRATION_MS
+        };
         self.uses_tokens && !self.registration.is_some_and(is_current)
     }
 
@@ -135,11 +152,19 @@ impl Session {
         session: SessionId,
     ) -> Result<(), Error> {
         let link = &mut self.coordinator.link;
-        if !link.needs_attach()
-            || !self.mode.is_transactional() && !self.consumers.values().any(|c| c.is_enrolled())
+        if !link.needs_attach() {
+            return Ok(());
+        }
+        // Without transactions, only the rollback extension needs a coordinator.
+        if !self.mode.is_transactional()
+            && !self
+                .consumers
+                .values()
+                .any(|consumer| consumer.is_enrolled())
         {
             return Ok(());
         }
+
         let options = ControllerOptions {
             name: &link.name,
             xa: self.mode == Mode::Xa,
@@ -162,7 +187,8 @@ impl Session {
         self.coordinator.link.on_attached(cx, id);
     }
 
-    /// A session without transactions can do without its coordinator, and then recovers in the standard way.
+    /// A session without transactions can do without its coordinator, and then recovers in the
+    /// standard way.
     pub(super) fn on_coordinator_lost(&mut self, cx: &mut Context, error: &Error) {
         self.coordinator.link.fail(cx, error);
         if self.mode.is_transactional() || !self.coordinator.unanswered.is_empty() {
@@ -173,18 +199,29 @@ impl Session {
     /// Fences, declares or registers, as needed.
     pub(super) fn prepare_transaction(&mut self, cx: &mut Context) {
         let coordinator = &mut self.coordinator;
-        match (coordinator.fence, &self.work.id) {
-            // Another Packhorse broker may share a database with the token's, and then forwards the question.
-            (Some(_), _) if cx.broker.id.is_none() => self.on_fenced(cx, TxOutcome::NotMine),
-            (Some(token), _) => drop(coordinator.send(cx, Purpose::Fence, |out| {
-                Request::TxStatus(token).encode(out)
-            })),
-            _ if self.mode != Mode::Local(AckMode::Transacted)
-                || coordinator.unanswered.contains(&Purpose::Register) => {}
-            (None, None) if coordinator.declares_early || !self.stage.is_at_broker() => {
+        if let Some(token) = coordinator.fence {
+            // Another Packhorse broker may share a database with the token's, and then forwards the
+            // question.
+            if cx.is_packhorse() {
+                coordinator.send(cx, Purpose::Fence, |out| {
+                    Request::TxStatus(token).encode(out)
+                });
+            } else {
+                self.on_fenced(cx, TxOutcome::NotMine);
+            }
+            return;
+        }
+        if self.mode != Mode::Local(AckMode::Transacted)
+            || coordinator.unanswered.contains(&Purpose::Register)
+        {
+            return;
+        }
+
+        match &self.work.id {
+            None if coordinator.declares_early || !self.stage.is_at_broker() => {
                 coordinator.send(cx, Purpose::Declare, |out| Request::Declare.encode(out));
             }
-            (None, Some(id)) if !self.work.is_staged && coordinator.needs_registration(cx) => {
+            Some(id) if !self.work.is_staged && coordinator.needs_registration(cx) => {
                 let token = coordinator.next_token(cx);
                 if coordinator.commit(cx, Purpose::Register, id, token) {
                     self.work.id = None;
@@ -207,13 +244,15 @@ impl Session {
         else {
             return;
         };
+
         match (unanswered.swap_remove(index), crate::response(state)) {
             (Purpose::Operation, _) => self.on_operation_answer(cx, state),
             (Purpose::Declare, Response::Declared(id)) => self.work.id = Some(id.into()),
             (Purpose::Declare, _) if self.coordinator.declares_early => {
                 self.coordinator.declares_early = false
             }
-            // A failed registration is not repeated at once. At worst, a later commit is reported as in doubt.
+            // A failed registration is not repeated at once. At worst, a later commit is reported
+            // as in doubt.
             (Purpose::Register, _) => self.coordinator.on_committed(cx),
             (Purpose::Fence, Response::Status(outcome)) => self.on_fenced(cx, outcome),
             (_, response) => self.fail(cx, &refusal(&response)),
@@ -222,6 +261,7 @@ impl Session {
 
     fn on_fenced(&mut self, cx: &mut Context, outcome: TxOutcome) {
         self.coordinator.fence = None;
+
         let lost = |text| Error::new(ErrorKind::ConnectionLost, text);
         let result = match outcome {
             TxOutcome::Committed => Ok(()),

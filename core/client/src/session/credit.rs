@@ -7,14 +7,16 @@ use packhorse_amqp10::engine::{Connection, LinkId};
 
 /// Keeps differences between delivery-counts unambiguous.
 const MAX_CREDIT: u32 = 1 << 30;
-/// Artemis ignores a drain that arrives just after it has answered the previous one, so other brokers are asked again.
+/// Artemis ignores a drain that arrives just after it has answered the previous one, so other
+/// brokers are asked again.
 const DRAIN_REPEAT_MS: u64 = 250;
 
 #[derive(Default)]
 pub(super) struct Credit {
     /// Messages that the application has asked for explicitly, and that have not begun to arrive.
     pub(super) requested: u32,
-    /// The highest delivery-count that the broker was ever allowed. Lowered credit may still be in use up to there.
+    /// The highest delivery-count that the broker was ever allowed. Lowered credit may still be in
+    /// use up to there.
     limit: u32,
     /// When to repeat the drain if it is still unanswered.
     pub(super) repeat_ms: Option<u64>,
@@ -37,6 +39,7 @@ impl Credit {
     ) -> Option<u32> {
         let window = Credit::window(options, inbox);
         let held = inbox.len() as u32 + u32::from(inbox.arriving().is_some());
+
         let wanted = if inbox.bytes() >= options.prefetch_bytes {
             0
         } else if window == 0 {
@@ -46,7 +49,12 @@ impl Credit {
         } else {
             current
         };
-        (wanted != current).then_some(wanted)
+
+        if wanted == current {
+            None
+        } else {
+            Some(wanted)
+        }
     }
 
     pub(super) fn grant(&mut self, engine: &mut Connection, link: LinkId, credit: u32) {
@@ -64,32 +72,35 @@ impl Credit {
     }
 
     pub(super) fn repeat_drain_if_due(&mut self, cx: &mut Context, link: LinkId) {
-        if self
+        let is_due = self
             .repeat_ms
             .take_if(|at_ms| *at_ms <= cx.now_ms)
-            .is_some()
-            && cx.engine().draining(link)
-        {
+            .is_some();
+        if is_due && cx.engine().draining(link) {
             self.send_drain(cx, link);
         }
     }
 
     fn send_drain(&mut self, cx: &mut Context, link: LinkId) {
         let _ = cx.engine().drain(link);
-        self.repeat_ms = (!cx.is_packhorse()).then_some(cx.now_ms + DRAIN_REPEAT_MS);
+        self.repeat_ms = if cx.is_packhorse() {
+            None
+        } else {
+            Some(cx.now_ms + DRAIN_REPEAT_MS)
+        };
     }
 
     /// Returns how many more deliveries may arrive.
     pub(super) fn outstanding(&self, engine: &Connection, link: LinkId) -> u32 {
-        engine.delivery_count(link).map_or(0, |count| {
-            self.limit.wrapping_sub(count).cast_signed().max(0) as u32
-        })
+        let Some(count) = engine.delivery_count(link) else {
+            return 0;
+        };
+        // Delivery-counts wrap around.
+        self.limit.wrapping_sub(count).cast_signed().max(0) as u32
     }
 
     pub(super) fn set_outstanding(&mut self, engine: &Connection, link: LinkId, credit: u32) {
-        self.limit = engine
-            .delivery_count(link)
-            .unwrap_or(0)
-            .wrapping_add(credit);
+        let count = engine.delivery_count(link).unwrap_or(0);
+        self.limit = count.wrapping_add(credit);
     }
 }

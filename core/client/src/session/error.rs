@@ -41,7 +41,8 @@ pub enum ErrorKind {
     TransactionRolledBack,
     /// The send, acknowledgement or commit may or may not have taken effect.
     InDoubt,
-    /// The delivery is from before a rollback, recover or reconnect. The broker redelivers it unless it was settled.
+    /// The delivery is from before a rollback, recover or reconnect. The broker redelivers it
+    /// unless it was settled.
     Stale,
     /// An XA verb failed; see [`Error::xa_code`].
     Xa,
@@ -89,9 +90,11 @@ impl Error {
         self.0.kind
     }
 
-    /// Returns whether repeating the call, or the whole transaction, may succeed and cannot apply it twice.
+    /// Returns whether repeating the call, or the whole transaction, may succeed and cannot apply
+    /// it twice.
     ///
-    /// This is false for [`ErrorKind::InDoubt`], where a retry may duplicate, and for errors that would only recur.
+    /// This is false for [`ErrorKind::InDoubt`], where a retry may duplicate, and for errors that
+    /// would only recur.
     pub fn is_retry_safe(&self) -> bool {
         match self.kind() {
             ErrorKind::Unreachable
@@ -182,6 +185,7 @@ impl Error {
             DEDUP_LOST => ErrorKind::InDoubt,
             _ => ErrorKind::Rejected,
         };
+
         Error(Arc::new(Details {
             kind,
             text: Reason::Peer(error)

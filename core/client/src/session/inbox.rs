@@ -1,4 +1,5 @@
-//! A consumer's buffer: messages that have not reached the application, and the unread parts of streamed bodies.
+//! A consumer's buffer: messages that have not reached the application, and the unread parts of
+//! streamed bodies.
 
 use super::{ConsumerOptions, DeliveryKey, Error};
 use alloc::collections::{BTreeMap, VecDeque};
@@ -101,14 +102,12 @@ impl Inbox {
 
     /// Starts a delivery. Unless it is `wanted`, its frames are discarded.
     pub(super) fn begin(&mut self, envelope: Envelope, wanted: bool) {
-        self.arriving = Some((
-            envelope,
-            if wanted {
-                Sink::Assemble(Vec::new())
-            } else {
-                Sink::Discard
-            },
-        ));
+        let sink = if wanted {
+            Sink::Assemble(Vec::new())
+        } else {
+            Sink::Discard
+        };
+        self.arriving = Some((envelope, sink));
     }
 
     /// Takes a frame of the current delivery.
@@ -116,6 +115,7 @@ impl Inbox {
         let Some((envelope, mut sink)) = self.arriving.take() else {
             return;
         };
+
         match &mut sink {
             _ if frame.aborted => {
                 self.discard_body(envelope.serial);
@@ -136,12 +136,10 @@ impl Inbox {
             }
             Sink::Assemble(bytes) => {
                 bytes.extend_from_slice(frame.payload);
-                if frame.last
-                    || options
-                        .stream_above
-                        .is_some_and(|above| bytes.len() > above)
-                        && has_binary_body(bytes)
-                {
+                let is_large = options
+                    .stream_above
+                    .is_some_and(|above| bytes.len() > above);
+                if frame.last || (is_large && has_binary_body(bytes)) {
                     let bytes = core::mem::take(bytes).into_boxed_slice().into();
                     let extent = if frame.last {
                         Extent::Whole
@@ -165,7 +163,10 @@ impl Inbox {
             }
             Sink::Stream | Sink::Discard => {}
         }
-        self.arriving = (!frame.last).then_some((envelope, sink));
+
+        if !frame.last {
+            self.arriving = Some((envelope, sink));
+        }
     }
 
     fn append(&mut self, message: Buffered) {
@@ -180,42 +181,37 @@ impl Inbox {
     }
 
     pub(super) fn pop(&mut self) -> Option<Buffered> {
-        self.ready
-            .pop_front()
-            .inspect(|message| self.bytes -= message.bytes.len())
+        let message = self.ready.pop_front()?;
+        self.bytes -= message.bytes.len();
+        Some(message)
     }
 
     pub(super) fn pop_chunk(&mut self, serial: u64) -> Poll<Result<Option<Bytes>, Error>> {
-        match self
-            .bodies
-            .get_mut(&serial)
-            .ok_or_else(Error::stale)?
-            .pop_front()
-        {
+        let body = self.bodies.get_mut(&serial).ok_or_else(Error::stale)?;
+        match body.pop_front() {
+            Some(chunk) => {
+                self.bytes -= chunk.len();
+                Poll::Ready(Ok(Some(chunk)))
+            }
             None if self.arriving() == Some(serial) => Poll::Pending,
-            chunk => Poll::Ready(Ok(chunk.inspect(|chunk| self.bytes -= chunk.len()))),
+            None => Poll::Ready(Ok(None)),
         }
     }
 
     /// Drops the rest of a streamed body, including frames that have yet to arrive.
     pub(super) fn discard_body(&mut self, serial: u64) {
-        self.bytes -= self
-            .bodies
-            .remove(&serial)
-            .iter()
-            .flatten()
-            .map(Bytes::len)
-            .sum::<usize>();
-        if let Some((_, sink)) = self
-            .arriving
-            .as_mut()
-            .filter(|(envelope, _)| envelope.serial == serial)
+        if let Some(chunks) = self.bodies.remove(&serial) {
+            self.bytes -= chunks.iter().map(Bytes::len).sum::<usize>();
+        }
+        if let Some((envelope, sink)) = &mut self.arriving
+            && envelope.serial == serial
         {
             *sink = Sink::Discard;
         }
     }
 
-    /// Drops all messages that have not reached the application, and appends their delivery-ids to `ids`.
+    /// Drops all messages that have not reached the application, and appends their delivery-ids to
+    /// `ids`.
     pub(super) fn discard_unseen(&mut self, ids: &mut Vec<u32>) {
         while let Some(Buffered { envelope, .. }) = self.pop() {
             self.discard_body(envelope.serial);
@@ -227,12 +223,14 @@ impl Inbox {
         }
     }
 
-    /// Drops what depends on the link. Complete messages that the broker has settled stay, since they will not return.
+    /// Drops what depends on the link. Complete messages that the broker has settled stay, since
+    /// they will not return.
     pub(super) fn on_link_lost(&mut self, keeps_settled: bool) {
         let arriving = self.arriving.take().map(|(envelope, _)| envelope.serial);
-        arriving
-            .into_iter()
-            .for_each(|serial| self.discard_body(serial));
+        if let Some(serial) = arriving {
+            self.discard_body(serial);
+        }
+
         for message in core::mem::take(&mut self.ready) {
             let Envelope { serial, id, .. } = message.envelope;
             if keeps_settled && id.is_none() && arriving != Some(serial) {

@@ -18,7 +18,8 @@ pub(super) enum LinkState {
 
 pub(super) struct Link {
     pub(super) key: LinkKey,
-    /// The same on every connection, so that a reattach takes the link from a connection that is half open.
+    /// The same on every connection, so that a reattach takes the link from a connection that is
+    /// half open.
     pub(super) name: String,
     pub(super) state: LinkState,
     /// Why the link has ended for good.
@@ -76,9 +77,11 @@ impl Link {
     /// Fails if the application can no longer use the link.
     pub(super) fn check(&self, role: &str) -> Result<(), Error> {
         if self.is_closing() {
-            Err(Error::closed(role))
-        } else {
-            self.error.clone().map_or(Ok(()), Err)
+            return Err(Error::closed(role));
+        }
+        match &self.error {
+            Some(error) => Err(error.clone()),
+            None => Ok(()),
         }
     }
 
@@ -93,15 +96,13 @@ impl Link {
         self.wake(cx);
     }
 
-    /// Returns whether the end was unexpected.
+    /// Marks the link as detached. Returns whether the client had not asked for that.
     pub(super) fn on_detached(&mut self) -> bool {
-        matches!(
-            core::mem::replace(&mut self.state, LinkState::Detached),
-            LinkState::Attaching(_) | LinkState::Attached(_)
-        )
+        let previous = core::mem::replace(&mut self.state, LinkState::Detached);
+        matches!(previous, LinkState::Attaching(_) | LinkState::Attached(_))
     }
 
-    /// `closed` also ends the terminus, which deletes a durable subscription.
+    /// Sends a `detach`. `closed` also ends the terminus, which deletes a durable subscription.
     pub(super) fn detach(&mut self, cx: &mut Context, closed: bool) {
         if let LinkState::Attaching(id) | LinkState::Attached(id) = self.state {
             let _ = cx.engine().detach(id, closed, None);
@@ -122,18 +123,16 @@ impl Link {
     }
 
     pub(super) fn finish_close(&mut self, cx: &mut Context) {
-        cx.finish_all(
-            self.closing.iter_mut().flat_map(core::mem::take),
-            &Ok(Reply::Done),
-        );
+        if let Some(requests) = &mut self.closing {
+            cx.finish_all(core::mem::take(requests), &Ok(Reply::Done));
+        }
     }
 
     /// Answers the pending calls of `close` with an error. The link closes all the same.
     pub(super) fn fail_close(&mut self, cx: &mut Context, error: &Error) {
-        cx.finish_all(
-            self.closing.iter_mut().flat_map(core::mem::take),
-            &Err(error.clone()),
-        );
+        if let Some(requests) = &mut self.closing {
+            cx.finish_all(core::mem::take(requests), &Err(error.clone()));
+        }
     }
 
     /// Makes the next [`Link::wake`] notify the caller.

@@ -1,11 +1,14 @@
-//! The side of the state machine that faces the socket: connecting, input, output, time and closing.
+//! The side of the state machine that faces the socket: connecting, input, output, time and
+//! closing.
 
 use super::context::{Context, RequestId};
 use super::options::millis;
 use super::producer::send_result;
 use super::state::{Channel, SMALL_WINDOW, Session};
-use super::{BrokerInfo, Config, Error, ErrorKind, LinkKey, Notice, Reply, SessionKey};
-use crate::{Client, Commits, Event, Failure, Login, Options};
+use super::{
+    BrokerInfo, COORDINATOR_LINK, Config, Error, ErrorKind, LinkKey, Notice, Reply, SessionKey,
+};
+use crate::{Client, Commits, Event, Failure, Login, OpenFrame, Options};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
@@ -57,7 +60,8 @@ impl Machine {
         }
     }
 
-    /// Starts the handshake on a new socket. The caller limits how long it may take until [`Machine::is_online`].
+    /// Starts the handshake on a new socket. The caller limits how long it may take until
+    /// [`Machine::is_online`].
     ///
     /// `now_ms` is monotonic time from any origin, the same in all calls.
     pub fn connect(&mut self, login: Login, hostname: Option<String>, now_ms: u64) {
@@ -69,6 +73,14 @@ impl Machine {
             ..
         } = &self.cx.config;
         let number = u128::from_be_bytes(*id);
+        let commits = if *reconnects {
+            Some(Commits {
+                session: *id,
+                next: self.cx.next_commit,
+            })
+        } else {
+            None
+        };
         let options = Options {
             container_id: client_id
                 .clone()
@@ -84,11 +96,9 @@ impl Machine {
             incoming_window: SMALL_WINDOW,
             handshake_ms: u32::MAX,
             seed: number as u64,
-            commits: reconnects.then_some(Commits {
-                session: *id,
-                next: self.cx.next_commit,
-            }),
+            commits,
         };
+
         self.cx.client = Client::new(options, now_ms);
         self.cx.client.avoids_uuid = true;
         self.partial_frame.clear();
@@ -97,27 +107,33 @@ impl Machine {
 
     /// Reports that the socket is gone. The sessions continue after the next [`Machine::connect`].
     pub fn disconnect(&mut self, cause: &Error) {
-        if core::mem::replace(&mut self.transport, Transport::Offline) == Transport::Online {
-            self.sessions
-                .values_mut()
-                .for_each(|session| session.on_disconnect(&mut self.cx, cause));
+        let was_online = self.is_online();
+        self.transport = Transport::Offline;
+        if was_online {
+            for session in self.sessions.values_mut() {
+                session.on_disconnect(&mut self.cx, cause);
+            }
         }
     }
 
-    /// Ends the machine for good. Everything that is pending, and every later command, fails with `error`.
+    /// Ends the machine for good. Everything that is pending, and every later command, fails with
+    /// `error`.
     pub fn fail(&mut self, error: &Error) {
         self.transport = Transport::Offline;
         self.error.get_or_insert_with(|| error.clone());
+
         for session in core::mem::take(&mut self.sessions).values_mut() {
             // An orderly `end` would tell the broker that the unsettled messages were never seen.
             session.channel = Channel::None;
             session.fail(&mut self.cx, error);
         }
+
         self.cx.fail_requests(error);
         self.is_dirty = true;
     }
 
-    /// Closes all sessions and then the connection. Afterwards [`Machine::error`] is of kind [`ErrorKind::Closed`].
+    /// Closes all sessions and then the connection. Afterwards [`Machine::error`] is of kind
+    /// [`ErrorKind::Closed`].
     pub fn close(&mut self, ticket: u64) {
         let request = self.cx.request(ticket);
         match &self.error {
@@ -127,18 +143,22 @@ impl Machine {
             Some(_) => self.cx.finish(request, Ok(Reply::Done)),
             None => self.closing.get_or_insert_default().push(request),
         }
-        self.sessions
-            .values_mut()
-            .for_each(|session| session.close(&mut self.cx, None));
+
+        for session in self.sessions.values_mut() {
+            session.close(&mut self.cx, None);
+        }
         self.is_dirty = true;
     }
 
     /// Fails if the application can no longer use the connection.
     pub(super) fn check(&self) -> Result<(), Error> {
-        match &self.error {
-            None if self.closing.is_some() => Err(Error::closed("connection")),
-            error => error.clone().map_or(Ok(()), Err),
+        if let Some(error) = &self.error {
+            return Err(error.clone());
         }
+        if self.closing.is_some() {
+            return Err(Error::closed("connection"));
+        }
+        Ok(())
     }
 
     /// Returns why the machine has ended for good, if it has.
@@ -179,10 +199,9 @@ impl Machine {
     /// Moves the bytes for the socket to the end of `out`, and returns their number.
     pub fn take_output(&mut self, out: &mut Vec<u8>) -> usize {
         let count = self.cx.client.output_len();
-        self.cx
-            .client
-            .output()
-            .for_each(|chunk| out.extend_from_slice(chunk));
+        for chunk in self.cx.client.output() {
+            out.extend_from_slice(chunk);
+        }
         self.cx.client.written(count);
         count
     }
@@ -201,19 +220,17 @@ impl Machine {
         let drains = consumers
             .filter_map(|consumer| consumer.credit.repeat_ms)
             .filter(|at_ms| *at_ms > self.cx.now_ms);
-        let heartbeat = self
-            .cx
-            .client
-            .next_deadline()
-            .filter(|_| self.transport != Transport::Offline);
-        sends
-            .chain(drains)
-            .chain(heartbeat)
-            .chain(self.cx.oldest_request().map(|(_, deadline_ms)| deadline_ms))
-            .min()
+        let mut heartbeat = self.cx.client.next_deadline();
+        if self.transport == Transport::Offline {
+            heartbeat = None;
+        }
+        let request = self.cx.oldest_request().map(|(_, deadline_ms)| deadline_ms);
+
+        sends.chain(drains).chain(heartbeat).chain(request).min()
     }
 
-    /// Applies timeouts and produces the output that is due. Call it also while there is no connection.
+    /// Applies timeouts and produces the output that is due. Call it also while there is no
+    /// connection.
     ///
     /// # Errors
     /// The broker has stopped answering. Drop the socket and call [`Machine::disconnect`].
@@ -222,6 +239,7 @@ impl Machine {
         self.cx.set_time(now_ms);
         self.cx.may_transmit = self.cx.client.output_len() < OUTPUT_BYTES;
         self.expire_requests()?;
+
         let is_online = self.is_online();
         self.sessions.retain(|_, session| {
             let is_closed = session.advance(&mut self.cx, is_online);
@@ -230,6 +248,7 @@ impl Machine {
             }
             !is_closed
         });
+
         if is_online && let Err(Failure::Fault(_)) = self.cx.client.on_tick(now_ms) {
             let text = format!(
                 "the broker has sent nothing for {:?}",
@@ -237,6 +256,7 @@ impl Machine {
             );
             return Err(Error::new(ErrorKind::Timeout, text));
         }
+
         if self.closing.is_some() && self.sessions.is_empty() {
             let _ = self.cx.client.close(now_ms);
             if !is_online || self.cx.client.phase() == Phase::Over {
@@ -246,35 +266,35 @@ impl Machine {
                 self.fail(&Error::closed("connection"));
             }
         }
+
         self.cx.client.flush(now_ms);
         Ok(())
     }
 
+    /// Fails the requests whose deadline has passed. Returns an error if the broker has stopped
+    /// answering.
     fn expire_requests(&mut self) -> Result<(), Error> {
         let mut result = Ok(());
-        while let Some((request, _)) = self
-            .cx
-            .oldest_request()
-            .filter(|(_, at_ms)| *at_ms <= self.cx.now_ms)
+        while let Some((request, deadline_ms)) = self.cx.oldest_request()
+            && deadline_ms <= self.cx.now_ms
         {
             let text = format!(
                 "the broker did not complete the request within {:?}",
                 self.cx.config.request_timeout
             );
             let error = Error::new(ErrorKind::Timeout, text);
-            if self
-                .closing
-                .as_ref()
-                .is_some_and(|requests| requests.contains(&request))
+
+            if let Some(requests) = &self.closing
+                && requests.contains(&request)
             {
                 self.fail(&error);
             }
-            if self
+
+            let is_broker_silent = self
                 .sessions
                 .values_mut()
-                .any(|session| session.on_timeout(&mut self.cx, request, &error))
-                && self.is_online()
-            {
+                .any(|session| session.on_timeout(&mut self.cx, request, &error));
+            if is_broker_silent && self.is_online() {
                 result = Err(error.clone());
             }
             self.cx.finish(request, Err(error));
@@ -285,13 +305,15 @@ impl Machine {
     /// Takes bytes from the socket.
     ///
     /// # Errors
-    /// The connection has ended. Write the remaining output, drop the socket and call [`Machine::disconnect`].
+    /// The connection has ended. Write the remaining output, drop the socket and call
+    /// [`Machine::disconnect`].
     pub fn read(&mut self, bytes: &[u8], now_ms: u64) -> Result<(), Error> {
         let mut partial = core::mem::take(&mut self.partial_frame);
         let mut input = Input {
             partial: &mut partial,
             fresh: bytes,
         };
+
         self.cx.now_ms = now_ms;
         while let Some(event) = self
             .cx
@@ -301,6 +323,7 @@ impl Machine {
         {
             self.on_event(event)?;
         }
+
         self.partial_frame = partial;
         Ok(())
     }
@@ -333,19 +356,12 @@ impl Machine {
             }
             Event::SessionLost { token, reason, .. } => {
                 if let Some(session) = self.sessions.get_mut(&SessionKey(token as u32)) {
-                    (session.channel, session.has_unconfirmed_acks) = (Channel::None, false);
+                    session.channel = Channel::None;
+                    session.has_unconfirmed_acks = false;
                     session.fail(&mut self.cx, &Error::ended(&reason));
                 }
             }
-            // With this property, a `close` with the reason follows.
-            Event::Opened(frame)
-                if frame
-                    .decode()
-                    .properties
-                    .unwrap_or_default()
-                    .get("amqp:connection-establishment-failed")
-                    .is_none() =>
-            {
+            Event::Opened(frame) if !announces_failure(&frame) => {
                 self.cx.broker = BrokerInfo::read(&frame);
                 self.transport = Transport::Online;
             }
@@ -364,6 +380,8 @@ impl Machine {
         Ok(())
     }
 
+    /// Calls `handle` with the session and the link number that `token` stands for, if the session
+    /// still exists.
     fn on_link(&mut self, token: u64, handle: impl FnOnce(&mut Session, &mut Context, u32)) {
         let key = LinkKey::from_token(token);
         if let Some(session) = self.sessions.get_mut(&key.session) {
@@ -375,12 +393,15 @@ impl Machine {
         for index in 0..self.cx.client.outcomes().len() {
             let outcome = self.cx.client.outcomes()[index];
             self.on_link(outcome.link_token, |session, cx, link| {
-                if let (Channel::Begun(id), Decision::Transactional, false) =
-                    (session.channel, outcome.state, outcome.settled)
+                // The client leaves a transactional outcome unsettled.
+                if let Channel::Begun(id) = session.channel
+                    && outcome.state == Decision::Transactional
+                    && !outcome.settled
                 {
                     let _ = cx.engine().settle_outgoing(id, outcome.delivery_id);
                 }
-                if link == 0 {
+
+                if link == COORDINATOR_LINK {
                     session.on_coordinator_answer(cx, outcome.token, state);
                 } else if let Some(producer) = session.producers.get_mut(&link) {
                     producer.on_outcome(cx, outcome.token, send_result(state));
@@ -399,4 +420,12 @@ impl Machine {
             });
         }
     }
+}
+
+/// Returns whether the broker's `open` says that a `close` with the reason follows.
+fn announces_failure(open: &OpenFrame<'_>) -> bool {
+    let properties = open.decode().properties.unwrap_or_default();
+    properties
+        .get("amqp:connection-establishment-failed")
+        .is_some()
 }

@@ -1,19 +1,21 @@
-//! Sessions that outlive connections: prefetch, acknowledgement, transactions, rollback and failover, without I/O.
+//! Sessions that outlive connections: prefetch, acknowledgement, transactions, rollback and
+//! failover, without I/O.
 //!
-//! A [`Machine`] records what the application asks for. [`Machine::advance`] compares that with the state of the
-//! connection and sends what is missing, so a first attach and a reattach after failover are the same code, and
-//! everything requested between two calls goes out in one write.
+//! A [`Machine`] records what the application asks for. [`Machine::advance`] compares that with the
+//! state of the connection and sends what is missing, so a first attach and a reattach after
+//! failover are the same code, and everything requested between two calls goes out in one write.
 //!
 //! The caller owns the socket and the clock:
 //!
-//! 1. After connecting a socket, call [`Machine::connect`]; after losing it, [`Machine::disconnect`].
+//! 1. After connecting a socket, call [`Machine::connect`]; after losing it,
+//!    [`Machine::disconnect`].
 //! 2. Pass input to [`Machine::read`].
-//! 3. After input, after commands and at [`Machine::next_deadline`], call [`Machine::advance`] and write
-//!    [`Machine::take_output`]. Repeat while there is output.
+//! 3. After input, after commands and at [`Machine::next_deadline`], call [`Machine::advance`] and
+//!    write [`Machine::take_output`]. Repeat while there is output.
 //! 4. After every call, handle [`Machine::next_notice`].
 //!
-//! A command that takes a `ticket` is answered by exactly one [`Notice::Done`] with that ticket, unless it
-//! returns an error at once.
+//! A command that takes a `ticket` is answered by exactly one [`Notice::Done`] with that ticket,
+//! unless it returns an error at once.
 
 mod commands;
 mod consumer;
@@ -44,6 +46,9 @@ pub use terminus::Origin;
 pub use unsettled::Outcome;
 pub use xa::{XaVerb, Xid};
 
+/// The number of a session's coordinator link.
+const COORDINATOR_LINK: u32 = 0;
+
 /// Identifies a session across connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SessionKey(u32);
@@ -52,7 +57,7 @@ pub struct SessionKey(u32);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LinkKey {
     session: SessionKey,
-    /// 0 is the session's coordinator link.
+    /// The link's number in its session; see [`COORDINATOR_LINK`].
     number: u32,
 }
 
@@ -62,6 +67,7 @@ impl LinkKey {
         self.session
     }
 
+    /// Packs the key into the token that the engine reports with the link's events.
     fn token(self) -> u64 {
         u64::from(self.session.0) << 32 | u64::from(self.number)
     }

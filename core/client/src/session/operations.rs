@@ -1,5 +1,6 @@
 //! A session's commits, rollbacks, XA verbs and close, which run one at a time.
 
+use super::consumer::Consumer;
 use super::context::{Context, RequestId};
 use super::coordinator::{Purpose, refusal};
 use super::rewind::Rewind;
@@ -23,6 +24,7 @@ pub(super) enum Action {
     Close,
 }
 
+/// The progress of a session's first operation.
 pub(super) enum Stage {
     Queued,
     Committing(Option<TxStatus>),
@@ -53,9 +55,16 @@ impl Session {
             });
         }
         self.closing.get_or_insert_default().extend(request);
-        self.links().for_each(|link| link.wake(cx));
+        self.wake_links(cx);
     }
 
+    fn wake_links(&mut self, cx: &mut Context) {
+        for link in self.links() {
+            link.wake(cx);
+        }
+    }
+
+    /// Runs the queued operations until one must wait.
     pub(super) fn advance_operations(&mut self, cx: &mut Context) {
         while let Some(operation) = self.operations.front() {
             let remaining = self.operations.len();
@@ -71,6 +80,7 @@ impl Session {
                 }
                 _ => {}
             }
+
             self.advance_rewind(cx);
             if self.operations.len() == remaining {
                 break;
@@ -83,20 +93,23 @@ impl Session {
             return self.begin_rewind(cx, Err(failure.rolled_back()));
         }
         if !self.work.is_dirty {
-            return self
-                .finish_operation(cx, self.commit_error.clone().map_or(Ok(Reply::Done), Err));
+            let result = self.commit_error.clone().map_or(Ok(Reply::Done), Err);
+            return self.finish_operation(cx, result);
         }
+
         if self.stage_work(cx)
             && let Some(id) = &self.work.id
         {
             let token = self.coordinator.next_token(cx);
             if self.coordinator.commit(cx, Purpose::Operation, id, token) {
-                (self.stage, self.work) = (Stage::Committing(token), Work::default());
+                self.stage = Stage::Committing(token);
+                self.work = Work::default();
             }
         }
     }
 
-    /// Puts all work of the transaction ahead of the request that ends it. Returns whether that is done.
+    /// Puts all work of the transaction ahead of the request that ends it. Returns whether that is
+    /// done.
     pub(super) fn stage_work(&mut self, cx: &mut Context) -> bool {
         // Packhorse fails a transaction in which a send fails, so its answers need not be awaited.
         let mut is_complete = self
@@ -104,8 +117,11 @@ impl Session {
             .values()
             .all(|producer| producer.is_idle() || cx.is_packhorse() && !producer.has_unwritten());
         for consumer in self.consumers.values_mut() {
-            is_complete &= !consumer.skip_unread_body(cx);
+            if consumer.skip_unread_body(cx) {
+                is_complete = false;
+            }
         }
+
         self.enlist(cx, 0);
         is_complete
     }
@@ -120,7 +136,8 @@ impl Session {
                 self.coordinator.on_committed(cx);
                 self.finish_operation(cx, Ok(Reply::Done));
             }
-            // The received messages are back in their queues, ahead of the prefetched ones, which must return too.
+            // The received messages are back in their queues, ahead of the prefetched ones, which
+            // must return too.
             (Stage::Committing(_), Response::Rejected(error)) => {
                 self.begin_rewind(cx, Err(Error::rejected(error).rolled_back()));
             }
@@ -145,11 +162,14 @@ impl Session {
             }) => self.fail(cx, &Error::closed("session")),
             Some(Operation { request, action }) => {
                 cx.finish_all(request, &result);
-                self.commit_error = result.err().filter(|_| matches!(action, Action::Commit));
+                self.commit_error = match action {
+                    Action::Commit => result.err(),
+                    _ => None,
+                };
             }
             None => {}
         }
-        self.links().for_each(|link| link.wake(cx));
+        self.wake_links(cx);
     }
 
     /// Handles the loss of the connection during the first operation.
@@ -157,7 +177,8 @@ impl Session {
         match self.stage {
             Stage::Queued | Stage::Resolving => {}
             Stage::Committing(Some(token)) => {
-                (self.stage, self.coordinator.fence) = (Stage::Resolving, Some(token))
+                self.stage = Stage::Resolving;
+                self.coordinator.fence = Some(token);
             }
             Stage::Committing(None) => self.finish_operation(cx, Err(cause.in_doubt("commit"))),
             Stage::XaSent => self.interrupt_xa(cx, cause),
@@ -173,10 +194,8 @@ impl Session {
 
     /// Returns what `cause` means for the caller of the first operation, if that is given up.
     fn operation_error(&self, cause: &Error) -> Error {
-        match (
-            &self.stage,
-            self.operations.front().map(|operation| &operation.action),
-        ) {
+        let action = self.operations.front().map(|operation| &operation.action);
+        match (&self.stage, action) {
             (Stage::Committing(_) | Stage::Resolving, _) => cause.in_doubt("commit"),
             (Stage::Rewinding(_, Err(error)), _) => error.clone(),
             (_, Some(Action::Xa(call))) => call.error(cause),
@@ -191,27 +210,24 @@ impl Session {
         }
     }
 
-    /// Handles the expiry of a request, if it is this session's. Returns whether the broker has stopped answering.
+    /// Handles the expiry of a request, if it is this session's. Returns whether the broker has
+    /// stopped answering.
     pub(super) fn on_timeout(
         &mut self,
         cx: &mut Context,
         request: RequestId,
         cause: &Error,
     ) -> bool {
-        if self
-            .closing
-            .as_ref()
-            .is_some_and(|requests| requests.contains(&request))
+        let awaits_confirm = |consumer: &Consumer| consumer.unsettled.awaits(request);
+        if let Some(requests) = &self.closing
+            && requests.contains(&request)
         {
             self.fail(cx, cause);
-        } else if self
-            .consumers
-            .values()
-            .any(|consumer| consumer.unsettled.awaits(request))
-        {
+        } else if self.consumers.values().any(awaits_confirm) {
             cx.finish(request, Err(cause.in_doubt("acknowledgement")));
             return true;
         }
+
         let Some(index) = self
             .operations
             .iter()
@@ -223,7 +239,9 @@ impl Session {
             self.fail(cx, cause);
             return false;
         }
-        // Sends and receives wait for the operation, so it needs a deadline even after its caller has been answered.
+
+        // Sends and receives wait for the operation, so it needs a deadline even after its caller
+        // has been answered.
         self.operations[index].request = Some(cx.watchdog());
         if index == 0 || matches!(self.operations[index].action, Action::Commit) {
             cx.finish(request, Err(self.operation_error(cause)));
@@ -231,13 +249,16 @@ impl Session {
         if index == 0 && self.stage.is_at_broker() {
             return true;
         }
+
         // The caller has been told that the operation failed, so it must not take effect later.
         match self.operations[index].action {
-            Action::Xa(_) => drop(self.operations.remove(index)),
+            Action::Xa(_) => {
+                self.operations.remove(index);
+            }
             Action::Commit => self.work.failure = Some(cause.clone()),
             Action::Rollback | Action::Close => {}
         }
-        self.links().for_each(|link| link.wake(cx));
+        self.wake_links(cx);
         false
     }
 }

@@ -84,7 +84,8 @@ impl Address {
         }
     }
 
-    /// Passes `text` to the broker unchanged, and leaves it to the broker whether that names a queue or a topic.
+    /// Passes `text` to the broker unchanged, and leaves it to the broker whether that names a
+    /// queue or a topic.
     pub fn verbatim(text: impl Into<String>) -> Address {
         Address {
             name: text.into(),
@@ -116,7 +117,8 @@ impl fmt::Display for Address {
     }
 }
 
-/// A named subscription to a topic. The name is scoped by the connection's client id, if it has one.
+/// A named subscription to a topic. The name is scoped by the connection's client id, if it has
+/// one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subscription {
     pub(super) name: String,
@@ -190,7 +192,8 @@ impl ProducerOptions {
         }
     }
 
-    /// Sets how long the broker may neither take nor confirm a message before the pending sends fail.
+    /// Sets how long the broker may neither take nor confirm a message before the pending sends
+    /// fail.
     ///
     /// The default is 60 s. [`Duration::MAX`] waits indefinitely for a full queue.
     pub fn send_timeout(self, send_timeout: Duration) -> Self {
@@ -200,7 +203,8 @@ impl ProducerOptions {
         }
     }
 
-    /// Sends without confirms: a send succeeds once it is queued for the socket. Transactions ignore this.
+    /// Sends without confirms: a send succeeds once it is queued for the socket. Transactions
+    /// ignore this.
     pub fn at_most_once(self, at_most_once: bool) -> Self {
         Self {
             at_most_once,
@@ -208,10 +212,12 @@ impl ProducerOptions {
         }
     }
 
-    /// Continues the numbers of an earlier producer, for an application that resends its unconfirmed messages itself.
+    /// Continues the numbers of an earlier producer, for an application that resends its
+    /// unconfirmed messages itself.
     ///
-    /// Sends get consecutive numbers from the lowest unconfirmed one on, so repeat every message from there, in order.
-    /// Packhorse stores each number once, and fails a send with [`InDoubt`](super::ErrorKind::InDoubt) if it cannot tell.
+    /// Sends get consecutive numbers from the lowest unconfirmed one on, so repeat every message
+    /// from there, in order. Packhorse stores each number once, and fails a send with
+    /// [`InDoubt`](super::ErrorKind::InDoubt) if it cannot tell.
     pub fn numbering(self, numbering: &Numbering) -> Self {
         Self {
             resume: Some(numbering.opening()),
@@ -219,7 +225,8 @@ impl ProducerOptions {
         }
     }
 
-    /// Sets the AMQP link name, which must be unique among the producers of a client id. The default is generated.
+    /// Sets the AMQP link name, which must be unique among the producers of a client id. The
+    /// default is generated.
     pub fn link_name(self, name: impl Into<String>) -> Self {
         Self {
             link_name: Some(name.into()),
@@ -269,7 +276,8 @@ impl ConsumerOptions {
         Self::default()
     }
 
-    /// Sets how many messages are fetched ahead of `receive`. The default is 1,000; 0 fetches only on demand.
+    /// Sets how many messages are fetched ahead of `receive`. The default is 1,000; 0 fetches only
+    /// on demand.
     pub fn prefetch(self, prefetch: u32) -> Self {
         Self { prefetch, ..self }
     }
@@ -286,7 +294,8 @@ impl ConsumerOptions {
 
     /// Sets the largest message that is assembled in memory. The default is 256 MiB.
     ///
-    /// A larger one stays at the broker and fails the consumer with [`TooLarge`](super::ErrorKind::TooLarge).
+    /// A larger one stays at the broker and fails the consumer with
+    /// [`TooLarge`](super::ErrorKind::TooLarge).
     pub fn max_message_bytes(self, max_message_bytes: usize) -> Self {
         Self {
             max_message_bytes,
@@ -294,7 +303,8 @@ impl ConsumerOptions {
         }
     }
 
-    /// Hands over a binary message once `bytes` of it have arrived, so that its body can be read as a stream.
+    /// Hands over a binary message once `bytes` of it have arrived, so that its body can be read as
+    /// a stream.
     ///
     /// An unread body pauses the whole session, so give such a consumer a session of its own.
     pub fn stream_above(self, bytes: usize) -> Self {
@@ -312,12 +322,14 @@ impl ConsumerOptions {
         }
     }
 
-    /// Ranks the consumer: it gets a message only if none with a higher priority can take it. The default is 0.
+    /// Ranks the consumer: it gets a message only if none with a higher priority can take it. The
+    /// default is 0.
     pub fn priority(self, priority: i32) -> Self {
         Self { priority, ..self }
     }
 
-    /// Receives all of the queue's messages, or stands by while an earlier exclusive consumer does. Needs Packhorse.
+    /// Receives all of the queue's messages, or stands by while an earlier exclusive consumer does.
+    /// Needs Packhorse.
     pub fn exclusive(self, exclusive: bool) -> Self {
         Self { exclusive, ..self }
     }
@@ -330,7 +342,8 @@ impl ConsumerOptions {
         }
     }
 
-    /// Lets the broker remove messages as it sends them, so prefetched ones can be lost. Transactions ignore this.
+    /// Lets the broker remove messages as it sends them, so prefetched ones can be lost.
+    /// Transactions ignore this.
     pub fn at_most_once(self, at_most_once: bool) -> Self {
         Self {
             at_most_once,
@@ -338,7 +351,8 @@ impl ConsumerOptions {
         }
     }
 
-    /// Delivers a malformed message with its raw bytes as the body. By default it is rejected, and `receive` fails once.
+    /// Delivers a malformed message with its raw bytes as the body. By default it is rejected, and
+    /// `receive` fails once.
     pub fn accept_undecodable(self, accept_undecodable: bool) -> Self {
         Self {
             accept_undecodable,
@@ -346,7 +360,8 @@ impl ConsumerOptions {
         }
     }
 
-    /// Sets the AMQP link name, which must be unique among the consumers of a client id. The default is generated.
+    /// Sets the AMQP link name, which must be unique among the consumers of a client id. The
+    /// default is generated.
     pub fn link_name(self, name: impl Into<String>) -> Self {
         Self {
             link_name: Some(name.into()),

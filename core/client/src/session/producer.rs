@@ -1,4 +1,5 @@
-//! A producer: keeps each message until it is confirmed, and resends it under the same number after a reconnect.
+//! A producer: keeps each message until it is confirmed, and resends it under the same number after
+//! a reconnect.
 
 use super::context::Context;
 use super::link::{Link, LinkState};
@@ -19,7 +20,8 @@ use packhorse_amqp10::engine::{LinkId, Misuse, Piece, SendParams, SessionId};
 use packhorse_amqp10::message::{MessageView, merge_annotations};
 use packhorse_amqp10::producer::{self, Opening, Tag};
 
-/// The message annotation of a message that was resent to a broker that could not check it against the first copy.
+/// The message annotation of a message that was resent to a broker that could not check it against
+/// the first copy.
 pub const POSSIBLE_DUPLICATE: &str = "x-opt-possible-duplicate";
 
 /// Output per call of [`Producer::transmit`], so that producers take turns.
@@ -39,11 +41,13 @@ pub struct Outgoing {
     pub head: Vec<u8>,
     /// The rest of the message.
     pub body: Bytes,
-    /// More follows by [`Machine::poll_upload`](super::Machine::poll_upload). Such a message is never resent.
+    /// More follows by [`Machine::poll_upload`](super::Machine::poll_upload). Such a message is
+    /// never resent.
     pub is_streamed: bool,
     /// The message has a delivery time, which the broker must support.
     pub is_delayed: bool,
-    /// The message has a duplicate id, which a broker checks only on links without producer numbers.
+    /// The message has a duplicate id, which a broker checks only on links without producer
+    /// numbers.
     pub has_duplicate_id: bool,
     /// Why the message could not be encoded. That fails its transaction like any other failed send.
     pub problem: Option<Error>,
@@ -53,7 +57,8 @@ pub struct Outgoing {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ProducerStatus {
-    /// Messages that the broker would take now. If this is 0 and some are `queued`, the broker holds the producer back.
+    /// Messages that the broker would take now. If this is 0 and some are `queued`, the broker
+    /// holds the producer back.
     pub credit: u32,
     /// Messages that have not been completely written.
     pub queued: usize,
@@ -65,10 +70,12 @@ pub struct ProducerStatus {
     pub is_attached: bool,
 }
 
+/// A message in the producer's queue.
 struct Entry {
     /// `None` once the send has finished.
     ticket: Option<u64>,
     message: Outgoing,
+    /// The bytes that it counts against the buffer.
     cost: usize,
     /// A broker may have the whole message.
     was_sent: bool,
@@ -117,9 +124,8 @@ impl Producer {
         options: ProducerOptions,
         is_numbered: bool,
     ) -> Producer {
-        let (first_number, unused_number) = options
-            .resume
-            .map_or((0, 0), |opening| (opening.lowest, opening.next));
+        let first_number = options.resume.map_or(0, |opening| opening.lowest);
+        let unused_number = options.resume.map_or(0, |opening| opening.next);
         Producer {
             link,
             address,
@@ -142,11 +148,10 @@ impl Producer {
 
     pub(super) fn status(&self, cx: &mut Context) -> ProducerStatus {
         let credit = self.link.attached().map_or(0, |id| cx.engine().credit(id));
-        let (queued, in_flight) = (self.queue.len() - self.cursor, self.cursor);
         ProducerStatus {
             credit,
-            queued,
-            in_flight,
+            queued: self.queue.len() - self.cursor,
+            in_flight: self.cursor,
             bytes_written: self.bytes_written,
             is_attached: self.link.attached().is_some(),
         }
@@ -178,10 +183,8 @@ impl Producer {
         } else {
             u64::MAX
         };
-        Some(
-            self.waiting_since_ms?
-                .saturating_add(stall_ms.min(millis(self.options.send_timeout))),
-        )
+        let wait_ms = stall_ms.min(millis(self.options.send_timeout));
+        Some(self.waiting_since_ms?.saturating_add(wait_ms))
     }
 
     pub(super) fn push(&mut self, message: Outgoing, ticket: u64) {
@@ -192,6 +195,7 @@ impl Producer {
                 is_complete: false,
             });
         }
+
         let cost = ENTRY_BYTES + message.head.len() + message.body.len();
         self.buffered_bytes += cost;
         self.queue.push_back(Entry {
@@ -204,25 +208,26 @@ impl Producer {
     }
 
     pub(super) fn poll_upload(&mut self, ticket: u64, chunk: &Bytes, is_last: bool) -> Poll<bool> {
-        match self
+        let Some(upload) = self
             .upload
             .as_mut()
             .filter(|upload| upload.ticket == ticket)
-        {
-            None => Poll::Ready(false),
-            Some(upload) if !upload.chunk.is_empty() => self.link.wait(),
-            Some(upload) => {
-                (upload.chunk, upload.is_complete) = (chunk.clone(), is_last);
-                Poll::Ready(true)
-            }
+        else {
+            return Poll::Ready(false);
+        };
+        if !upload.chunk.is_empty() {
+            return self.link.wait();
         }
+
+        upload.chunk = chunk.clone();
+        upload.is_complete = is_last;
+        Poll::Ready(true)
     }
 
     pub(super) fn abort_upload(&mut self, cx: &mut Context, ticket: u64) {
-        if self
-            .upload
-            .as_ref()
-            .is_some_and(|upload| upload.ticket == ticket && !upload.is_complete)
+        if let Some(upload) = &self.upload
+            && upload.ticket == ticket
+            && !upload.is_complete
         {
             let error = Error::new(
                 ErrorKind::Io,
@@ -233,12 +238,10 @@ impl Producer {
     }
 
     pub(super) fn attach(&mut self, cx: &mut Context, session: SessionId) {
-        let producer = self
-            .options
-            .resume
-            .map_or(cx.unique_id(self.link.key).to_be_bytes(), |opening| {
-                opening.producer
-            });
+        let producer = match self.options.resume {
+            Some(opening) => opening.producer,
+            None => cx.unique_id(self.link.key).to_be_bytes(),
+        };
         let opening = Opening {
             producer,
             lowest: self.first_number,
@@ -249,7 +252,12 @@ impl Producer {
         } else {
             Vec::new()
         };
-        let capabilities = self.address.capabilities();
+
+        let target = Target {
+            address: Some(&self.address.name),
+            capabilities: self.address.capabilities(),
+            ..Target::default()
+        };
         let attach = Attach {
             name: &self.link.name,
             role: Role::Sender,
@@ -258,17 +266,11 @@ impl Producer {
                 outcomes: OUTCOMES,
                 ..Source::default()
             }),
-            target: Some(
-                Target {
-                    address: Some(&self.address.name),
-                    capabilities,
-                    ..Target::default()
-                }
-                .into(),
-            ),
+            target: Some(target.into()),
             properties: Map::from_encoded(&properties, &Limits::default()).ok(),
             ..Attach::default()
         };
+
         let result = cx.engine().attach(session, &attach, self.link.key.token());
         if let Err(error) = self.link.on_attach_sent(result) {
             self.fail(cx, &error);
@@ -278,25 +280,26 @@ impl Producer {
     pub(super) fn on_attached(&mut self, cx: &mut Context, id: LinkId, reply: &Attach<'_>) {
         let floor = producer::floor(reply.properties);
         let previous = core::mem::replace(&mut self.numbered_at, floor.and(cx.broker.id));
-        let is_known = |floor| previous == self.numbered_at && floor <= self.first_number;
-        if !floor.is_some_and(|floor| is_known(floor) || self.options.resume.is_some()) {
+        let is_same_broker = previous == self.numbered_at;
+        let keeps_numbers = floor.is_some_and(|floor| {
+            (is_same_broker && floor <= self.first_number) || self.options.resume.is_some()
+        });
+
+        if !keeps_numbers {
             // This broker cannot recognize the old numbers, and would refuse them.
             self.first_number = self.first_number.max(self.unused_number);
-            for Entry {
-                message,
-                is_flagged,
-                ..
-            } in self.queue.iter_mut().filter(|entry| entry.was_sent)
-            {
-                *is_flagged = true;
-                message.head =
-                    flag_duplicate(&message.head).unwrap_or_else(|| message.head.clone());
+            for entry in self.queue.iter_mut().filter(|entry| entry.was_sent) {
+                entry.is_flagged = true;
+                let head = &mut entry.message.head;
+                *head = flag_duplicate(head).unwrap_or_else(|| head.clone());
             }
         }
+
         self.link.on_attached(cx, id);
     }
 
-    /// Writes one turn's worth of messages, in the transaction `txn_id` if given. Returns whether it wrote anything.
+    /// Writes one turn's worth of messages, in the transaction `txn_id` if given. Returns whether
+    /// it wrote anything.
     pub(super) fn transmit(&mut self, cx: &mut Context, txn_id: Option<&[u8]>) -> bool {
         let Some(id) = self.link.attached() else {
             return false;
@@ -307,13 +310,16 @@ impl Producer {
                 outcome: None,
             })
         });
-        let (start, mut is_progress) = (cx.engine().output_len(), false);
+
+        let start = cx.engine().output_len();
+        let mut is_progress = false;
         while self.has_unwritten() && cx.engine().output_len() - start < TURN_BYTES {
             if self.queue[self.cursor].ticket.is_none() {
                 self.cursor += 1;
                 continue;
             }
-            // Resending is no progress, or a broker that stalls after each reconnect would never time out.
+            // Resending is no progress, or a broker that stalls after each reconnect would never
+            // time out.
             is_progress |= self.cursor == 0 && !self.queue[0].was_sent;
             match self.write(cx, id, state.as_ref()) {
                 Ok(true) => self.on_written(cx),
@@ -321,13 +327,16 @@ impl Producer {
                 Err(misuse) => self.refuse(cx, id, misuse),
             }
         }
+
         if !self.has_unwritten() && cx.engine().draining(id) {
             let _ = cx.engine().drained(id);
         }
+
         let written = cx.engine().output_len() - start;
         self.bytes_written += written as u64;
-        self.waiting_since_ms
-            .take_if(|_| is_progress && written > 0);
+        if is_progress && written > 0 {
+            self.waiting_since_ms = None;
+        }
         written > 0
     }
 
@@ -341,6 +350,7 @@ impl Producer {
         if self.remainder.is_some() {
             return self.write_remainder(cx, id);
         }
+
         let Outgoing {
             head,
             body,
@@ -348,6 +358,7 @@ impl Producer {
             has_duplicate_id,
             ..
         } = &self.queue[self.cursor].message;
+
         if self.is_numbered && cx.is_packhorse() && *has_duplicate_id != self.uses_duplicate_ids {
             // Reattach in the other mode once the earlier messages are confirmed.
             if self.cursor == 0 {
@@ -356,7 +367,9 @@ impl Producer {
             }
             return Ok(false);
         }
-        let (engine, size) = (cx.engine(), head.len() + body.len());
+
+        let engine = cx.engine();
+        let size = head.len() + body.len();
         if engine
             .peer_max_message_size(id)
             .is_some_and(|max| max > 0 && size as u64 > max)
@@ -366,6 +379,7 @@ impl Producer {
         if !engine.sendable(id) {
             return Ok(false);
         }
+
         let number = self.first_number + self.cursor as u64;
         self.unused_number = self.unused_number.max(number + 1);
         let tag = Tag {
@@ -373,7 +387,11 @@ impl Producer {
             lowest: self.first_number,
         }
         .bytes();
-        let tag = self.numbered_at.map(|_| &tag[..]);
+        let tag = if self.numbered_at.is_some() {
+            Some(&tag[..])
+        } else {
+            None
+        };
         let params = SendParams {
             token: number,
             tag,
@@ -381,6 +399,7 @@ impl Producer {
             state,
             ..SendParams::default()
         };
+
         if !is_streamed && size <= CHUNK_BYTES {
             match engine.send(id, &params, &[Piece::Copy(head), Piece::Share(body)]) {
                 // The session window is too small for all frames.
@@ -388,30 +407,35 @@ impl Producer {
                 result => return result.map(|_| true),
             }
         }
+
         engine.begin_delivery(id, &params)?;
         self.remainder = Some([Bytes::copy_from_slice(head), body.clone()]);
         self.write_remainder(cx, id)
     }
 
+    /// Writes the next chunk of a delivery that has begun. Returns whether the message is complete.
     fn write_remainder(&mut self, cx: &mut Context, id: LinkId) -> Result<bool, Misuse> {
-        let upload = self
-            .upload
-            .as_mut()
-            .filter(|_| self.queue[self.cursor].message.is_streamed);
+        let is_streamed = self.upload.is_some() && self.queue[self.cursor].message.is_streamed;
+        let upload = if is_streamed {
+            self.upload.as_mut()
+        } else {
+            None
+        };
         let is_complete = upload.as_ref().is_none_or(|upload| upload.is_complete);
-        let parts = self
+
+        // The unwritten parts are the head, the body, and the current chunk of an upload.
+        let mut parts = self
             .remainder
             .iter_mut()
             .flatten()
-            .chain(upload.map(|upload| &mut upload.chunk));
-        let (mut parts, mut empty) = (parts.filter(|part| !part.is_empty()), Bytes::new());
+            .chain(upload.map(|upload| &mut upload.chunk))
+            .filter(|part| !part.is_empty());
+        let mut empty = Bytes::new();
         let part = parts.next().unwrap_or(&mut empty);
         let is_last = is_complete && part.len() <= CHUNK_BYTES && parts.next().is_none();
-        let sent = cx.engine().send_chunk(
-            id,
-            Piece::Share(&part.slice(..part.len().min(CHUNK_BYTES))),
-            is_last,
-        )?;
+
+        let chunk = part.slice(..part.len().min(CHUNK_BYTES));
+        let sent = cx.engine().send_chunk(id, Piece::Share(&chunk), is_last)?;
         part.advance(sent.consumed);
         if sent.consumed > 0 {
             self.link.wake(cx);
@@ -426,6 +450,7 @@ impl Producer {
             self.upload = None;
             self.link.wake(cx);
         }
+
         self.remainder = None;
         self.cursor += 1;
         if self.options.at_most_once {
@@ -433,6 +458,7 @@ impl Producer {
         }
     }
 
+    /// Fails the message at the cursor, which the engine has refused.
     #[cold]
     fn refuse(&mut self, cx: &mut Context, id: LinkId, misuse: Misuse) {
         let Entry { cost, message, .. } = &self.queue[self.cursor];
@@ -462,6 +488,8 @@ impl Producer {
         }
     }
 
+    /// Reports the result of the send at `index`, and removes the finished sends at the front of
+    /// the queue.
     fn finish(&mut self, cx: &mut Context, index: usize, result: Result<Reply, Error>) {
         let Some(ticket) = self
             .queue
@@ -470,11 +498,14 @@ impl Producer {
         else {
             return;
         };
+
         if index == self.cursor
-            && let (Some(_), Some(id)) = (self.remainder.take(), self.link.attached())
+            && self.remainder.take().is_some()
+            && let Some(id) = self.link.attached()
         {
             let _ = cx.engine().abort_delivery(id);
         }
+
         let is_flagged = self.queue[index].is_flagged;
         let result = result.map_err(|error| {
             if is_flagged {
@@ -487,6 +518,7 @@ impl Producer {
             self.failure.get_or_insert_with(|| error.clone());
         }
         cx.notices.push_back(Notice::Done(ticket, result));
+
         self.upload.take_if(|upload| upload.ticket == ticket);
         while let Some(entry) = self.queue.pop_front_if(|entry| entry.ticket.is_none()) {
             self.buffered_bytes -= entry.cost;
@@ -506,15 +538,12 @@ impl Producer {
     }
 
     fn fail_entry(&mut self, cx: &mut Context, index: usize, error: &Error) {
-        self.finish(
-            cx,
-            index,
-            Err(if self.queue[index].was_sent {
-                error.in_doubt("send")
-            } else {
-                error.clone()
-            }),
-        );
+        let error = if self.queue[index].was_sent {
+            error.in_doubt("send")
+        } else {
+            error.clone()
+        };
+        self.finish(cx, index, Err(error));
     }
 
     pub(super) fn fail_pending(&mut self, cx: &mut Context, error: &Error) {
@@ -529,7 +558,11 @@ impl Producer {
     }
 
     pub(super) fn on_disconnect(&mut self, cx: &mut Context, cause: &Error) {
-        (self.link.state, self.cursor, self.remainder) = (LinkState::Detached, 0, None);
+        self.link.state = LinkState::Detached;
+        self.cursor = 0;
+        self.remainder = None;
+
+        // A streamed message cannot be resent.
         while let Some(index) = self
             .queue
             .iter()
@@ -539,30 +572,36 @@ impl Producer {
         }
     }
 
-    /// Applies the send timeout and proceeds with closing. Returns whether the producer can be removed.
+    /// Applies the send timeout and proceeds with closing. Returns whether the producer can be
+    /// removed.
     pub(super) fn advance(&mut self, cx: &mut Context) -> bool {
         let awaits_source = self
             .upload
             .as_ref()
             .is_some_and(|upload| upload.chunk.is_empty() && !upload.is_complete);
-        let timeout = self.options.send_timeout;
         if self.is_idle() || awaits_source {
             self.waiting_since_ms = None;
-        } else if cx.now_ms - *self.waiting_since_ms.get_or_insert(cx.now_ms) >= millis(timeout) {
-            let text = format!(
-                "the broker has neither granted credit nor confirmed a message for {} within {timeout:?}",
-                self.address
-            );
-            self.fail_pending(cx, &Error::new(ErrorKind::Timeout, text));
+        } else {
+            let timeout = self.options.send_timeout;
+            let since_ms = *self.waiting_since_ms.get_or_insert(cx.now_ms);
+            if cx.now_ms - since_ms >= millis(timeout) {
+                let text = format!(
+                    "the broker has neither granted credit nor confirmed a message for {} within {timeout:?}",
+                    self.address
+                );
+                self.fail_pending(cx, &Error::new(ErrorKind::Timeout, text));
+            }
         }
+
         if !self.link.is_closing() || !self.is_idle() {
             return false;
         }
         self.link.detach(cx, true);
-        if self.link.state == LinkState::Detached {
+        let is_detached = self.link.state == LinkState::Detached;
+        if is_detached {
             self.link.finish_close(cx);
         }
-        self.link.state == LinkState::Detached
+        is_detached
     }
 }
 
@@ -587,12 +626,15 @@ pub(super) fn send_result(state: Option<&DeliveryState<'_>>) -> Result<Reply, Er
 
 /// Returns `head` with the annotation [`POSSIBLE_DUPLICATE`].
 fn flag_duplicate(head: &[u8]) -> Option<Vec<u8>> {
-    let (limits, mut flag) = (Limits::default(), Vec::new());
+    let limits = Limits::default();
     let view = MessageView::parse_prefix(head, None, &limits).ok()??;
+
+    let mut flag = Vec::new();
     ValueWriter::map(&mut flag, |map| {
         codec::put_symbol(map.next(), POSSIBLE_DUPLICATE);
         codec::put_boolean(map.next(), true);
     });
+
     let mut flagged = head[..view.layout().content_start()].to_vec();
     merge_annotations(
         &mut flagged,

@@ -1,7 +1,7 @@
 //! Returning a session's deliveries to the broker, so that they come again in their original order.
 //!
-//! With the extension this is one request (`docs/formats/amqp-rollback.md`). Without it, the links are drained, the
-//! unseen deliveries released, and the seen ones rolled back or settled as failed.
+//! With the extension this is one request (`docs/formats/amqp-rollback.md`). Without it, the links
+//! are drained, the unseen deliveries released, and the seen ones rolled back or settled as failed.
 
 use super::consumer::Consumer;
 use super::context::Context;
@@ -23,6 +23,17 @@ pub(super) enum Rewind {
     Discharging,
 }
 
+impl Work {
+    /// Returns the txn-id if the broker holds work under it.
+    fn staged_id(&self) -> Option<&[u8]> {
+        if self.is_staged {
+            self.id.as_deref()
+        } else {
+            None
+        }
+    }
+}
+
 impl Session {
     /// Starts to roll back. The first operation then ends with `result`.
     pub(super) fn begin_rewind(&mut self, cx: &mut Context, result: Result<Reply, Error>) {
@@ -38,14 +49,15 @@ impl Session {
             ErrorKind::TransactionRolledBack,
             "the transaction was rolled back",
         ));
-        self.producers
-            .values_mut()
-            .for_each(|producer| producer.abandon(cx, &rolled_back));
-        self.consumers
-            .values_mut()
-            .for_each(|consumer| consumer.unsettled.forget_outcomes());
+        for producer in self.producers.values_mut() {
+            producer.abandon(cx, &rolled_back);
+        }
+        for consumer in self.consumers.values_mut() {
+            consumer.unsettled.forget_outcomes();
+        }
     }
 
+    /// Returns the consumers whose deliveries a rollback returns.
     fn participants(&mut self) -> impl Iterator<Item = &mut Consumer> {
         self.consumers
             .values_mut()
@@ -56,6 +68,7 @@ impl Session {
         if !matches!(self.stage, Stage::Rewinding(Rewind::Preparing, _)) {
             return;
         }
+
         // An attach in flight names the old epoch, and the broker would forget a confirm in flight.
         let mut must_wait = false;
         for consumer in self.consumers.values_mut() {
@@ -66,6 +79,7 @@ impl Session {
         if must_wait {
             return;
         }
+
         let has_extension = self.coordinator.link.error.is_none()
             && (1..=MAX_CONSUMERS).contains(&self.participants().count())
             && self.participants().all(|consumer| consumer.is_enrolled());
@@ -74,52 +88,63 @@ impl Session {
         } else {
             self.rewind_by_standard(cx)
         };
-        if let (Some(sent), Stage::Rewinding(step, _)) = (sent, &mut self.stage) {
+
+        if let Some(sent) = sent
+            && let Stage::Rewinding(step, _) = &mut self.stage
+        {
             *step = sent;
             // A transaction without work at the broker is kept for the next round.
+            let id = if self.work.is_staged {
+                None
+            } else {
+                self.work.id.take()
+            };
             self.work = Work {
-                id: self.work.id.take().filter(|_| !self.work.is_staged),
+                id,
                 ..Work::default()
             };
         }
     }
 
+    /// Sends the extension's rollback request. Returns `None` if it must be tried again later.
     fn request_rollback(&mut self, cx: &mut Context) -> Option<Rewind> {
         let resumes = self.closing.is_none();
         let consumers = self
             .participants()
             .map(|consumer| consumer.position(resumes))
             .collect();
-        let txn_id = self.work.id.as_deref().filter(|_| self.work.is_staged);
+        let txn_id = self.work.staged_id();
         let request = Rollback {
             epoch: self.epoch,
             consumers,
             txn_id,
         };
-        if !self
+        let is_sent = self
             .coordinator
-            .send(cx, Purpose::Operation, |out| request.encode(out))
-        {
+            .send(cx, Purpose::Operation, |out| request.encode(out));
+        if !is_sent {
             return None;
         }
+
         let positions = request.consumers;
         self.epoch = self.epoch.wrapping_add(1);
-        self.participants()
-            .zip(&positions)
-            .for_each(|(consumer, position)| consumer.on_rollback_sent(cx, position));
+        for (consumer, position) in self.participants().zip(&positions) {
+            consumer.on_rollback_sent(cx, position);
+        }
         Some(Rewind::Requested(positions))
     }
 
+    /// Rolls back without the extension. Returns `None` if it must be called again, or has finished
+    /// without a request.
     fn rewind_by_standard(&mut self, cx: &mut Context) -> Option<Rewind> {
-        if self
-            .participants()
-            .map(|consumer| consumer.stop(cx))
-            .filter(|is_quiet| !is_quiet)
-            .count()
-            > 0
-        {
+        let mut all_quiet = true;
+        for consumer in self.participants() {
+            all_quiet &= consumer.stop(cx);
+        }
+        if !all_quiet {
             return None;
         }
+
         if self.mode != Mode::Xa {
             self.enlist(cx, 0);
         }
@@ -127,14 +152,20 @@ impl Session {
             consumer.settle_all(cx, &Outcome::RETRY);
             consumer.release_unwanted(cx);
         }
-        let Some(txn_id) = self.work.id.as_deref().filter(|_| self.work.is_staged) else {
+
+        let Some(txn_id) = self.work.staged_id() else {
             self.restart_consumers(cx);
             return None;
         };
         let request = Request::Discharge(Discharge { txn_id, fail: true });
-        self.coordinator
-            .send(cx, Purpose::Operation, |out| request.encode(out))
-            .then_some(Rewind::Discharging)
+        let is_sent = self
+            .coordinator
+            .send(cx, Purpose::Operation, |out| request.encode(out));
+        if is_sent {
+            Some(Rewind::Discharging)
+        } else {
+            None
+        }
     }
 
     pub(super) fn on_rewind_answer(&mut self, cx: &mut Context, state: Option<&DeliveryState<'_>>) {
@@ -150,9 +181,10 @@ impl Session {
         let Some(result) = result else {
             return self.fail(cx, &refusal(&crate::response(state)));
         };
+
         for (position, count) in positions.iter().zip(result.delivery_counts) {
-            if let (Some(consumer), Some(count)) =
-                (self.consumers.get_mut(&position.consumer), count)
+            if let Some(consumer) = self.consumers.get_mut(&position.consumer)
+                && let Some(count) = count
             {
                 consumer.on_rollback_answered(cx, id, count);
             }
@@ -161,8 +193,9 @@ impl Session {
     }
 
     fn restart_consumers(&mut self, cx: &mut Context) {
-        self.participants()
-            .for_each(|consumer| consumer.restart(cx, &Error::stale()));
+        for consumer in self.participants() {
+            consumer.restart(cx, &Error::stale());
+        }
         self.finish_rewind(cx);
     }
 

@@ -1,4 +1,5 @@
-//! A session: its links, the work of its current transaction, and what a lost connection does to them.
+//! A session: its links, the work of its current transaction, and what a lost connection does to
+//! them.
 
 use super::consumer::Consumer;
 use super::context::{Context, RequestId};
@@ -6,17 +7,22 @@ use super::coordinator::Coordinator;
 use super::link::{Link, LinkState};
 use super::operations::{Operation, Stage};
 use super::producer::Producer;
-use super::{AckMode, DeliveryKey, Error, ErrorKind, LinkKey, Outcome, Reply, SessionKey, Xid};
+use super::{
+    AckMode, COORDINATOR_LINK, DeliveryKey, Error, ErrorKind, LinkKey, Outcome, Reply, SessionKey,
+    Xid,
+};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Included, Unbounded};
 use packhorse_amqp10::codec::Attach;
 use packhorse_amqp10::engine::{LinkId, SessionId, TransferEvent};
 
-/// The incoming window in frames. A session starts with the small one and keeps it while a consumer streams bodies.
+/// The incoming window in frames. A session starts with the small one and keeps it while a consumer
+/// streams bodies.
 pub(super) const SMALL_WINDOW: u32 = 64;
 const LARGE_WINDOW: u32 = 2048;
-/// Unsettled deliveries of one consumer that make it enlist them before the commit, because brokers limit them.
+/// Unsettled deliveries of one consumer that make it enlist them before the commit, because brokers
+/// limit them.
 const ENLIST_ABOVE: usize = 4096;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -42,8 +48,8 @@ pub(super) enum Channel {
 
 /// The current transaction, or the current association with an XA branch.
 ///
-/// Received messages are enlisted only at its end. Until then the broker sees them as plain unsettled deliveries, so a
-/// crash of the client charges an attempt to the oldest one alone.
+/// Received messages are enlisted only at its end. Until then the broker sees them as plain
+/// unsettled deliveries, so a crash of the client charges an attempt to the oldest one alone.
 #[derive(Default)]
 pub(super) struct Work {
     /// The txn-id, once the broker has assigned one on this connection.
@@ -64,10 +70,12 @@ pub(super) struct Session {
     pub(super) consumers: BTreeMap<u32, Consumer>,
     pub(super) coordinator: Coordinator,
     pub(super) work: Work,
-    /// Commits, rollbacks and the like, which run one at a time. Sends and receives wait until there is none.
+    /// Commits, rollbacks and the like, which run one at a time. Sends and receives wait until
+    /// there is none.
     pub(super) operations: VecDeque<Operation>,
     /// The progress of the first operation.
     pub(super) stage: Stage,
+    /// The epoch of the rollback extension. Each rollback request starts the next one.
     pub(super) epoch: u32,
     /// Rises whenever deliveries become stale, to judge those whose consumer is gone.
     pub(super) generation: u64,
@@ -75,9 +83,11 @@ pub(super) struct Session {
     pub(super) commit_error: Option<Error>,
     /// `Some` once the application has closed the session.
     pub(super) closing: Option<Vec<RequestId>>,
-    /// Outcomes were sent on this connection, and only the broker's reply to a close will show that they are durable.
+    /// Outcomes were sent on this connection, and only the broker's reply to a close will show that
+    /// they are durable.
     pub(super) has_unconfirmed_acks: bool,
-    /// What a close reports, because the connection was lost with such outcomes and has not been restored.
+    /// What a close reports, because the connection was lost with such outcomes and has not been
+    /// restored.
     pub(super) close_error: Option<Error>,
     /// Why the session has ended for good.
     error: Option<Error>,
@@ -91,7 +101,7 @@ impl Session {
     pub(super) fn new(cx: &Context, key: SessionKey, mode: Mode, opening: RequestId) -> Session {
         let last_link = LinkKey {
             session: key,
-            number: 0,
+            number: COORDINATOR_LINK,
         };
         Session {
             mode,
@@ -129,21 +139,18 @@ impl Session {
     /// Fails if the application can no longer use the session.
     pub(super) fn check(&self) -> Result<(), Error> {
         if self.closing.is_some() {
-            Err(Error::closed("session"))
-        } else {
-            self.error.clone().map_or(Ok(()), Err)
+            return Err(Error::closed("session"));
+        }
+        match &self.error {
+            Some(error) => Err(error.clone()),
+            None => Ok(()),
         }
     }
 
     pub(super) fn is_restored(&self) -> bool {
-        !self
-            .producers
-            .values()
-            .any(|producer| producer.link.awaits_restore())
-            && !self
-                .consumers
-                .values()
-                .any(|consumer| consumer.link.awaits_restore())
+        let producers = self.producers.values().map(|producer| &producer.link);
+        let consumers = self.consumers.values().map(|consumer| &consumer.link);
+        !producers.chain(consumers).any(Link::awaits_restore)
     }
 
     /// Returns whether a message may be sent or received now.
@@ -164,6 +171,7 @@ impl Session {
         }
         self.advance_producers(cx);
         self.advance_operations(cx);
+
         if let Channel::Begun(id) = self.channel {
             self.prepare_transaction(cx);
             if !self.stage.is_rewinding() {
@@ -171,27 +179,31 @@ impl Session {
             }
             self.update_window(cx, id);
         }
+
         if let Some(error) = &self.close_error {
-            for consumer in self
-                .consumers
-                .values_mut()
-                .filter(|consumer| consumer.terminus.acquires())
-            {
-                consumer.link.fail_close(cx, error);
+            for consumer in self.consumers.values_mut() {
+                if consumer.terminus.acquires() {
+                    consumer.link.fail_close(cx, error);
+                }
             }
         }
         self.consumers
             .retain(|_, consumer| !consumer.finish_if_closed(cx));
+
         let is_closed =
             self.closing.is_some() && self.error.is_some() && self.channel == Channel::None;
         if is_closed {
             let result = self.close_error.clone().map_or(Ok(Reply::Done), Err);
             cx.finish_all(self.closing.take().into_iter().flatten(), &result);
-            self.links().for_each(|link| link.finish_close(cx));
+            for link in self.links() {
+                link.finish_close(cx);
+            }
         }
         is_closed
     }
 
+    /// Begins the AMQP session and attaches the coordinator and the producers, as far as they are
+    /// missing.
     fn establish(&mut self, cx: &mut Context) {
         if self.channel == Channel::None {
             if self.closing.is_none() {
@@ -203,6 +215,7 @@ impl Session {
                 Err(misuse) => self.fail(cx, &Error::misuse(misuse)),
             }
         }
+
         let Channel::Begun(id) = self.channel else {
             return;
         };
@@ -210,62 +223,64 @@ impl Session {
             return self.on_coordinator_lost(cx, &error);
         }
         self.prepare_transaction(cx);
-        for producer in self
-            .producers
-            .values_mut()
-            .filter(|producer| producer.link.needs_attach())
-        {
-            if !producer.link.is_closing() || !producer.is_idle() {
+
+        for producer in self.producers.values_mut() {
+            // A closed producer still attaches to complete its pending sends.
+            if producer.link.needs_attach() && (!producer.link.is_closing() || !producer.is_idle())
+            {
                 producer.attach(cx, id);
             }
         }
+
         let is_open = match self.mode {
             Mode::Local(AckMode::Transacted) => self.work.id.is_some(),
             Mode::Xa => self.coordinator.link.attached().is_some(),
             Mode::Local(_) => true,
         };
-        cx.finish_all(self.opening.take_if(|_| is_open), &Ok(Reply::Done));
+        if is_open {
+            cx.finish_all(self.opening.take(), &Ok(Reply::Done));
+        }
     }
 
     fn advance_producers(&mut self, cx: &mut Context) {
         if cx.may_transmit && (self.work.id.is_some() || !self.mode.is_transactional()) {
-            for turn in [
-                (Excluded(self.last_producer), Unbounded),
-                (Unbounded, Included(self.last_producer)),
-            ] {
-                for (number, producer) in self.producers.range_mut(turn) {
+            // Round robin: first the producers after the one that wrote last, then the others.
+            let later = (Excluded(self.last_producer), Unbounded);
+            let earlier = (Unbounded, Included(self.last_producer));
+            for range in [later, earlier] {
+                for (number, producer) in self.producers.range_mut(range) {
                     if producer.transmit(cx, self.work.id.as_deref()) {
-                        (self.last_producer, self.work.is_staged) =
-                            (*number, self.work.id.is_some());
+                        self.last_producer = *number;
+                        self.work.is_staged = self.work.id.is_some();
                     }
                 }
             }
         }
+
         self.producers.retain(|_, producer| {
             let is_closed = producer.advance(cx);
-            if let Some(failure) = producer.failure.take().filter(|_| self.work.is_dirty) {
+            if let Some(failure) = producer.failure.take()
+                && self.work.is_dirty
+            {
                 self.work.failure.get_or_insert(failure);
             }
             !is_closed
         });
-        // A broker can detect a deadlock between full queues only if it knows what the transaction has consumed.
-        if self
-            .producers
-            .values()
-            .any(|producer| producer.is_stalled(cx.now_ms))
-        {
+
+        // A broker can detect a deadlock between full queues only if it knows what the transaction
+        // has consumed.
+        let is_stalled = |producer: &Producer| producer.is_stalled(cx.now_ms);
+        let holds_too_many = |consumer: &Consumer| consumer.unsettled.len() > ENLIST_ABOVE;
+        if self.producers.values().any(is_stalled) {
             self.enlist(cx, 0);
-        } else if self
-            .consumers
-            .values()
-            .any(|consumer| consumer.unsettled.len() > ENLIST_ABOVE)
-        {
+        } else if self.consumers.values().any(holds_too_many) {
             self.enlist(cx, 1);
         }
     }
 
     fn advance_consumers(&mut self, cx: &mut Context, id: SessionId) {
-        // A closed consumer keeps its link's name while it holds seen messages, which a transaction can take over.
+        // A closed consumer keeps its link's name while it holds seen messages, which a transaction
+        // can take over.
         let is_wanted = |name: &str| {
             self.consumers
                 .values()
@@ -278,6 +293,7 @@ impl Session {
         {
             self.enlist(cx, 0);
         }
+
         let mut names_in_use = Vec::new();
         for consumer in self.consumers.values_mut() {
             let link = &consumer.link;
@@ -288,6 +304,7 @@ impl Session {
             {
                 consumer.attach(cx, id, self.epoch);
             }
+
             consumer.advance(cx, self.stage.is_at_broker());
             if consumer.is_lingering()
                 && (self.mode.is_transactional() || consumer.unsettled.len() == 0)
@@ -297,36 +314,39 @@ impl Session {
         }
     }
 
+    /// Sets the session's incoming window to the smallest that one of its consumers needs.
     fn update_window(&self, cx: &mut Context, id: SessionId) {
-        let window = |consumer: &Consumer| match consumer.terminus.options.stream_above {
-            _ if consumer.needs_pause() => 0,
-            Some(_) => SMALL_WINDOW,
-            None => LARGE_WINDOW,
+        let window = |consumer: &Consumer| {
+            if consumer.needs_pause() {
+                0
+            } else if consumer.terminus.options.stream_above.is_some() {
+                SMALL_WINDOW
+            } else {
+                LARGE_WINDOW
+            }
         };
-        cx.engine().set_incoming_window(
-            id,
-            self.consumers
-                .values()
-                .map(window)
-                .min()
-                .unwrap_or(SMALL_WINDOW),
-        );
+        let smallest = self.consumers.values().map(window).min();
+        cx.engine()
+            .set_incoming_window(id, smallest.unwrap_or(SMALL_WINDOW));
     }
 
-    /// Settles the seen deliveries in the transaction, except each consumer's newest `keep` and an incomplete one.
+    /// Settles the seen deliveries in the transaction, except each consumer's newest `keep` and an
+    /// incomplete one.
     pub(super) fn enlist(&mut self, cx: &mut Context, keep: usize) {
         let Some(txn_id) = &self.work.id else { return };
-        for consumer in self
-            .consumers
-            .values_mut()
-            .filter(|consumer| consumer.terminus.acquires())
-        {
+        for consumer in self.consumers.values_mut() {
+            if !consumer.terminus.acquires() {
+                continue;
+            }
+
             let incomplete = consumer
                 .inbox
                 .arriving()
                 .and_then(|serial| consumer.unsettled.find(serial));
             let count = incomplete.unwrap_or(consumer.unsettled.len().saturating_sub(keep));
-            if let Some(link) = consumer.link.attached().filter(|_| count > 0) {
+            if count > 0
+                && let Some(link) = consumer.link.attached()
+            {
                 consumer.unsettled.enlist(cx, link, txn_id, count);
                 self.work.is_staged = true;
             }
@@ -348,21 +368,26 @@ impl Session {
                 Err(Error::stale())
             };
         };
+
         if consumer.is_stale(key.serial)
             || self.stage.is_rewinding() && consumer.terminus.acquires()
         {
             return Err(Error::stale());
         }
+
         let acquires = consumer.terminus.acquires();
         let is_cumulative =
             acquires && self.mode == Mode::Local(AckMode::Client) && outcome == Outcome::Accept;
         let is_new = consumer.unsettled.decide(key.serial, outcome, confirm);
         let is_unconfirmed = is_cumulative || is_new && confirm.is_none();
-        self.has_unconfirmed_acks |= is_unconfirmed && acquires && !self.mode.is_transactional();
+        if is_unconfirmed && acquires && !self.mode.is_transactional() {
+            self.has_unconfirmed_acks = true;
+        }
+
         if is_cumulative {
-            self.consumers
-                .values_mut()
-                .for_each(|consumer| consumer.settle_all(cx, &Outcome::Accept));
+            for consumer in self.consumers.values_mut() {
+                consumer.settle_all(cx, &Outcome::Accept);
+            }
         } else if !acquires || !self.mode.is_transactional() {
             consumer.send_outcome(cx, key.serial);
         }
@@ -374,11 +399,11 @@ impl Session {
             .producers
             .values_mut()
             .map(|producer| &mut producer.link);
-        producers.chain(
-            self.consumers
-                .values_mut()
-                .map(|consumer| &mut consumer.link),
-        )
+        let consumers = self
+            .consumers
+            .values_mut()
+            .map(|consumer| &mut consumer.link);
+        producers.chain(consumers)
     }
 
     pub(super) fn on_attached(
@@ -392,7 +417,7 @@ impl Session {
             producer.on_attached(cx, id, reply);
         } else if let Some(consumer) = self.consumers.get_mut(&number) {
             consumer.on_attached(cx, id, reply);
-        } else if number == 0 {
+        } else if number == COORDINATOR_LINK {
             self.on_coordinator_attached(cx, id, reply);
         }
     }
@@ -402,13 +427,11 @@ impl Session {
             if producer.link.on_detached() {
                 producer.fail(cx, error);
             }
-        } else if self
-            .consumers
-            .get_mut(&number)
-            .is_some_and(|consumer| consumer.link.on_detached())
+        } else if let Some(consumer) = self.consumers.get_mut(&number)
+            && consumer.link.on_detached()
         {
             self.fail_consumer(cx, number, error);
-        } else if number == 0 && self.coordinator.link.on_detached() {
+        } else if number == COORDINATOR_LINK && self.coordinator.link.on_detached() {
             self.on_coordinator_lost(cx, error);
         }
     }
@@ -417,10 +440,14 @@ impl Session {
         let Some(consumer) = self.consumers.get_mut(&number) else {
             return;
         };
-        let completed = consumer.inbox.arriving().filter(|_| frame.last);
+        let arriving = consumer.inbox.arriving();
         if let Err(error) = consumer.on_transfer(cx, frame, self.epoch) {
             self.fail_consumer(cx, number, &error);
-        } else if let Some(serial) = completed.filter(|_| !self.mode.is_transactional()) {
+        } else if frame.last
+            && !self.mode.is_transactional()
+            && let Some(serial) = arriving
+        {
+            // The application may have settled a streamed message before its last frame.
             consumer.send_outcome(cx, serial);
         }
     }
@@ -443,13 +470,17 @@ impl Session {
         }
         self.coordinator.on_disconnect();
         self.generation += 1;
+
+        // The old connection may still hold the transaction, which can no longer commit.
         if self.work.is_dirty && self.coordinator.fence.is_none() {
             self.coordinator.fence = self.coordinator.next_token(cx);
         }
         if self.work.is_dirty || self.work.branch.is_some() {
             self.work.failure.get_or_insert_with(|| cause.clone());
         }
-        (self.work.id, self.work.is_staged) = (None, false);
+        self.work.id = None;
+        self.work.is_staged = false;
+
         for producer in self.producers.values_mut() {
             // Only the commit reports the loss, so that applications have one place to handle it.
             if self.mode.is_transactional() && cx.config.reconnects {
@@ -457,31 +488,35 @@ impl Session {
             }
             producer.on_disconnect(cx, cause);
         }
-        self.consumers
-            .values_mut()
-            .for_each(|consumer| consumer.on_disconnect(cx, cause));
+        for consumer in self.consumers.values_mut() {
+            consumer.on_disconnect(cx, cause);
+        }
         self.interrupt_operation(cx, cause);
     }
 
     /// Ends the session for good, and fails everything that waits for it.
     pub(super) fn fail(&mut self, cx: &mut Context, error: &Error) {
         if let Channel::Beginning(id) | Channel::Begun(id) = self.channel {
-            self.channel = cx
-                .engine()
-                .end(id, None)
-                .map_or(Channel::None, |()| Channel::Ending);
+            self.channel = match cx.engine().end(id, None) {
+                Ok(()) => Channel::Ending,
+                Err(_) => Channel::None,
+            };
         }
+
+        // The first error stays the session's error.
         let error = &self.error.get_or_insert_with(|| error.clone()).clone();
         cx.finish_all(self.opening.take(), &Err(error.clone()));
         self.coordinator.on_disconnect();
-        self.links()
-            .for_each(|link| link.state = LinkState::Detached);
-        self.producers
-            .values_mut()
-            .for_each(|producer| producer.fail(cx, error));
-        self.consumers
-            .values_mut()
-            .for_each(|consumer| consumer.fail(cx, error));
+
+        for link in self.links() {
+            link.state = LinkState::Detached;
+        }
+        for producer in self.producers.values_mut() {
+            producer.fail(cx, error);
+        }
+        for consumer in self.consumers.values_mut() {
+            consumer.fail(cx, error);
+        }
         self.fail_operations(cx, error);
     }
 }

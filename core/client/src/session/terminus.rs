@@ -1,4 +1,5 @@
-//! A consumer's `attach`, which follows the AMQP JMS mapping, and the check that the broker has honored it.
+//! A consumer's `attach`, which follows the AMQP JMS mapping, and the check that the broker has
+//! honored it.
 
 use super::context::Context;
 use super::link::Link;
@@ -30,7 +31,8 @@ pub enum Origin {
     Browse(Address),
     /// Takes messages from a new queue that the broker names, and deletes with the link.
     Temporary,
-    /// Looks up the durable subscription with this name. Closing the consumer deletes the subscription.
+    /// Looks up the durable subscription with this name. Closing the consumer deletes the
+    /// subscription.
     Unsubscribe(String),
 }
 
@@ -51,24 +53,31 @@ impl Terminus {
             .is_some_and(|subscription| subscription.durable)
     }
 
-    /// Returns whether deliveries stay at the broker until they are settled, so that a rollback affects them.
+    /// Returns whether deliveries stay at the broker until they are settled, so that a rollback
+    /// affects them.
     pub(super) fn acquires(&self) -> bool {
         !self.browses() && !self.options.at_most_once
     }
 
     /// Refuses what the broker would ignore without saying so in its reply.
     pub(super) fn check_support(&self, cx: &Context) -> Result<(), Error> {
-        match (&self.origin, &self.options.subscription) {
-            (_, Some(Subscription { shared: true, .. }))
-                if !cx.broker.offers(SHARED_SUBSCRIPTIONS) =>
-            {
-                Err(unsupported("shared subscriptions"))
-            }
-            _ if self.options.exclusive && !cx.is_packhorse() => {
-                Err(unsupported("exclusive consumers"))
-            }
-            _ if !echoes_termini(cx) => Ok(()),
-            _ if self.options.selector.is_some() => Err(unsupported("selectors")),
+        let subscription = &self.options.subscription;
+        let is_shared = matches!(subscription, Some(Subscription { shared: true, .. }));
+        if is_shared && !cx.broker.offers(SHARED_SUBSCRIPTIONS) {
+            return Err(unsupported("shared subscriptions"));
+        }
+        if self.options.exclusive && !cx.is_packhorse() {
+            return Err(unsupported("exclusive consumers"));
+        }
+
+        // For other brokers, `verify` finds the rest in the reply.
+        if !echoes_termini(cx) {
+            return Ok(());
+        }
+        if self.options.selector.is_some() {
+            return Err(unsupported("selectors"));
+        }
+        match (&self.origin, subscription) {
             (Origin::Unsubscribe(_), _) | (_, Some(_)) => Err(unsupported("subscriptions")),
             (Origin::Browse(_), _) => Err(unsupported("browsing")),
             (Origin::Consume(address), _) => check_address(cx, address),
@@ -76,10 +85,12 @@ impl Terminus {
         }
     }
 
-    /// Returns the link name that the options call for. A broker takes the part before `|` as the subscription.
+    /// Returns the link name that the options call for. A broker takes the part before `|` as the
+    /// subscription.
     pub(super) fn link_name(&self, cx: &Context, key: LinkKey) -> Result<Option<String>, Error> {
         let invalid = |text| Err(Error::new(ErrorKind::InvalidArgument, text));
         let is_global = cx.config.client_id.is_none();
+
         match (&self.origin, &self.options.subscription) {
             (Origin::Unsubscribe(name), _) | (_, Some(Subscription { name, .. }))
                 if name.is_empty() || name.contains('|') =>
@@ -88,11 +99,8 @@ impl Terminus {
                     "a subscription name must not be empty or contain |, got {name:?}"
                 ))
             }
-            (Origin::Unsubscribe(name), _) => Ok(Some(if is_global {
-                format!("{name}|global")
-            } else {
-                name.clone()
-            })),
+            (Origin::Unsubscribe(name), _) if is_global => Ok(Some(format!("{name}|global"))),
+            (Origin::Unsubscribe(name), _) => Ok(Some(name.clone())),
             (
                 _,
                 Some(Subscription {
@@ -123,21 +131,32 @@ impl Terminus {
                 put_string(value, selector);
             });
         }
-        let properties =
-            self.properties((self.acquires() && cx.is_packhorse()).then_some(enrollment));
-        let (is_global, limits) = (cx.config.client_id.is_none(), Limits::default());
+
+        let uses_rollback_extension = self.acquires() && cx.is_packhorse();
+        let enrollment = if uses_rollback_extension {
+            Some(enrollment)
+        } else {
+            None
+        };
+        let properties = self.properties(enrollment);
+
+        let is_global = cx.config.client_id.is_none();
+        let limits = Limits::default();
         let source = self.source(is_global, Map::from_encoded(&filter, &limits).ok());
+        // An unsubscribe has no source that could carry these capabilities.
+        let desired: &[&str] = if source.is_none() && is_global {
+            &["shared", "global"]
+        } else {
+            &[]
+        };
+
         let attach = Attach {
             name: &link.name,
             role: Role::Receiver,
             snd_settle_mode: settle_mode(self.options.at_most_once),
             source,
             target: Some(Target::default().into()),
-            desired_capabilities: Symbols::from_slice(if source.is_none() && is_global {
-                &["shared", "global"]
-            } else {
-                &[]
-            }),
+            desired_capabilities: Symbols::from_slice(desired),
             properties: Map::from_encoded(&properties, &limits).ok(),
             ..Attach::default()
         };
@@ -146,18 +165,18 @@ impl Terminus {
 
     /// Returns the encoded link properties, or nothing if there are none.
     fn properties(&self, enrollment: Option<Enrollment>) -> Vec<u8> {
-        let (mut enrolled, mut all) = (Vec::new(), Vec::new());
+        let mut enrolled = Vec::new();
         if let Some(enrollment) = enrollment {
             enrollment.encode(&mut enrolled);
         }
         if self.options.priority == 0 && !self.options.exclusive {
             return enrolled;
         }
+
+        let mut all = Vec::new();
         ValueWriter::map(&mut all, |map| {
-            for (key, value) in Map::from_encoded(&enrolled, &Limits::default())
-                .unwrap_or_default()
-                .iter()
-            {
+            let enrolled = Map::from_encoded(&enrolled, &Limits::default()).unwrap_or_default();
+            for (key, value) in enrolled.iter() {
                 put_value(map.next(), &key);
                 put_value(map.next(), &value);
             }
@@ -179,10 +198,12 @@ impl Terminus {
             outcomes: OUTCOMES,
             ..Source::default()
         };
+
         match &self.origin {
             Origin::Unsubscribe(_) => return None,
             Origin::Temporary => {
-                (source.dynamic, source.capabilities) = (true, Symbols::one("temporary-queue"))
+                source.dynamic = true;
+                source.capabilities = Symbols::one("temporary-queue");
             }
             Origin::Consume(address) | Origin::Browse(address) => {
                 source.address = Some(&address.name);
@@ -198,24 +219,21 @@ impl Terminus {
                 };
             }
         }
+
         if self.is_durable() {
-            (source.durable, source.expiry_policy) = (
-                TerminusDurability::UnsettledState,
-                TerminusExpiryPolicy::Never,
-            );
+            source.durable = TerminusDurability::UnsettledState;
+            source.expiry_policy = TerminusExpiryPolicy::Never;
         }
-        source.distribution_mode = (self.browses() || self.is_durable()).then_some("copy");
+        if self.browses() || self.is_durable() {
+            source.distribution_mode = Some("copy");
+        }
         Some(source)
     }
 
     /// Checks the source in the broker's reply, which omits what the broker ignores.
     pub(super) fn verify(&self, source: &Source<'_>) -> Result<(), Error> {
-        if self.options.selector.is_some()
-            && source
-                .filter
-                .and_then(|filter| filter.get(SELECTOR_KEY))
-                .is_none()
-        {
+        let selector = || source.filter?.get(SELECTOR_KEY);
+        if self.options.selector.is_some() && selector().is_none() {
             Err(unsupported("selectors"))
         } else if self.browses() && source.distribution_mode != Some("copy") {
             Err(unsupported("browsing"))

@@ -112,15 +112,18 @@ impl Unsettled {
         outcome: Outcome,
         confirm: Option<RequestId>,
     ) -> bool {
-        let Some(index) = self
-            .find(serial)
-            .filter(|index| self.seen[*index].outcome.is_none())
-        else {
+        let Some(index) = self.find(serial) else {
             return false;
         };
-        self.seen[index].outcome = Some(outcome);
-        self.confirms
-            .extend(confirm.map(|request| (self.seen[index].id, request)));
+        let seen = &mut self.seen[index];
+        if seen.outcome.is_some() {
+            return false;
+        }
+
+        seen.outcome = Some(outcome);
+        if let Some(request) = confirm {
+            self.confirms.insert(seen.id, request);
+        }
         true
     }
 
@@ -134,18 +137,21 @@ impl Unsettled {
         else {
             return;
         };
-        let (id, settled) = (*id, !self.confirms.contains_key(id));
-        if cx
+
+        // A delivery stays unsettled if the broker is to confirm its outcome.
+        let id = *id;
+        let settled = !self.confirms.contains_key(&id);
+        let result = cx
             .engine()
-            .settle_incoming(link, id, Some(&outcome.state()), settled)
-            != Ok(true)
-        {
+            .settle_incoming(link, id, Some(&outcome.state()), settled);
+        if result != Ok(true) {
             cx.finish_all(self.confirms.remove(&id), &Err(Error::stale()));
         }
         self.seen.remove(index);
     }
 
-    /// Gives `outcome` to all deliveries that have none, and sends all but the one that is still `arriving`.
+    /// Gives `outcome` to all deliveries that have none, and sends all but the one that is still
+    /// `arriving`.
     pub(super) fn send_all(
         &mut self,
         cx: &mut Context,
@@ -165,11 +171,8 @@ impl Unsettled {
     /// Settles the oldest `count` deliveries in a transaction.
     pub(super) fn enlist(&mut self, cx: &mut Context, link: LinkId, txn_id: &[u8], count: usize) {
         for Seen { id, outcome, .. } in self.seen.drain(..count) {
-            let outcome = outcome
-                .as_ref()
-                .unwrap_or(&Outcome::Accept)
-                .state()
-                .outcome();
+            let outcome = outcome.unwrap_or(Outcome::Accept);
+            let outcome = outcome.state().outcome();
             let state = DeliveryState::Transactional(TransactionalState { txn_id, outcome });
             let _ = cx.engine().settle_incoming(link, id, Some(&state), true);
         }
@@ -177,7 +180,9 @@ impl Unsettled {
 
     /// Forgets the outcomes that were chosen in a transaction which will not commit.
     pub(super) fn forget_outcomes(&mut self) {
-        self.seen.iter_mut().for_each(|seen| seen.outcome = None);
+        for seen in &mut self.seen {
+            seen.outcome = None;
+        }
     }
 
     pub(super) fn on_confirmed(&mut self, cx: &mut Context, id: u32) {

@@ -41,33 +41,33 @@ impl Xid {
     /// Creates an xid.
     ///
     /// # Errors
-    /// [`ErrorKind::InvalidArgument`] if `format_id` is -1 or one of the other parts exceeds 64 bytes.
+    /// [`ErrorKind::InvalidArgument`] if `format_id` is -1 or one of the other parts exceeds 64
+    /// bytes.
     pub fn new(
         format_id: i32,
         global_id: impl AsRef<[u8]>,
         branch_qualifier: impl AsRef<[u8]>,
     ) -> Result<Xid, Error> {
-        let (global_id, branch_qualifier) = (
-            global_id.as_ref().to_vec(),
-            branch_qualifier.as_ref().to_vec(),
-        );
+        let global_id = global_id.as_ref().to_vec();
+        let branch_qualifier = branch_qualifier.as_ref().to_vec();
+
+        if format_id == -1 {
+            let text = "the format id of an xid must not be -1";
+            return Err(Error::new(ErrorKind::InvalidArgument, text));
+        }
         let longest = global_id.len().max(branch_qualifier.len());
-        let problem = match format_id {
-            -1 => "the format id of an xid must not be -1".into(),
-            _ if longest > MAX_PART_BYTES => {
-                format!(
-                    "each part of an xid must have at most {MAX_PART_BYTES} bytes, got {longest}"
-                )
-            }
-            _ => {
-                return Ok(Xid {
-                    format_id,
-                    global_id,
-                    branch_qualifier,
-                });
-            }
-        };
-        Err(Error::new(ErrorKind::InvalidArgument, problem))
+        if longest > MAX_PART_BYTES {
+            let text = format!(
+                "each part of an xid must have at most {MAX_PART_BYTES} bytes, got {longest}"
+            );
+            return Err(Error::new(ErrorKind::InvalidArgument, text));
+        }
+
+        Ok(Xid {
+            format_id,
+            global_id,
+            branch_qualifier,
+        })
     }
 
     /// Returns the number that names the transaction manager's format.
@@ -96,10 +96,8 @@ impl Xid {
 
 impl fmt::Debug for Xid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (global, qualifier) = (
-            self.global_id.escape_ascii(),
-            self.branch_qualifier.escape_ascii(),
-        );
+        let global = self.global_id.escape_ascii();
+        let qualifier = self.branch_qualifier.escape_ascii();
         write!(f, "Xid({}, \"{global}\", \"{qualifier}\")", self.format_id)
     }
 }
@@ -172,6 +170,7 @@ impl XaVerb {
                 one_phase,
             })
         };
+
         match self {
             XaVerb::Start(timeout) => start(flags::NONE, millis(timeout)),
             XaVerb::Join => start(flags::JOIN, 0),
@@ -215,15 +214,15 @@ pub(super) enum XaCall {
 impl XaCall {
     /// Returns the error for a call that is given up without an answer.
     pub(super) fn error(&self, cause: &Error) -> Error {
-        match self {
+        let error = match self {
             XaCall::Verb {
                 verb,
                 sent_to: Some(_),
                 ..
             } if !verb.starts() && !verb.ends() => cause.in_doubt("XA verb"),
             _ => cause.clone(),
-        }
-        .with_xa_code(XAER_RMFAIL)
+        };
+        error.with_xa_code(XAER_RMFAIL)
     }
 }
 
@@ -262,23 +261,30 @@ impl Session {
                 return self.finish_operation(cx, Err(error));
             }
             XaCall::Verb { verb, xid, .. } => {
-                let (verb, xid) = (*verb, xid.clone());
+                let verb = *verb;
+                let xid = xid.clone();
                 self.send_verb(cx, verb, &xid)
             }
         };
+
         if is_sent {
             self.stage = Stage::XaSent;
             if let XaCall::Verb {
                 sent_to, is_repeat, ..
             } = self.xa_call()
             {
-                *is_repeat = core::mem::replace(sent_to, cx.broker.id).is_some();
+                *is_repeat = sent_to.is_some();
+                *sent_to = cx.broker.id;
             }
         }
     }
 
+    /// Sends a verb, after the work of the branch that it ends. Returns false if the verb must wait
+    /// or has already failed.
     fn send_verb(&mut self, cx: &mut Context, mut verb: XaVerb, xid: &Xid) -> bool {
-        if let Some(current) = self.work.branch.as_ref().filter(|_| verb.starts()) {
+        if verb.starts()
+            && let Some(current) = &self.work.branch
+        {
             let error = Error::new(
                 ErrorKind::Xa,
                 format!("the session must first end its work in {current:?}"),
@@ -286,8 +292,12 @@ impl Session {
             self.finish_operation(cx, Err(error.with_xa_code(XAER_PROTO)));
             return false;
         }
+
         if verb.ends() && self.work.branch.as_ref() == Some(xid) {
-            if let (Some(cause), None) = (&self.work.failure, &self.work.id) {
+            // The branch's connection was lost, so the broker has rolled it back.
+            if let Some(cause) = &self.work.failure
+                && self.work.id.is_none()
+            {
                 self.begin_rewind(cx, Err(cause.rolled_back().with_xa_code(XA_RBCOMMFAIL)));
                 return false;
             }
@@ -299,10 +309,12 @@ impl Session {
                 return false;
             }
         }
-        self.coordinator.fence.is_none()
-            && self
-                .coordinator
-                .send(cx, Purpose::Operation, |out| verb.request(xid).encode(out))
+
+        if self.coordinator.fence.is_some() {
+            return false;
+        }
+        self.coordinator
+            .send(cx, Purpose::Operation, |out| verb.request(xid).encode(out))
     }
 
     pub(super) fn on_xa_answer(&mut self, cx: &mut Context, response: &Response<'_>) {
@@ -315,8 +327,11 @@ impl Session {
         else {
             return self.on_recover_page(cx, response);
         };
+
+        // The first attempt of a repeated verb may have removed the branch.
         let may_be_gone = *is_repeat && matches!(verb, XaVerb::Rollback | XaVerb::Forget);
-        let (verb, xid) = (*verb, xid.clone());
+        let verb = *verb;
+        let xid = xid.clone();
         let mut result = match response {
             Response::Declared(id) if verb.starts() => {
                 self.work = Work {
@@ -335,16 +350,18 @@ impl Session {
             }) if may_be_gone => Ok(Reply::Done),
             _ => Err(xa_error(response)),
         };
+
         if verb.ends()
             && self.work.branch == Some(xid)
             && let Some(cause) = core::mem::take(&mut self.work).failure
         {
             result = Err(cause.rolled_back().with_xa_code(XA_RBROLLBACK));
         }
+
         // The branch's messages may be back in their queues, ahead of the prefetched ones.
-        if (result.is_err() || matches!(verb, XaVerb::Rollback | XaVerb::Fail))
-            && self.work.branch.is_none()
-        {
+        let may_have_rolled_back =
+            result.is_err() || matches!(verb, XaVerb::Rollback | XaVerb::Fail);
+        if may_have_rolled_back && self.work.branch.is_none() {
             self.begin_rewind(cx, result);
         } else {
             self.finish_operation(cx, result);
@@ -357,15 +374,8 @@ impl Session {
         else {
             return self.finish_operation(cx, Err(xa_error(response)));
         };
-        let appended = page
-            .xids(&Limits::default())
-            .map_err(Error::protocol)
-            .and_then(|xids| {
-                xids.iter().try_for_each(|x| {
-                    Xid::new(x.format_id, x.global_id, x.branch_qualifier)
-                        .map(|xid| found.push(xid))
-                })
-            });
+
+        let appended = append_xids(page, found);
         if appended.is_ok() && page.more {
             self.stage = Stage::Queued;
         } else {
@@ -374,13 +384,27 @@ impl Session {
         }
     }
 
-    /// Repeats the call after the reconnect. An end then finds its branch rolled back. A start cannot be repeated.
+    /// Repeats the call after the reconnect. An end then finds its branch rolled back. A start
+    /// cannot be repeated.
     pub(super) fn interrupt_xa(&mut self, cx: &mut Context, cause: &Error) {
         self.stage = Stage::Queued;
         if matches!(self.xa_call(), XaCall::Verb { verb, .. } if verb.starts()) {
             self.finish_operation(cx, Err(cause.clone().with_xa_code(XAER_RMFAIL)));
         }
     }
+}
+
+/// Appends the xids of one page of a recover to `found`.
+fn append_xids(page: &XaResult<'_>, found: &mut Vec<Xid>) -> Result<(), Error> {
+    let xids = page.xids(&Limits::default()).map_err(Error::protocol)?;
+    for xid in xids.iter() {
+        found.push(Xid::new(
+            xid.format_id,
+            xid.global_id,
+            xid.branch_qualifier,
+        )?);
+    }
+    Ok(())
 }
 
 fn xa_error(response: &Response<'_>) -> Error {
@@ -395,12 +419,6 @@ fn xa_error(response: &Response<'_>) -> Error {
         XAER_RMFAIL => ErrorKind::InDoubt,
         _ => ErrorKind::Xa,
     };
-    Error::new(
-        kind,
-        format!(
-            "XA code {code}: {}",
-            description.unwrap_or("no description")
-        ),
-    )
-    .with_xa_code(code)
+    let description = description.unwrap_or("no description");
+    Error::new(kind, format!("XA code {code}: {description}")).with_xa_code(code)
 }
