@@ -1,4 +1,5 @@
-//! One connection: the engine's client role with login, links by address, and endings answered.
+//! One connection in the engine's client role: logs in, attaches links by address, and answers the
+//! peer's detach, end and close.
 
 use crate::event::{Event, Failure, LinkLost, Reason};
 use alloc::string::String;
@@ -20,11 +21,11 @@ use packhorse_sasl::{Credentials, Negotiator};
 /// How to log in.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Login {
-    /// No SASL at all.
+    /// Without SASL.
     Bare,
-    /// As nobody in particular.
+    /// With SASL ANONYMOUS.
     Anonymous,
-    /// By name and password, in clear.
+    /// With SASL PLAIN, which sends the password in clear text.
     Plain {
         /// The name.
         user: String,
@@ -40,30 +41,31 @@ pub enum Login {
     },
 }
 
-/// How a connection is to be.
+/// The settings of a connection.
 #[derive(Clone)]
 pub struct Options {
-    /// Our name among the broker's clients.
+    /// The AMQP container id, which identifies the client at the broker.
     pub container_id: String,
-    /// The virtual host wanted.
+    /// The virtual host to ask for.
     pub hostname: Option<String>,
     /// How to log in.
     pub login: Login,
-    /// What the peer may make us hold; `frame_bytes` is the largest frame that we take.
+    /// Limits on the memory that the peer can make the client use. `frame_bytes` is the largest
+    /// frame that it accepts.
     pub limits: Limits,
-    /// Silence after which the peer is given up, ms; 0 = never.
+    /// The idle timeout in ms. 0 disables it.
     pub idle_timeout_ms: u32,
-    /// Frames that the peer may send per session before we say more.
+    /// The incoming window of each session, in frames.
     pub incoming_window: u32,
-    /// Deadline of each step until the connection is open, ms.
+    /// The timeout for each step of the handshake, in ms.
     pub handshake_ms: u32,
     /// A secret that keeps peers from choosing colliding delivery tags.
     pub seed: u64,
-    /// A name for the commits of this client, so that it can ask what became of one.
+    /// The client session, which lets the client query the outcome of a commit.
     pub commits: Option<Commits>,
 }
 
-/// A client's session over all its connections, and how far its commits have come.
+/// A client session, which spans connections and numbers its commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Commits {
     /// The session's id, of the client's choice.
@@ -88,12 +90,12 @@ impl Default for Options {
     }
 }
 
-/// A link on which we send.
+/// The settings of a sending link.
 #[derive(Clone, Copy, Debug)]
 pub struct SenderOptions<'a> {
     /// The link's name; unique for this container and direction.
     pub name: &'a str,
-    /// Where messages go; `None`: each message's own `to`.
+    /// The target address. With `None`, each message goes to its own `to`.
     pub address: Option<&'a str>,
     /// Whether deliveries are settled when sent.
     pub settle: SenderSettleMode,
@@ -101,49 +103,49 @@ pub struct SenderOptions<'a> {
     pub token: u64,
 }
 
-/// A link on which we receive.
+/// The settings of a receiving link.
 #[derive(Clone, Copy, Debug)]
 pub struct ReceiverOptions<'a> {
     /// The link's name; unique for this container and direction.
     pub name: &'a str,
-    /// Where messages come from.
+    /// The source address.
     pub address: &'a str,
-    /// The broker settles when it sends: at most once.
+    /// Whether the broker settles deliveries as it sends them, for at-most-once delivery.
     pub presettled: bool,
-    /// First credit; more by [`Client::grant`].
+    /// The initial credit. [`Client::grant`] issues more.
     pub credit: u32,
     /// The caller's number for the link.
     pub token: u64,
 }
 
-/// What we say of a message that we got.
+/// The outcome that the client gives a received message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict<'a> {
-    /// Done.
+    /// The message was processed.
     Accept,
-    /// Give it back unseen.
+    /// The message returns to its queue as if it had not been delivered.
     Release,
-    /// Never again; with words for the operator.
+    /// The message cannot be processed, and is not delivered again.
     Reject {
         /// A condition, such as `amqp:decode-error`.
         condition: &'a str,
-        /// One sentence.
+        /// The reason, for operators.
         description: &'a str,
     },
-    /// Give it back.
+    /// The message returns to its queue.
     Modify {
-        /// The attempt counts.
+        /// Whether the attempt counts toward the delivery limit.
         failed: bool,
-        /// Never again to this link.
+        /// Whether the message must not be delivered to this link again.
         undeliverable_here: bool,
     },
-    /// Give it back with something added to its annotations.
+    /// The message returns to its queue with additional annotations.
     Annotate {
-        /// The attempt counts.
+        /// Whether the attempt counts toward the delivery limit.
         failed: bool,
-        /// Never again to this link.
+        /// Whether the message must not be delivered to this link again.
         undeliverable_here: bool,
-        /// What is merged into its annotations.
+        /// The entries to merge into its annotations.
         annotations: Map<'a>,
     },
 }
@@ -192,17 +194,18 @@ pub struct Client {
     login: Login,
     negotiator: Option<Negotiator>,
     commits: Option<Commits>,
-    /// Links whose `attach` the peer answered by a refusal, until its `detach` tells why.
+    /// Links whose `attach` the peer has refused. The reason follows in its `detach`.
     refused: Vec<LinkId>,
     outcomes: Vec<DeliveryOutcome>,
     failed: bool,
-    /// Names the client session as a binary, because RabbitMQ drops a connection that has a uuid property.
+    /// Names the client session as a binary, because RabbitMQ drops a connection that has a uuid
+    /// property.
     pub(crate) avoids_uuid: bool,
 }
 
 impl Client {
-    /// A fresh connection: its first bytes wait in [`Client::output`]. `now_ms` is monotonic time from any start, the same in
-    /// all calls.
+    /// Creates a connection, whose first bytes are ready in [`Client::output`]. `now_ms` is
+    /// monotonic time from any origin, the same in all calls.
     pub fn new(options: Options, now_ms: u64) -> Client {
         let config = ClientConfig {
             container_id: Arc::from(options.container_id.as_str()),
@@ -214,6 +217,7 @@ impl Client {
             seed: options.seed,
             ..ClientConfig::default()
         };
+
         let mut client = Client {
             connection: Connection::client(config, now_ms),
             container_id: options.container_id,
@@ -226,33 +230,41 @@ impl Client {
             failed: false,
             avoids_uuid: false,
         };
+
         if client.login == Login::Bare {
             client.open(now_ms);
         }
         client
     }
 
-    /// Reads on; call it until `None` each time bytes were read.
+    /// Returns the next event in the input. After each read from the socket, call it until it
+    /// returns `None`.
     ///
     /// # Errors
     ///
-    /// The connection cannot go on: see [`Failure`].
+    /// The connection cannot continue; see [`Failure`].
     pub fn next<'i>(
         &mut self,
         input: &'i mut Input<'_>,
         now_ms: u64,
     ) -> Result<Option<Event<'i>>, Failure> {
         self.outcomes.clear();
+
         let event = match self.connection.next(input, now_ms) {
             Ok(Some(event)) => event,
             Ok(None) => return Ok(None),
             Err(fault) => return Err(Failure::Fault(fault)),
         };
-        self.answer(event, now_ms).map(Some)
+        self.translate(event, now_ms).map(Some)
     }
 
-    /// Says what an event of the engine means, and does what needs no decision.
-    fn answer<'i>(&mut self, event: engine::Event<'i>, now_ms: u64) -> Result<Event<'i>, Failure> {
+    /// Translates an event of the engine, and sends the replies that need no decision by the
+    /// caller.
+    fn translate<'i>(
+        &mut self,
+        event: engine::Event<'i>,
+        now_ms: u64,
+    ) -> Result<Event<'i>, Failure> {
         use engine::Event as E;
         Ok(match event {
             E::SaslMechanisms(frame) => {
@@ -298,7 +310,7 @@ impl Client {
                 by_peer: true,
                 ..
             } => {
-                // Nothing of ours happens on a session of the broker's.
+                // The client has no use for a session that the broker begins.
                 let _ = self.connection.end(session, Some(&NOT_WANTED));
                 Event::Other
             }
@@ -350,7 +362,7 @@ impl Client {
                 if !answered {
                     let _ = self.connection.detach(link, closed, None);
                 }
-                let refused = self.refused.iter().position(|l| *l == link);
+                let refused = self.refused.iter().position(|other| *other == link);
                 if let Some(at) = refused {
                     self.refused.swap_remove(at);
                 }
@@ -362,7 +374,7 @@ impl Client {
                 })
             }
             E::LinkFailed { link, token, fault } => {
-                self.refused.retain(|l| *l != link);
+                self.refused.retain(|other| *other != link);
                 Event::LinkLost(LinkLost {
                     link,
                     token,
@@ -408,17 +420,7 @@ impl Client {
                 ..
             } => {
                 self.connection.take_outcomes(&mut self.outcomes);
-                for outcome in self.outcomes.iter().filter(|o| !o.settled) {
-                    // In a transaction it is what will be; the broker settles, or we do when the transaction has ended.
-                    if !matches!(
-                        outcome.state,
-                        engine::Decision::Received | engine::Decision::Transactional
-                    ) {
-                        let _ = self
-                            .connection
-                            .settle_outgoing(session, outcome.delivery_id);
-                    }
-                }
+                self.settle_terminal_outcomes(session);
                 Event::Outcomes { state }
             }
             E::Disposition { ours: false, .. } => {
@@ -437,6 +439,24 @@ impl Client {
         })
     }
 
+    /// Settles the deliveries that the peer has decided but left unsettled.
+    fn settle_terminal_outcomes(&mut self, session: SessionId) {
+        for outcome in &self.outcomes {
+            // A transactional outcome is provisional. The broker settles it, or the caller does
+            // when the transaction has ended.
+            let is_provisional = matches!(
+                outcome.state,
+                engine::Decision::Received | engine::Decision::Transactional
+            );
+            if !outcome.settled && !is_provisional {
+                let _ = self
+                    .connection
+                    .settle_outgoing(session, outcome.delivery_id);
+            }
+        }
+    }
+
+    /// Chooses a SASL mechanism and sends the initial response.
     fn log_in(&mut self, offered: Symbols<'_>) -> Result<(), Failure> {
         let (wanted, response) = match &self.login {
             Login::Anonymous | Login::Bare => ("ANONYMOUS", Vec::new()),
@@ -447,17 +467,17 @@ impl Client {
             Login::Negotiate { credentials, nonce } => {
                 let (negotiator, response) = Negotiator::start(credentials, offered.iter(), *nonce)
                     .map_err(|error| self.fail(Failure::Sasl(error)))?;
-                (
-                    self.negotiator.insert(negotiator).mechanism().name(),
-                    response,
-                )
+                let negotiator = self.negotiator.insert(negotiator);
+                (negotiator.mechanism().name(), response)
             }
         };
+
         if !offered.contains(wanted) {
             let offered = offered.iter().collect::<Vec<_>>().join(" ");
             return Err(self.fail(Failure::NoMechanism { wanted, offered }));
         }
-        // Cannot be the wrong moment: the engine just asked.
+
+        // This cannot fail, because the engine has just asked for it.
         let _ = self
             .connection
             .sasl_init(wanted, Some(&response), self.hostname.as_deref());
@@ -478,6 +498,7 @@ impl Client {
                 put_ulong(map.next(), next);
             });
         }
+
         let properties = Map::from_encoded(&properties, &Limits::default()).ok();
         let hostname = self.hostname.as_deref();
         let open = Open {
@@ -486,8 +507,9 @@ impl Client {
             properties,
             ..Open::default()
         };
+
         if self.connection.open(&open, now_ms).is_err() {
-            // Names of more than 512 bytes: the peer then sees one without.
+            // The frame exceeds 512 bytes, so send one without the names.
             let _ = self.connection.open(&Open::default(), now_ms);
         }
     }
@@ -497,7 +519,7 @@ impl Client {
         failure
     }
 
-    /// Begins a session; its links may be attached at once. Not before [`Event::Opened`].
+    /// Begins a session, whose links may be attached at once. Call it only after [`Event::Opened`].
     ///
     /// # Errors
     ///
@@ -506,7 +528,8 @@ impl Client {
         self.connection.begin(token)
     }
 
-    /// Attaches a sender. [`Event::Attached`] or [`Event::LinkLost`] follows; credit comes after that.
+    /// Attaches a sender. [`Event::Attached`] or [`Event::LinkLost`] follows; credit comes after
+    /// that.
     ///
     /// # Errors
     ///
@@ -557,8 +580,8 @@ impl Client {
         self.attach_receiver(session, options, ReceiverSettleMode::First)
     }
 
-    /// As [`Client::receiver`], for a link that settles second: what is decided by [`Client::decide`] is answered by
-    /// [`Event::Confirmed`] when it is safe.
+    /// As [`Client::receiver`], with the receiver settle mode `second`: the broker answers
+    /// [`Client::decide`] with [`Event::Confirmed`] when the outcome is durable.
     ///
     /// # Errors
     ///
@@ -575,7 +598,7 @@ impl Client {
         &mut self,
         session: SessionId,
         options: &ReceiverOptions<'_>,
-        settles: ReceiverSettleMode,
+        settle_mode: ReceiverSettleMode,
     ) -> Result<LinkId, Misuse> {
         let attach = Attach {
             name: options.name,
@@ -585,7 +608,7 @@ impl Client {
             } else {
                 SenderSettleMode::Unsettled
             },
-            rcv_settle_mode: settles,
+            rcv_settle_mode: settle_mode,
             source: Some(Source {
                 address: Some(options.address),
                 outcomes: OUTCOMES,
@@ -594,6 +617,7 @@ impl Client {
             target: Some(AttachTarget::Target(Target::default())),
             ..Attach::default()
         };
+
         let link = self.connection.attach(session, &attach, options.token)?;
         if options.credit > 0 {
             self.connection.grant(link, options.credit)?;
@@ -601,7 +625,8 @@ impl Client {
         Ok(link)
     }
 
-    /// Attaches a link with every field as given; for what [`Client::sender`] and [`Client::receiver`] do not say.
+    /// Attaches a link with the given frame, for settings that [`Client::sender`] and
+    /// [`Client::receiver`] lack.
     ///
     /// # Errors
     ///
@@ -615,21 +640,23 @@ impl Client {
         self.connection.attach(session, attach, token)
     }
 
-    /// Whether a message can be sent, or begun, on a sender now.
+    /// Returns whether a sender can send or begin a message now.
     pub fn sendable(&self, link: LinkId) -> bool {
         self.connection.sendable(link)
     }
 
-    /// Whether a message of so many bytes fits the session's window now, so that [`Client::send`] takes it whole.
+    /// Returns whether a message of this size fits the session's window now, so that
+    /// [`Client::send`] accepts it.
     pub fn fits(&self, link: LinkId, bytes: usize) -> bool {
         self.connection.fits(link, bytes)
     }
 
-    /// Sends a whole message, the pieces one after the other. Unless `settled`, its outcome comes with `token`.
+    /// Sends the concatenation of `pieces` as one message. Unless it is `settled`, its outcome is
+    /// reported with `token`.
     ///
     /// # Errors
     ///
-    /// As [`Connection::send`]; [`Misuse::NotSendable`] passes.
+    /// As [`Connection::send`]. [`Misuse::NotSendable`] is temporary.
     pub fn send(
         &mut self,
         link: LinkId,
@@ -637,34 +664,31 @@ impl Client {
         settled: bool,
         pieces: &[Piece<'_>],
     ) -> Result<u32, Misuse> {
-        self.connection.send(
-            link,
-            &SendParams {
-                token,
-                settled,
-                ..SendParams::default()
-            },
-            pieces,
-        )
+        let params = SendParams {
+            token,
+            settled,
+            ..SendParams::default()
+        };
+        self.connection.send(link, &params, pieces)
     }
 
-    /// Begins a message that comes by [`Client::send_part`]: one that does not fit the window, or is made as it is sent.
+    /// Begins a message whose bytes follow by [`Client::send_part`], because it exceeds the window
+    /// or is produced as it is sent.
     ///
     /// # Errors
     ///
     /// As [`Connection::begin_delivery`].
     pub fn begin_message(&mut self, link: LinkId, token: u64, settled: bool) -> Result<(), Misuse> {
-        self.connection.begin_delivery(
-            link,
-            &SendParams {
-                token,
-                settled,
-                ..SendParams::default()
-            },
-        )
+        let params = SendParams {
+            token,
+            settled,
+            ..SendParams::default()
+        };
+        self.connection.begin_delivery(link, &params)
     }
 
-    /// Sends a part of the message begun, as far as there is room; give the rest again later.
+    /// Sends as much of a part of the current message as the window allows. Pass the rest again
+    /// later.
     ///
     /// # Errors
     ///
@@ -673,7 +697,7 @@ impl Client {
         self.connection.send_chunk(link, part, last)
     }
 
-    /// Takes back the message begun.
+    /// Aborts the current message.
     ///
     /// # Errors
     ///
@@ -691,12 +715,12 @@ impl Client {
         self.connection.drained(link)
     }
 
-    /// The deliveries of the [`Event::Outcomes`] or [`Event::Confirmed`] just seen.
+    /// Returns the deliveries of the latest [`Event::Outcomes`] or [`Event::Confirmed`].
     pub fn outcomes(&self) -> &[DeliveryOutcome] {
         &self.outcomes
     }
 
-    /// Lets a receiver get `credit` messages from now on, in place of what was granted before.
+    /// Sets a receiver's credit, in place of what was granted before.
     ///
     /// # Errors
     ///
@@ -705,12 +729,13 @@ impl Client {
         self.connection.grant(link, credit)
     }
 
-    /// Credit not used up, of either kind of link.
+    /// Returns the unused credit of a sender or a receiver.
     pub fn credit(&self, link: LinkId) -> u32 {
         self.connection.credit(link)
     }
 
-    /// Asks for what is ready, at most the credit; then [`Event::Drained`] comes.
+    /// Asks the broker to send the messages that are ready, up to the credit. [`Event::Drained`]
+    /// follows.
     ///
     /// # Errors
     ///
@@ -719,7 +744,8 @@ impl Client {
         self.connection.drain(link)
     }
 
-    /// Says what became of a message that came unsettled, and settles it. False: it was settled already.
+    /// Gives an unsettled delivery its outcome, and settles it. Returns false if it was already
+    /// settled.
     ///
     /// # Errors
     ///
@@ -734,8 +760,9 @@ impl Client {
             .settle_incoming(link, delivery_id, Some(&verdict.state()), true)
     }
 
-    /// Says what became of a message that came unsettled, and asks for an answer: [`Event::Confirmed`] when it is safe.
-    /// For links made by [`Client::careful_receiver`]. False: it was settled already.
+    /// Gives a delivery its outcome without settling it. [`Event::Confirmed`] follows when the
+    /// outcome is durable. The link must come from [`Client::careful_receiver`]. Returns false if
+    /// the delivery was already settled.
     ///
     /// # Errors
     ///
@@ -750,7 +777,7 @@ impl Client {
             .settle_incoming(link, delivery_id, Some(&verdict.state()), false)
     }
 
-    /// Ends a link for good. [`Event::LinkLost`] follows when the peer has answered.
+    /// Closes a link. [`Event::LinkLost`] follows when the peer has answered.
     ///
     /// # Errors
     ///
@@ -777,12 +804,12 @@ impl Client {
         self.connection.close(None, now_ms)
     }
 
-    /// How far the connection has come.
+    /// Returns the phase of the connection.
     pub fn phase(&self) -> Phase {
         self.connection.phase()
     }
 
-    /// Whether the socket should be closed once the output is written.
+    /// Returns whether the socket should be closed once the output is written.
     pub fn wants_close(&self) -> bool {
         self.failed || self.connection.wants_close()
     }
@@ -792,27 +819,27 @@ impl Client {
         self.connection.flush(now_ms);
     }
 
-    /// The bytes to write, in order.
+    /// Returns the bytes to write, in order.
     pub fn output(&self) -> engine::Chunks<'_> {
         self.connection.output()
     }
 
-    /// How many bytes are to be written.
+    /// Returns the number of bytes to write.
     pub fn output_len(&self) -> usize {
         self.connection.output_len()
     }
 
-    /// So many of them are written.
+    /// Reports that this many bytes of the output were written.
     pub fn written(&mut self, bytes: usize) {
         self.connection.advance_output(bytes);
     }
 
-    /// When [`Client::on_tick`] is due if nothing else happens; in the time of `now_ms`.
+    /// Returns when [`Client::on_tick`] is due if nothing else happens, on the clock of `now_ms`.
     pub fn next_deadline(&self) -> Option<u64> {
         self.connection.next_deadline()
     }
 
-    /// Time has passed: keeps the connection alive, or finds the peer gone.
+    /// Sends a heartbeat if one is due, and checks the idle timeout.
     ///
     /// # Errors
     ///
@@ -822,14 +849,14 @@ impl Client {
     }
 }
 
-/// What a broker that begins things by itself is told.
+/// The error for a session or link that the broker initiates.
 const NOT_WANTED: Error<'static> = Error {
     condition: "amqp:not-implemented",
     description: Some("this client does not accept incoming links"),
     info: None,
 };
 
-/// Outcomes that we understand.
+/// The outcomes that the client supports.
 pub(crate) const OUTCOMES: Symbols<'static> = Symbols::from_slice(&[
     "amqp:accepted:list",
     "amqp:rejected:list",

@@ -1,4 +1,4 @@
-//! Messages to be sent: from a few plain facts to bytes.
+//! Encodes simple messages for sending.
 
 use alloc::vec::Vec;
 use packhorse_amqp10::codec::{MessageId, Properties, ValueWriter, put_descriptor, put_string};
@@ -16,13 +16,13 @@ pub enum Body<'a> {
 /// A message before it is encoded. What is `None` or empty is left out.
 #[derive(Clone, Copy, Debug)]
 pub struct Draft<'a> {
-    /// Survives a restart of the broker; `None` = as the queue says.
+    /// Whether the message survives a restart of the broker. With `None`, the queue decides.
     pub durable: Option<bool>,
     /// 0 to 9.
     pub priority: Option<u8>,
-    /// Milliseconds to live.
+    /// The time to live, in milliseconds.
     pub ttl_ms: Option<u32>,
-    /// The standard's properties.
+    /// The properties section.
     pub properties: Properties<'a>,
     /// The application's properties, as strings.
     pub application: &'a [(&'a str, &'a str)],
@@ -31,7 +31,7 @@ pub struct Draft<'a> {
 }
 
 impl<'a> Draft<'a> {
-    /// A message with this body and nothing else.
+    /// Creates a message that has only a body.
     pub fn new(body: Body<'a>) -> Draft<'a> {
         Draft {
             durable: None,
@@ -43,7 +43,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// The same with a message-id.
+    /// Sets the message-id.
     #[must_use]
     pub fn with_id(mut self, id: MessageId<'a>) -> Draft<'a> {
         self.properties.message_id = Some(id);
@@ -59,7 +59,8 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Appends everything before the body. A load generator encodes this once and sends bodies as pieces behind it.
+    /// Appends everything before the body. A load generator encodes this once and sends bodies as
+    /// pieces behind it.
     pub fn encode_head(&self, out: &mut Vec<u8>) {
         write_header(out, self.durable, self.priority, self.ttl_ms, None, None);
         if self.properties != Properties::default() {
@@ -90,9 +91,11 @@ mod tests {
         draft.priority = Some(9);
         draft.ttl_ms = Some(1000);
         draft.application = &[("color", "red"), ("size", "4")];
+
         let mut bytes = Vec::new();
         draft.encode(&mut bytes);
         let view = MessageView::parse(&bytes, &Limits::default()).unwrap();
+
         assert_eq!(
             (
                 view.header().durable,
@@ -103,7 +106,8 @@ mod tests {
         );
         assert_eq!(view.properties().message_id, Some(MessageId::Ulong(7)));
         assert_eq!(
-            view.application_property("size").and_then(|v| v.as_str()),
+            view.application_property("size")
+                .and_then(|value| value.as_str()),
             Some("4")
         );
         assert_eq!(view.layout().body_kind(), Some(Section::Value));

@@ -1,15 +1,16 @@
-//! What the client tells its caller.
+//! The events and failures that a [`crate::Client`] reports.
 
 use alloc::string::String;
 use core::fmt;
 use packhorse_amqp10::codec::{DeliveryState, Error, SaslCode};
 use packhorse_amqp10::engine::{AttachFrame, Fault, LinkId, OpenFrame, SessionId, TransferEvent};
 
-/// One thing that happened, in the order of the bytes. Borrows from the input only: commands may be given while it is held.
+/// An event of the connection. It borrows only from the input, so the caller can issue commands
+/// while holding it.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Event<'i> {
-    /// Something that the client has dealt with by itself: a step of the login, a hint.
+    /// An event that the client has handled itself, such as a step of the login.
     Other,
     /// Logged in and open: sessions may be begun.
     Opened(OpenFrame<'i>),
@@ -20,24 +21,24 @@ pub enum Event<'i> {
         /// The caller's number for it.
         token: u64,
     },
-    /// A link stands.
+    /// A link is attached.
     Attached {
         /// The link.
         link: LinkId,
         /// The caller's number for it.
         token: u64,
-        /// The peer's `attach`: what the terminus really is, the largest message.
+        /// The peer's `attach`, with the actual terminus and the maximum message size.
         frame: AttachFrame<'i>,
     },
-    /// A link is over, or was refused. Its id is dead.
+    /// A link has ended or was refused. Its id is no longer valid.
     LinkLost(LinkLost<'i>),
-    /// A session is over with all its links. Its id is dead.
+    /// A session has ended with all its links. Its id is no longer valid.
     SessionLost {
         /// The session.
         session: SessionId,
         /// The caller's number for it.
         token: u64,
-        /// Why.
+        /// The reason.
         reason: Reason<'i>,
     },
     /// Credit for a sender changed: send while [`crate::Client::sendable`].
@@ -48,15 +49,17 @@ pub enum Event<'i> {
         token: u64,
         /// Deliveries that may be sent now.
         credit: u32,
-        /// Send what is ready, then call [`crate::Client::drained`], with credit 0 too.
+        /// Whether the peer asks for a drain: send what is ready, then call
+        /// [`crate::Client::drained`], even with credit 0.
         drain: bool,
     },
-    /// The window of a session opened again: its senders may go on.
+    /// A session's window has opened, so its senders can continue.
     Room {
-        /// The session, if the peer spoke of it alone.
+        /// The session, if the peer's `flow` was for the session and not for a link.
         session: Option<SessionId>,
     },
-    /// Our `drain` of a receiver is answered: nothing more comes until the next `grant`.
+    /// A receiver's drain is complete. Nothing more arrives until the next
+    /// [`crate::Client::grant`].
     Drained {
         /// The link.
         link: LinkId,
@@ -65,18 +68,18 @@ pub enum Event<'i> {
     },
     /// One frame of a message; see [`crate::Joiner`] for whole messages.
     Message(TransferEvent<'i>),
-    /// The peer decided on deliveries of ours: [`crate::Client::outcomes`] until the next call of `next`. What it left
-    /// unsettled is settled.
+    /// The peer has decided the outcome of sent deliveries, which [`crate::Client::outcomes`] lists
+    /// until the next call of `next`. The client has settled those with a final outcome.
     Outcomes {
         /// The state as sent, for the error of a rejection.
         state: Option<DeliveryState<'i>>,
     },
-    /// The peer has settled messages that it sent, in answer to [`crate::Client::decide`]: [`crate::Client::outcomes`] has them
-    /// until the next call of `next`.
+    /// The peer has settled messages that it sent, in answer to [`crate::Client::decide`]:
+    /// [`crate::Client::outcomes`] has them until the next call of `next`.
     Confirmed,
     /// The peer closed the connection. Write what is left, then close the socket.
     Closed {
-        /// Why.
+        /// The reason.
         reason: Reason<'i>,
     },
 }
@@ -88,20 +91,20 @@ pub struct LinkLost<'i> {
     pub link: LinkId,
     /// The caller's number for it.
     pub token: u64,
-    /// It never stood: the peer refused our `attach`.
+    /// Whether the peer refused the `attach`.
     pub refused: bool,
-    /// Why.
+    /// The reason.
     pub reason: Reason<'i>,
 }
 
 /// Why something ended.
 #[derive(Debug)]
 pub enum Reason<'i> {
-    /// Without a word.
+    /// The peer gave no reason.
     None,
     /// The peer's error.
     Peer(Error<'i>),
-    /// The peer broke a rule, and was told so.
+    /// The peer violated the protocol, and was sent this error.
     Fault(Fault),
 }
 
@@ -110,7 +113,7 @@ impl<'i> Reason<'i> {
         error.map_or(Reason::None, Reason::Peer)
     }
 
-    /// The standard's condition, if there is one.
+    /// Returns the AMQP error condition, if there is one.
     pub fn condition(&self) -> Option<&str> {
         match self {
             Reason::None => None,
@@ -133,18 +136,18 @@ impl fmt::Display for Reason<'_> {
     }
 }
 
-/// The connection cannot go on. Write what is left, then close the socket.
+/// Why the connection cannot continue. Write the remaining output, then close the socket.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// The peer broke a rule of the connection or was too slow.
+    /// The peer violated the protocol or timed out.
     #[error("{0}")]
     Fault(Fault),
     /// The broker offers no mechanism that fits the login.
     #[error("the broker does not offer {wanted}; it offers {offered}")]
     NoMechanism {
-        /// What is wanted.
+        /// The client's mechanism.
         wanted: &'static str,
-        /// What is offered, separated by blanks.
+        /// The broker's mechanisms, separated by spaces.
         offered: String,
     },
     /// The broker refused the login.

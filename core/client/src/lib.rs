@@ -1,7 +1,11 @@
-//! A client of an AMQP 1.0 broker without I/O: login, sessions, senders, receivers over the engine's client role.
+//! The state of an AMQP 1.0 client, without I/O: login, sessions, links and transactions.
 //!
-//! [`Client`] is one connection, and allocates nothing per message. [`session`] builds on it the sessions of the
-//! `packhorse-client` crate, which applications should use.
+//! [`Client`] is one connection, and allocates nothing per message. [`session`] builds on it the
+//! sessions of the `packhorse-client` crate, which applications should use.
+//!
+//! Start reading at [`Client::next`], which turns input into [`Event`]s, and then at
+//! [`session::Machine::advance`]. [`Draft`] encodes a message, [`Joiner`] assembles one from its
+//! frames, and [`Numbering`] lets a broker recognize resends.
 //!
 //! ```text
 //! let mut client = Client::new(Options::default(), now_ms);

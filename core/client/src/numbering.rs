@@ -1,9 +1,10 @@
-//! The numbers of what a producer sends, over all its connections: a broker that knows of numbers stores what is sent twice once
-//! (`docs/formats/amqp-dedup.md`).
+//! Numbers a producer's messages across connections, so that the broker stores a resent message
+//! only once (`docs/formats/amqp-dedup.md`).
 //!
-//! The caller keeps the messages. A producer has one address; after a reconnect it attaches by [`Client::numbered_sender`], and sends
-//! again what is not confirmed, each message under the number that it had. What is below the floor of the broker's answer may have been
-//! stored, and the broker does not know: it rejects that with `packhorse:dedup-lost`.
+//! The caller keeps the messages. A producer has one address. After a reconnect it attaches with
+//! [`Client::numbered_sender`], and resends each unconfirmed message under its original number. The
+//! broker cannot tell whether it has stored a number below the [`floor`] in its reply, and rejects
+//! such a message with `packhorse:dedup-lost`.
 
 use crate::client::{Client, SenderOptions};
 use alloc::collections::BTreeSet;
@@ -21,7 +22,8 @@ pub struct Numbering {
 }
 
 impl Numbering {
-    /// A producer of this name, a UUID that nobody else has, and that has sent nothing.
+    /// Creates the numbering of a new producer. `producer` must be a UUID that no other producer
+    /// has.
     #[must_use]
     pub fn new(producer: [u8; 16]) -> Numbering {
         Numbering {
@@ -31,7 +33,7 @@ impl Numbering {
         }
     }
 
-    /// The number of a message that is to be sent for the first time.
+    /// Assigns the number for a message that is sent for the first time.
     pub fn draw(&mut self) -> u64 {
         let number = self.next;
         self.next += 1;
@@ -39,12 +41,12 @@ impl Numbering {
         number
     }
 
-    /// A message is confirmed, or given up: it is not sent again.
+    /// Marks a message as confirmed or abandoned, so that it is not resent.
     pub fn done(&mut self, number: u64) {
         self.unconfirmed.remove(&number);
     }
 
-    /// Numbers of what is to be sent again after a reconnect, ascending.
+    /// Returns the numbers to resend after a reconnect, in ascending order.
     pub fn unconfirmed(&self) -> impl Iterator<Item = u64> + '_ {
         self.unconfirmed.iter().copied()
     }
@@ -61,7 +63,7 @@ impl Numbering {
         }
     }
 
-    /// The delivery-tag of a message of this number.
+    /// Returns the delivery-tag for the message with this number.
     fn tag(&self, number: u64) -> [u8; 16] {
         Tag {
             number,
@@ -72,8 +74,9 @@ impl Numbering {
 }
 
 impl Client {
-    /// As [`Client::sender`], of a producer that numbers its messages. Send by [`Client::send_numbered`], once [`floor`] of the
-    /// answer's frame is known: without one the broker stores what is sent twice twice.
+    /// As [`Client::sender`], for a producer that numbers its messages. Check the [`floor`] of the
+    /// broker's reply before using [`Client::send_numbered`]: a broker without one stores a resent
+    /// message twice.
     ///
     /// # Errors
     ///
@@ -122,8 +125,8 @@ impl Client {
             .begin_delivery(link, &params(token, &numbering.tag(number)))
     }
 
-    /// As [`Client::send_numbered`], in the transaction that was declared as `txn`. The message is [`Numbering::done`] once that is committed,
-    /// and not by its outcome.
+    /// As [`Client::send_numbered`], in the transaction `txn`. Call [`Numbering::done`] when the
+    /// transaction has committed, and not when the message's outcome arrives.
     ///
     /// # Errors
     ///
@@ -142,14 +145,11 @@ impl Client {
             txn_id: txn,
             outcome: None,
         });
-        self.connection.send(
-            link,
-            &SendParams {
-                state: Some(&state),
-                ..params(token, &tag)
-            },
-            pieces,
-        )
+        let params = SendParams {
+            state: Some(&state),
+            ..params(token, &tag)
+        };
+        self.connection.send(link, &params, pieces)
     }
 }
 
@@ -161,7 +161,8 @@ fn params(token: u64, tag: &[u8; 16]) -> SendParams<'_> {
     }
 }
 
-/// The number below which the broker knows nothing of the producer. `None`: it does not know of numbers.
+/// Returns the number below which the broker knows nothing about the producer, or `None` if it does
+/// not support numbering.
 #[must_use]
 pub fn floor(attach: &AttachFrame<'_>) -> Option<u64> {
     producer::floor(attach.decode().properties)
@@ -182,10 +183,12 @@ mod tests {
                 next: 0
             }
         );
+
         assert_eq!(
             [numbering.draw(), numbering.draw(), numbering.draw()],
             [0, 1, 2]
         );
+
         numbering.done(1);
         assert_eq!(
             Tag::read(&numbering.tag(2)),
@@ -194,6 +197,7 @@ mod tests {
                 lowest: 0
             })
         );
+
         numbering.done(0);
         assert_eq!(
             numbering.opening(),
@@ -204,6 +208,7 @@ mod tests {
             }
         );
         assert_eq!(numbering.unconfirmed().collect::<alloc::vec::Vec<_>>(), [2]);
+
         numbering.done(2);
         assert_eq!(
             numbering.opening(),
@@ -213,7 +218,8 @@ mod tests {
                 next: 3
             }
         );
-        // One that was given up is sent all the same.
+
+        // An abandoned message can still be sent.
         assert_eq!(
             Tag::read(&numbering.tag(1)),
             Some(Tag {

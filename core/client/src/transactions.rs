@@ -1,6 +1,7 @@
 //! Transactions: the link to a coordinator, and messages sent and settled in a transaction.
 //!
-//! Must not know: what a transaction is. The caller keeps the ids that come by [`Response::Declared`].
+//! This module keeps no state of transactions. The caller keeps the ids from
+//! [`Response::Declared`].
 
 use crate::client::{Client, Verdict};
 use alloc::vec::Vec;
@@ -18,13 +19,14 @@ use packhorse_amqp10::transaction::{BROKER_PROPERTY, Request, Response, TxStatus
 pub struct ControllerOptions<'a> {
     /// The link's name; unique for this container and direction.
     pub name: &'a str,
-    /// Ask for branches of XA too.
+    /// Whether to ask for XA branches as well as local transactions.
     pub xa: bool,
     /// The caller's number for the link.
     pub token: u64,
 }
 
-/// Artemis fails unless `fail` is present, which the derived encoder omits when it is false.
+/// Encodes a `discharge` that commits. Artemis fails unless `fail` is present, which the derived
+/// encoder omits when it is false.
 pub(crate) fn encode_commit(out: &mut Vec<u8>, txn_id: &[u8]) {
     write_value(out, |out| {
         codec::put_descriptor(out, Discharge::CODE);
@@ -36,8 +38,9 @@ pub(crate) fn encode_commit(out: &mut Vec<u8>, txn_id: &[u8]) {
 }
 
 impl Client {
-    /// Attaches a link to the broker's coordinator. [`crate::Event::Attached`] says what it has, in the target's and the
-    /// attach's capabilities; then requests go by [`Client::request`].
+    /// Attaches a link to the broker's coordinator, for [`Client::request`].
+    /// [`crate::Event::Attached`] reports the coordinator's features in the capabilities of the
+    /// target and of the `attach`.
     ///
     /// # Errors
     ///
@@ -70,8 +73,9 @@ impl Client {
         self.connection.attach(session, &attach, options.token)
     }
 
-    /// Asks the coordinator. What it says comes as an [`crate::Event::Outcomes`] for `token`, to be read by [`response`].
-    /// What was settled before goes out before it: the end of a transaction must not overtake its work.
+    /// Sends a request to the coordinator. The answer is an [`crate::Event::Outcomes`] for `token`,
+    /// which [`response`] decodes. Earlier settlements are sent first, because the end of a
+    /// transaction must not overtake its work.
     ///
     /// # Errors
     ///
@@ -90,12 +94,13 @@ impl Client {
             }) => encode_commit(&mut message, txn_id),
             _ => request.encode(&mut message),
         }
+
         self.connection.settle_now();
         self.send(controller, token, false, &[Piece::Copy(&message)])
     }
 
-    /// As [`Client::send`], in the transaction that was declared as `txn`. Unless `settled`, its outcome is a transactional
-    /// state, which holds when the transaction commits.
+    /// As [`Client::send`], in the transaction `txn`. Unless it is `settled`, its outcome is a
+    /// transactional state, which takes effect when the transaction commits.
     ///
     /// # Errors
     ///
@@ -146,7 +151,7 @@ impl Client {
         self.connection.begin_delivery(link, &params)
     }
 
-    /// As [`Client::settle`], in a transaction: it holds when that commits.
+    /// As [`Client::settle`], in a transaction. The outcome takes effect when that commits.
     ///
     /// # Errors
     ///
@@ -162,7 +167,8 @@ impl Client {
             .settle_incoming(link, delivery, Some(&in_transaction(txn, verdict)), true)
     }
 
-    /// As [`Client::decide`], in a transaction: [`crate::Event::Confirmed`] comes when that has ended.
+    /// As [`Client::decide`], in a transaction: [`crate::Event::Confirmed`] comes when that has
+    /// ended.
     ///
     /// # Errors
     ///
@@ -186,7 +192,8 @@ fn in_transaction<'a>(txn: &'a [u8], verdict: Verdict<'a>) -> DeliveryState<'a> 
     })
 }
 
-/// Reads the state of an [`crate::Event::Outcomes`] as the coordinator's answer. What is damaged is [`Response::Other`].
+/// Decodes the state of an [`crate::Event::Outcomes`] as the coordinator's answer. A malformed one
+/// is [`Response::Other`].
 #[must_use]
 pub fn response<'a>(state: Option<&DeliveryState<'a>>) -> Response<'a> {
     state
@@ -194,7 +201,8 @@ pub fn response<'a>(state: Option<&DeliveryState<'a>>) -> Response<'a> {
         .unwrap_or(Response::Other)
 }
 
-/// Which broker it is, by its `open`; `None`: it does not say. Two connections with the same are to one resource manager of XA.
+/// Returns the broker's id, if its `open` has one. Connections with equal ids reach the same XA
+/// resource manager.
 #[must_use]
 pub fn broker_id(open: &OpenFrame<'_>) -> Option<[u8; 16]> {
     let value = open.decode().properties?.get(BROKER_PROPERTY)?;
@@ -207,7 +215,7 @@ pub fn broker_id(open: &OpenFrame<'_>) -> Option<[u8; 16]> {
 const LOCAL: &str = "amqp:local-transactions";
 const DISTRIBUTED: &str = "amqp:distributed-transactions";
 
-/// Outcomes that we understand from a coordinator.
+/// The outcomes that the client supports from a coordinator.
 const OUTCOMES: Symbols<'static> = Symbols::from_slice(&[
     "amqp:accepted:list",
     "amqp:rejected:list",

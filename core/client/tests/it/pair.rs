@@ -1,4 +1,5 @@
-//! The client against the engine's server role over a pipe in memory that cuts the bytes at will.
+//! Tests the client against the engine's server role, over an in-memory pipe that splits the bytes
+//! into pieces of any size.
 
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{AttachTarget, DeliveryState, Error, Open, Role, SaslCode};
@@ -11,15 +12,16 @@ use packhorse_client_core::{
 };
 use std::collections::VecDeque;
 
-/// A broker of one queue that accepts everything but the address `forbidden`, and gives back what is not accepted.
+/// A broker with one queue. It accepts every address except `forbidden`, and requeues deliveries
+/// that are not accepted.
 struct Server {
     connection: Connection,
-    held: Vec<u8>,
-    coming: Vec<u8>,
+    partial_frame: Vec<u8>,
+    arriving: Vec<u8>,
     queue: VecDeque<Vec<u8>>,
     receivers: Vec<LinkId>,
     /// Sent and not settled, by token.
-    out: Vec<Option<Vec<u8>>>,
+    unsettled: Vec<Option<Vec<u8>>>,
     plain: Option<Vec<u8>>,
 }
 
@@ -40,25 +42,25 @@ impl Server {
         connection.sasl_mechanisms(mechanisms);
         Server {
             connection,
-            held: Vec::new(),
-            coming: Vec::new(),
+            partial_frame: Vec::new(),
+            arriving: Vec::new(),
             queue: VecDeque::new(),
             receivers: Vec::new(),
-            out: Vec::new(),
+            unsettled: Vec::new(),
             plain: None,
         }
     }
 
     fn turn(&mut self, fresh: &[u8]) {
-        let mut held = std::mem::take(&mut self.held);
+        let mut partial_frame = std::mem::take(&mut self.partial_frame);
         let mut input = Input {
-            partial: &mut held,
+            partial: &mut partial_frame,
             fresh,
         };
         while let Some(event) = self.connection.next(&mut input, 0).unwrap() {
             self.on(event);
         }
-        self.held = held;
+        self.partial_frame = partial_frame;
         self.dispatch();
         self.connection.flush(0);
     }
@@ -94,7 +96,10 @@ impl Server {
                     Some(AttachTarget::Target(target)) => target.address,
                     _ => None,
                 };
-                if [target, frame.source.and_then(|s| s.address)].contains(&Some("forbidden")) {
+
+                if [target, frame.source.and_then(|source| source.address)]
+                    .contains(&Some("forbidden"))
+                {
                     let error = Error {
                         condition: "amqp:unauthorized-access",
                         description: Some("no"),
@@ -102,6 +107,7 @@ impl Server {
                     };
                     return self.connection.refuse_link(attach.link, &error).unwrap();
                 }
+
                 let reply = LinkReply {
                     source: frame.source,
                     target: frame.target,
@@ -114,11 +120,11 @@ impl Server {
                 }
             }
             Peer::Transfer(transfer) => {
-                self.coming.extend_from_slice(transfer.payload);
+                self.arriving.extend_from_slice(transfer.payload);
                 if transfer.aborted {
-                    self.coming.clear();
+                    self.arriving.clear();
                 } else if transfer.last {
-                    self.queue.push_back(std::mem::take(&mut self.coming));
+                    self.queue.push_back(std::mem::take(&mut self.arriving));
                     if !transfer.settled {
                         let accepted = DeliveryState::Accepted;
                         self.connection
@@ -140,7 +146,7 @@ impl Server {
             } => {
                 let outcomes = self.connection.outcomes().to_vec();
                 for outcome in outcomes {
-                    let message = self.out[outcome.token as usize].take().unwrap();
+                    let message = self.unsettled[outcome.token as usize].take().unwrap();
                     if outcome.state != Decision::Accepted {
                         self.queue.push_front(message);
                     }
@@ -157,7 +163,7 @@ impl Server {
                 answered,
                 ..
             } => {
-                self.receivers.retain(|l| *l != link);
+                self.receivers.retain(|other| *other != link);
                 if !answered {
                     self.connection.detach(link, closed, None).unwrap();
                 }
@@ -170,15 +176,14 @@ impl Server {
 
     fn dispatch(&mut self) {
         for link in self.receivers.clone() {
-            while let Some(message) = self
-                .queue
-                .front()
-                .filter(|_| self.connection.sendable(link))
+            while let Some(message) = self.queue.front()
+                && self.connection.sendable(link)
             {
                 if !self.connection.fits(link, message.len()) {
                     return;
                 }
-                let token = self.out.len() as u64;
+
+                let token = self.unsettled.len() as u64;
                 let params = SendParams {
                     token,
                     ..SendParams::default()
@@ -186,7 +191,7 @@ impl Server {
                 self.connection
                     .send(link, &params, &[Piece::Copy(message)])
                     .unwrap();
-                self.out.push(self.queue.pop_front());
+                self.unsettled.push(self.queue.pop_front());
             }
             if self.connection.draining(link) && self.queue.is_empty() {
                 self.connection.drained(link).unwrap();
@@ -197,8 +202,9 @@ impl Server {
 
 struct Pair {
     client: Client,
-    held: Vec<u8>,
+    partial_frame: Vec<u8>,
     server: Server,
+    /// The size of the pieces in which bytes are delivered.
     cut: usize,
 }
 
@@ -213,35 +219,38 @@ impl Pair {
         );
         Pair {
             client,
-            held: Vec::new(),
+            partial_frame: Vec::new(),
             server: Server::new(mechanisms),
             cut,
         }
     }
 
-    /// Moves bytes until both are silent; `on` sees the client's events.
+    /// Moves bytes until neither side has output. `on` receives the client's events.
     fn run(&mut self, mut on: impl FnMut(&mut Client, Event<'_>)) -> Result<(), Failure> {
         loop {
-            // As after a time without events: the caller looks for something to do.
+            // Give the caller a chance to send even if there is no event.
             on(&mut self.client, Event::Other);
             self.client.flush(0);
-            let there: Vec<u8> = self.client.output().flatten().copied().collect();
-            self.client.written(there.len());
-            for piece in there.chunks(self.cut) {
+
+            let to_server: Vec<u8> = self.client.output().flatten().copied().collect();
+            self.client.written(to_server.len());
+            for piece in to_server.chunks(self.cut) {
                 self.server.turn(piece);
             }
-            let back: Vec<u8> = self.server.connection.output().flatten().copied().collect();
-            self.server.connection.advance_output(back.len());
-            for piece in back.chunks(self.cut) {
+
+            let to_client: Vec<u8> = self.server.connection.output().flatten().copied().collect();
+            self.server.connection.advance_output(to_client.len());
+            for piece in to_client.chunks(self.cut) {
                 let mut input = Input {
-                    partial: &mut self.held,
+                    partial: &mut self.partial_frame,
                     fresh: piece,
                 };
                 while let Some(event) = self.client.next(&mut input, 0)? {
                     on(&mut self.client, event);
                 }
             }
-            if there.is_empty() && back.is_empty() {
+
+            if to_server.is_empty() && to_client.is_empty() {
                 return Ok(());
             }
         }
@@ -259,8 +268,12 @@ fn message(n: usize) -> Vec<u8> {
 fn messages_of_any_length_go_out_and_come_back_in_order_however_the_bytes_are_cut() {
     for cut in [1, 7, 100, 1 << 20] {
         let mut pair = Pair::new(Login::Anonymous, &["PLAIN", "ANONYMOUS"], cut);
-        let (mut sender, mut next, mut outcomes, mut got) = (None, 0, Vec::new(), Vec::new());
+        let mut sender = None;
+        let mut next = 0;
+        let mut outcomes = Vec::new();
+        let mut got = Vec::new();
         let mut joiner = Joiner::default();
+
         pair.run(|client, event| {
             match event {
                 Event::Opened(frame) => {
@@ -288,7 +301,7 @@ fn messages_of_any_length_go_out_and_come_back_in_order_however_the_bytes_are_cu
                         client
                             .outcomes()
                             .iter()
-                            .map(|o| (o.token, o.link_token, o.state)),
+                            .map(|outcome| (outcome.token, outcome.link_token, outcome.state)),
                     );
                 }
                 Event::Message(transfer) => {
@@ -306,8 +319,12 @@ fn messages_of_any_length_go_out_and_come_back_in_order_however_the_bytes_are_cu
                 Event::LinkLost(lost) => panic!("{}", lost.reason),
                 _ => {}
             }
-            // Whatever happened, send on while there is credit and room.
-            while let Some(link) = sender.filter(|link| next < 10 && client.sendable(*link)) {
+
+            // After any event, send while the credit and the window allow it.
+            while let Some(link) = sender
+                && next < 10
+                && client.sendable(link)
+            {
                 if !client.fits(link, message(next).len()) {
                     break;
                 }
@@ -323,6 +340,7 @@ fn messages_of_any_length_go_out_and_come_back_in_order_however_the_bytes_are_cu
             }
         })
         .unwrap();
+
         assert_eq!(
             outcomes,
             (0..10)
@@ -331,7 +349,10 @@ fn messages_of_any_length_go_out_and_come_back_in_order_however_the_bytes_are_cu
             "cut {cut}"
         );
         assert!(got == (0..10).map(message).collect::<Vec<_>>());
-        assert!(pair.server.out.iter().all(Option::is_none), "all settled");
+        assert!(
+            pair.server.unsettled.iter().all(Option::is_none),
+            "all settled"
+        );
     }
 }
 
@@ -345,7 +366,10 @@ fn a_message_larger_than_the_window_goes_in_parts_or_is_taken_back() {
     }
     let mut pair = Pair::new(Login::Anonymous, &["ANONYMOUS"], 1 << 20);
     let large = message(100);
-    let (mut sender, mut step, mut accepted) = (None, Step::TakeBack, Vec::new());
+    let mut sender = None;
+    let mut step = Step::TakeBack;
+    let mut accepted = Vec::new();
+
     pair.run(|client, event| {
         match event {
             Event::Opened(_) => {
@@ -358,7 +382,9 @@ fn a_message_larger_than_the_window_goes_in_parts_or_is_taken_back() {
                 };
                 sender = Some(client.sender(session, &options).unwrap());
             }
-            Event::Outcomes { .. } => accepted.extend(client.outcomes().iter().map(|o| o.token)),
+            Event::Outcomes { .. } => {
+                accepted.extend(client.outcomes().iter().map(|outcome| outcome.token))
+            }
             _ => {}
         }
         let Some(link) = sender else { return };
@@ -393,6 +419,7 @@ fn a_message_larger_than_the_window_goes_in_parts_or_is_taken_back() {
         }
     })
     .unwrap();
+
     assert!(matches!(step, Step::Done));
     assert_eq!(accepted, [2], "what is taken back has no outcome");
     assert!(pair.server.queue == [large]);
@@ -401,7 +428,8 @@ fn a_message_larger_than_the_window_goes_in_parts_or_is_taken_back() {
 #[test]
 fn a_refused_link_is_told_with_the_reason_and_the_rest_goes_on() {
     let mut pair = Pair::new(Login::Anonymous, &["ANONYMOUS"], 16);
-    let (mut lost, mut attached) = (Vec::new(), Vec::new());
+    let mut lost = Vec::new();
+    let mut attached = Vec::new();
     pair.run(|client, event| match event {
         Event::Opened(_) => {
             let session = client.begin(0).unwrap();
@@ -432,6 +460,7 @@ fn a_refused_link_is_told_with_the_reason_and_the_rest_goes_on() {
         _ => {}
     })
     .unwrap();
+
     lost.sort();
     let reason = "amqp:unauthorized-access: no".to_string();
     assert_eq!(lost, [(1, reason.clone()), (3, reason)]);
@@ -442,7 +471,9 @@ fn a_refused_link_is_told_with_the_reason_and_the_rest_goes_on() {
 fn a_drain_is_answered_and_a_given_back_message_comes_again() {
     let mut pair = Pair::new(Login::Anonymous, &["ANONYMOUS"], 64);
     pair.server.queue.push_back(message(1));
-    let (mut deliveries, mut drained, mut closed) = (0, 0, 0);
+    let mut deliveries = 0;
+    let mut drained = 0;
+    let mut closed = 0;
     pair.run(|client, event| match event {
         Event::Opened(_) => {
             let session = client.begin(0).unwrap();
@@ -486,6 +517,7 @@ fn a_drain_is_answered_and_a_given_back_message_comes_again() {
         _ => {}
     })
     .unwrap();
+
     assert_eq!((deliveries, drained, closed), (3, 1, 1));
     assert!(pair.client.wants_close());
 }
@@ -496,7 +528,8 @@ fn a_careful_receiver_hears_when_its_acknowledgement_is_safe() {
     pair.server
         .queue
         .extend([message(1), message(2), message(3)]);
-    let (mut decided, mut confirmed) = (Vec::new(), Vec::new());
+    let mut decided = Vec::new();
+    let mut confirmed = Vec::new();
     pair.run(|client, event| match event {
         Event::Opened(_) => {
             let session = client.begin(0).unwrap();
@@ -517,7 +550,9 @@ fn a_careful_receiver_hears_when_its_acknowledgement_is_safe() {
             );
             decided.push(transfer.delivery_id);
         }
-        Event::Confirmed => confirmed.extend(client.outcomes().iter().map(|o| o.delivery_id)),
+        Event::Confirmed => {
+            confirmed.extend(client.outcomes().iter().map(|outcome| outcome.delivery_id))
+        }
         _ => {}
     })
     .unwrap();
@@ -538,6 +573,7 @@ fn logins_succeed_or_say_why_not() {
         assert_eq!(end.is_err(), pair.client.wants_close());
         end.map(|()| opened)
     };
+
     assert_eq!(opened(plain("secret"), &["PLAIN", "ANONYMOUS"]), Ok(true));
     assert_eq!(
         opened(plain("wrong"), &["PLAIN"]),

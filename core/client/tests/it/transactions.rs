@@ -1,4 +1,4 @@
-//! The client's part in transactions against the engine's server role: what goes over the wire, and what comes back.
+//! Tests the frames of the client's transactions against the engine's server role.
 
 use packhorse_amqp10::codec::{
     AttachTarget, Coordinator, Declared, DeliveryState, Map, Open, Outcome, Role, Symbols,
@@ -14,12 +14,12 @@ use packhorse_client_core::{
 
 const BROKER: [u8; 16] = [7; 16];
 
-/// A broker that declares `t1`, answers verbs with `XAER_PROTO`, and writes down what it is told.
+/// A broker that declares `t1`, answers XA verbs with `XAER_PROTO`, and records what it receives.
 struct Broker {
     connection: Connection,
-    held: Vec<u8>,
+    partial_frame: Vec<u8>,
     controller: Option<LinkId>,
-    heard: Vec<String>,
+    received: Vec<String>,
 }
 
 impl Broker {
@@ -34,22 +34,22 @@ impl Broker {
         connection.sasl_mechanisms(&["ANONYMOUS"]);
         Broker {
             connection,
-            held: Vec::new(),
+            partial_frame: Vec::new(),
             controller: None,
-            heard: Vec::new(),
+            received: Vec::new(),
         }
     }
 
     fn turn(&mut self, fresh: &[u8]) {
-        let mut held = std::mem::take(&mut self.held);
+        let mut partial_frame = std::mem::take(&mut self.partial_frame);
         let mut input = Input {
-            partial: &mut held,
+            partial: &mut partial_frame,
             fresh,
         };
         while let Some(event) = self.connection.next(&mut input, 0).unwrap() {
             self.on(event);
         }
-        self.held = held;
+        self.partial_frame = partial_frame;
         self.connection.flush(0);
     }
 
@@ -57,8 +57,9 @@ impl Broker {
         match event {
             Peer::Opened(frame) => {
                 if let Some(properties) = frame.decode().properties {
-                    self.heard.push(format!("open {properties:?}"));
+                    self.received.push(format!("open {properties:?}"));
                 }
+
                 let mut map = Vec::new();
                 ValueWriter::map(&mut map, |map| {
                     put_symbol(map.next(), "packhorse:broker");
@@ -79,10 +80,11 @@ impl Broker {
             Peer::Attach(attach) => {
                 let frame = attach.frame.decode();
                 if let Some(AttachTarget::Coordinator(wanted)) = frame.target {
-                    self.heard
+                    self.received
                         .push(format!("coordinator {:?}", wanted.capabilities));
                     self.controller = Some(attach.link);
                 }
+
                 let target = match frame.target {
                     Some(AttachTarget::Coordinator(_)) => {
                         let capabilities = Symbols::one("amqp:local-transactions");
@@ -112,7 +114,8 @@ impl Broker {
             Peer::Transfer(transfer) if self.controller == Some(transfer.link) => {
                 let view = MessageView::parse(transfer.payload, &Limits::default()).unwrap();
                 let request = Request::read(&view, &Limits::default()).unwrap();
-                self.heard.push(format!("{request:?}"));
+                self.received.push(format!("{request:?}"));
+
                 let mut ours = Vec::new();
                 XaResult {
                     code: -6,
@@ -131,7 +134,7 @@ impl Broker {
                     .unwrap();
             }
             Peer::Transfer(transfer) => {
-                self.heard.push(format!(
+                self.received.push(format!(
                     "posted {:?} last {}",
                     transfer.state, transfer.last
                 ));
@@ -141,7 +144,7 @@ impl Broker {
                         txn_id: b"t1",
                         outcome,
                     });
-                    // Not settled: it is not over yet.
+                    // The transaction has not ended, so the delivery stays unsettled.
                     self.connection
                         .settle_incoming(transfer.link, transfer.delivery_id, Some(&state), false)
                         .unwrap();
@@ -153,7 +156,7 @@ impl Broker {
                 session,
                 ..
             } => {
-                self.heard.push(format!(
+                self.received.push(format!(
                     "{} {state:?}",
                     if ours { "outcome" } else { "settled" }
                 ));
@@ -171,23 +174,27 @@ impl Broker {
 }
 
 fn run(mut client: Client, mut on: impl FnMut(&mut Client, Event<'_>)) -> Vec<String> {
-    let (mut broker, mut held) = (Broker::new(), Vec::new());
+    let mut broker = Broker::new();
+    let mut partial_frame = Vec::new();
     loop {
         client.flush(0);
-        let there: Vec<u8> = client.output().flatten().copied().collect();
-        client.written(there.len());
-        broker.turn(&there);
-        let back: Vec<u8> = broker.connection.output().flatten().copied().collect();
-        broker.connection.advance_output(back.len());
+
+        let to_broker: Vec<u8> = client.output().flatten().copied().collect();
+        client.written(to_broker.len());
+        broker.turn(&to_broker);
+
+        let to_client: Vec<u8> = broker.connection.output().flatten().copied().collect();
+        broker.connection.advance_output(to_client.len());
         let mut input = Input {
-            partial: &mut held,
-            fresh: &back,
+            partial: &mut partial_frame,
+            fresh: &to_client,
         };
         while let Some(event) = client.next(&mut input, 0).unwrap() {
             on(&mut client, event);
         }
-        if there.is_empty() && back.is_empty() {
-            return broker.heard;
+
+        if to_broker.is_empty() && to_client.is_empty() {
+            return broker.received;
         }
     }
 }
@@ -205,8 +212,10 @@ fn client(commits: Option<Commits>) -> Client {
 
 #[test]
 fn a_transaction_is_declared_worked_in_and_discharged() {
-    let (mut sender, mut controller, mut told) = (None, None, Vec::new());
-    let heard = run(client(None), |client, event| match event {
+    let mut sender = None;
+    let mut controller = None;
+    let mut reported = Vec::new();
+    let received = run(client(None), |client, event| match event {
         Event::Opened(frame) => {
             assert_eq!(broker_id(&frame), Some(BROKER));
             let session = client.begin(0).unwrap();
@@ -232,15 +241,15 @@ fn a_transaction_is_declared_worked_in_and_discharged() {
             };
             client.careful_receiver(session, &options).unwrap();
         }
-        Event::Credit { token: 1, link, .. } if told.is_empty() => {
-            told.push("credit".to_string());
+        Event::Credit { token: 1, link, .. } if reported.is_empty() => {
+            reported.push("credit".to_string());
             client.request(link, 10, &Request::Declare).unwrap();
         }
         Event::Outcomes { state } => {
-            let of = client.outcomes()[0];
+            let outcome = client.outcomes()[0];
             match response(state.as_ref()) {
                 Response::Declared(txn) => {
-                    assert_eq!((txn, of.token), (&b"t1"[..], 10));
+                    assert_eq!((txn, outcome.token), (&b"t1"[..], 10));
                     let mut message = Vec::new();
                     Draft::new(Body::Text("x")).encode(&mut message);
                     client
@@ -254,9 +263,9 @@ fn a_transaction_is_declared_worked_in_and_discharged() {
                         .unwrap();
                 }
                 Response::Other => {
-                    told.push(format!(
+                    reported.push(format!(
                         "{} {:?} settled {}",
-                        of.token, of.state, of.settled
+                        outcome.token, outcome.state, outcome.settled
                     ));
                     let discharge = packhorse_amqp10::codec::Discharge {
                         txn_id: b"t1",
@@ -267,7 +276,7 @@ fn a_transaction_is_declared_worked_in_and_discharged() {
                         .unwrap();
                 }
                 Response::Accepted => {
-                    told.push(format!("{} accepted", of.token));
+                    reported.push(format!("{} accepted", outcome.token));
                     let prepare = XaPrepare {
                         format_id: 1,
                         global_id: b"g",
@@ -277,7 +286,9 @@ fn a_transaction_is_declared_worked_in_and_discharged() {
                         .request(controller.unwrap(), 12, &Request::Prepare(prepare))
                         .unwrap();
                 }
-                Response::Result(result) => told.push(format!("{} code {}", of.token, result.code)),
+                Response::Result(result) => {
+                    reported.push(format!("{} code {}", outcome.token, result.code))
+                }
                 other => panic!("{other:?}"),
             }
         }
@@ -297,14 +308,15 @@ fn a_transaction_is_declared_worked_in_and_discharged() {
                 );
             }
         }
-        Event::Confirmed => told.push("confirmed".to_string()),
+        Event::Confirmed => reported.push("confirmed".to_string()),
         Event::LinkLost(lost) => panic!("{}", lost.reason),
         _ => {}
     });
+
     // The outcome of a posting is provisional, so the client has not settled it.
-    told.sort();
+    reported.sort();
     assert_eq!(
-        told,
+        reported,
         [
             "11 accepted",
             "12 code -6",
@@ -313,30 +325,33 @@ fn a_transaction_is_declared_worked_in_and_discharged() {
             "credit"
         ]
     );
+
     assert!(
-        heard[0].contains("amqp:local-transactions")
-            && heard[0].contains("amqp:distributed-transactions")
+        received[0].contains("amqp:local-transactions")
+            && received[0].contains("amqp:distributed-transactions")
     );
-    let of = |what: &str| heard.iter().filter(|line| line.contains(what)).count();
+    let count = |what: &str| received.iter().filter(|line| line.contains(what)).count();
     assert_eq!(
         (
-            of("posted Some(Transactional"),
-            of("outcome Some(Transactional")
+            count("posted Some(Transactional"),
+            count("outcome Some(Transactional")
         ),
         (2, 2),
-        "{heard:#?}"
+        "{received:#?}"
     );
     assert_eq!(
-        (of("Accepted"), of("Released"), of("settled None")),
+        (count("Accepted"), count("Released"), count("settled None")),
         (1, 1, 0),
-        "{heard:#?}"
+        "{received:#?}"
     );
 }
 
 #[test]
 fn the_end_of_a_transaction_does_not_overtake_what_was_settled_in_it() {
-    let (mut controller, mut working, mut settled) = (None, false, 0);
-    let heard = run(client(None), |client, event| match event {
+    let mut controller = None;
+    let mut working = false;
+    let mut settled = 0;
+    let received = run(client(None), |client, event| match event {
         Event::Opened(_) => {
             let session = client.begin(0).unwrap();
             let options = ControllerOptions {
@@ -348,7 +363,7 @@ fn the_end_of_a_transaction_does_not_overtake_what_was_settled_in_it() {
         }
         Event::Credit { token: 1, .. } if !working => {
             working = true;
-            // Another session's work: it counts as well.
+            // The work is in another session, and must not be overtaken either.
             let session = client.begin(0).unwrap();
             let options = ReceiverOptions {
                 name: "r",
@@ -378,10 +393,16 @@ fn the_end_of_a_transaction_does_not_overtake_what_was_settled_in_it() {
         }
         _ => {}
     });
-    let place = |what: &str| heard.iter().position(|line| line.contains(what)).unwrap();
+
+    let place = |what: &str| {
+        received
+            .iter()
+            .position(|line| line.contains(what))
+            .unwrap()
+    };
     assert!(
         place("outcome Some(Transactional") < place("Discharge"),
-        "{heard:#?}"
+        "{received:#?}"
     );
 }
 
@@ -392,14 +413,14 @@ fn the_commits_session_stands_in_the_open() {
         next: 41,
     };
     let mut opened = false;
-    let heard = run(client(Some(commits)), |_, event| {
+    let received = run(client(Some(commits)), |_, event| {
         opened |= matches!(event, Event::Opened(_))
     });
     assert!(
         opened
-            && heard[0].contains("packhorse:session")
-            && heard[0].contains("packhorse:next-commit"),
-        "{heard:?}"
+            && received[0].contains("packhorse:session")
+            && received[0].contains("packhorse:next-commit"),
+        "{received:?}"
     );
-    assert!(heard[0].contains("41"), "{heard:?}");
+    assert!(received[0].contains("41"), "{received:?}");
 }
