@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{RwLock, watch};
 
-/// Connects to a broker. See [`ConnectOptions::new`] for the URL and [`ConnectOptions::connect`] for the errors.
+/// Connects to a broker. See [`ConnectOptions::new`] for the URL and [`ConnectOptions::connect`]
+/// for the errors.
 pub async fn connect(url: impl AsRef<str>) -> Result<Connection> {
     ConnectOptions::new(url)?.connect().await
 }
@@ -56,6 +57,8 @@ impl Connection {
             listeners: RwLock::new(()),
             request_timeout: options.config.request_timeout,
         }));
+
+        // The status has an address from the first successful connect on.
         tokio::spawn(Failover::new(Driver::new(shared), options, sender).run());
         connection
             .wait_for(|status| !status.address.is_empty())
@@ -75,7 +78,8 @@ impl Connection {
     /// Opens a session.
     ///
     /// # Errors
-    /// [`Unsupported`](ErrorKind::Unsupported) for a transacted session on a broker without transactions.
+    /// [`Unsupported`](ErrorKind::Unsupported) for a transacted session on a broker without
+    /// transactions.
     pub async fn session_with(&self, mode: AckMode) -> Result<Session> {
         let owned = self
             .shared()
@@ -89,11 +93,8 @@ impl Connection {
     /// # Errors
     /// [`Unsupported`](ErrorKind::Unsupported) on brokers other than Packhorse.
     pub async fn xa_session(&self) -> Result<XaSession> {
-        Ok(XaSession(Session::new(
-            self,
-            self.shared().open(Machine::open_xa_session).await?,
-            None,
-        )))
+        let owned = self.shared().open(Machine::open_xa_session).await?;
+        Ok(XaSession(Session::new(self, owned, None)))
     }
 
     /// Returns what the current broker, or the last one, has said about itself.
@@ -126,10 +127,13 @@ impl Connection {
         }
     }
 
-    /// Waits until the connection has ended for good, and returns the reason. The future does not keep it open.
+    /// Waits until the connection has ended for good, and returns the reason. The future does not
+    /// keep it open.
     pub fn closed(&self) -> impl Future<Output = Error> + use<> {
-        let (mut changes, shared) = (self.0.status.clone(), self.shared().clone());
+        let mut changes = self.0.status.clone();
+        let shared = self.shared().clone();
         async move {
+            // The channel closes when the connection's task ends.
             while changes.changed().await.is_ok() {}
             shared
                 .with(|state| state.machine.error().cloned())
@@ -151,11 +155,13 @@ impl Connection {
         self.shared().wake_all();
     }
 
-    /// Waits for running listeners, closes each session as [`Session::close`] does, and disconnects.
+    /// Waits for running listeners, closes each session as [`Session::close`] does, and
+    /// disconnects.
     ///
     /// # Errors
     /// [`IllegalState`](ErrorKind::IllegalState) from one of the connection's own listeners.
-    /// [`InDoubt`](ErrorKind::InDoubt) if the connection is lost before the broker has confirmed the latest acknowledgements.
+    /// [`InDoubt`](ErrorKind::InDoubt) if the connection is lost before the broker has confirmed
+    /// the latest acknowledgements.
     pub async fn close(&self) -> Result<()> {
         listener::forbid_inside("connection", |session| {
             Arc::ptr_eq(&session.connection.0, &self.0)

@@ -33,36 +33,36 @@ impl Socket {
     /// Returns the number of bytes in `input`, which is 0 if the stream is not ready.
     fn read(&mut self, cx: &mut Context<'_>) -> io::Result<usize> {
         let mut buffer = ReadBuf::new(&mut self.input);
-        if self.wants_read
-            && self.stream.as_mut().poll_read(cx, &mut buffer)?.is_ready()
-            && buffer.filled().is_empty()
-        {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+        if self.wants_read {
+            let is_ready = self.stream.as_mut().poll_read(cx, &mut buffer)?.is_ready();
+            if is_ready && buffer.filled().is_empty() {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
         }
         Ok(buffer.filled().len())
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.written < self.output.len() {
-            match ready!(
-                self.stream
-                    .as_mut()
-                    .poll_write(cx, &self.output[self.written..])
-            )? {
+            let unwritten = &self.output[self.written..];
+            match ready!(self.stream.as_mut().poll_write(cx, unwritten))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 count => self.written += count,
             }
         }
+
         ready!(self.stream.as_mut().poll_flush(cx))?;
         self.output.clear();
         self.written = 0;
         Poll::Ready(Ok(()))
     }
 
-    /// Passes `count` bytes of input to the machine, and collects its output once the earlier output is written.
+    /// Passes `count` bytes of input to the machine, and collects its output once the earlier
+    /// output is written.
     fn exchange(&mut self, machine: &mut Machine, count: usize, now_ms: u64) -> Result<()> {
         machine.read(&self.input[..count], now_ms)?;
         machine.advance(now_ms)?;
+
         let is_writable = self.output.is_empty();
         while is_writable
             && machine.take_output(&mut self.output) > 0
@@ -70,15 +70,19 @@ impl Socket {
         {
             machine.advance(now_ms)?;
         }
+
         self.wants_read = machine.wants_read();
         Ok(())
     }
 }
 
+/// The clock and the timer of a connection's task.
 pub(crate) struct Driver {
     pub(crate) shared: Shared,
+    /// The zero of the machine's time.
     origin: Instant,
     timer: Pin<Box<Sleep>>,
+    /// When `timer` fires, in the machine's time.
     timer_ms: u64,
 }
 
@@ -96,7 +100,8 @@ impl Driver {
         self.origin.elapsed().as_millis() as u64
     }
 
-    /// Runs `action`, and has this task woken by the next command or deadline. Fails once the machine has ended.
+    /// Runs `action`, and has this task woken by the next command or deadline. Fails once the
+    /// machine has ended.
     fn step<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -105,21 +110,16 @@ impl Driver {
     ) -> Result<T> {
         let (result, deadline_ms) = self.shared.with(|state| {
             state.driver = Some(cx.waker().clone());
-            let result = state
-                .machine
-                .error()
-                .cloned()
-                .map_or_else(|| action(&mut state.machine), Err);
-            (
-                result,
-                state
-                    .machine
-                    .next_deadline()
-                    .unwrap_or(u64::MAX)
-                    .min(now_ms + MAX_SLEEP_MS),
-            )
+            let result = match state.machine.error() {
+                Some(error) => Err(error.clone()),
+                None => action(&mut state.machine),
+            };
+            let deadline_ms = state.machine.next_deadline().unwrap_or(u64::MAX);
+            (result, deadline_ms.min(now_ms + MAX_SLEEP_MS))
         });
-        // Traffic keeps postponing the deadline. Waking too early once is cheaper than moving the timer each time.
+
+        // Traffic keeps postponing the deadline. Waking too early once is cheaper than moving the
+        // timer each time.
         if deadline_ms < self.timer_ms || self.timer_ms <= now_ms {
             self.timer_ms = deadline_ms;
             self.timer
@@ -162,6 +162,8 @@ impl Driver {
         goal: fn(&Machine) -> bool,
     ) -> Result<()> {
         loop {
+            // The future returns true at the goal, and false to yield before a due timer is
+            // handled.
             let mut has_yielded = true;
             let poll = |cx: &mut Context<'_>| {
                 let now_ms = self.now_ms();
@@ -173,7 +175,8 @@ impl Driver {
             if poll_fn(poll).await? {
                 return Ok(());
             }
-            // If the application has blocked the runtime, the socket must be polled before a timeout is believed.
+            // If the application has blocked the runtime, the socket must be polled before a
+            // timeout is believed.
             tokio::task::yield_now().await;
         }
     }
@@ -188,16 +191,18 @@ impl Driver {
         loop {
             let count = socket.read(cx).map_err(io_error)?;
             let was_blocked = !socket.output.is_empty() || !socket.wants_read;
-            if self.step(cx, now_ms, |machine| {
-                socket
-                    .exchange(machine, count, now_ms)
-                    .map(|()| goal(machine))
-            })? {
+            let is_at_goal = self.step(cx, now_ms, |machine| {
+                socket.exchange(machine, count, now_ms)?;
+                Ok(goal(machine))
+            })?;
+            if is_at_goal {
                 return Poll::Ready(Ok(()));
             }
+
             let may_have_more = was_blocked || socket.output.len() >= WRITE_BYTES;
             let is_written = match socket.poll_write(cx) {
-                // The broker's last confirms and its reason for closing may be unread. Reading reports the end after them.
+                // The broker's last confirms and its reason for closing may be unread. Reading
+                // reports the end after them.
                 Poll::Ready(Err(error))
                     if socket.wants_read
                         && matches!(error.kind(), BrokenPipe | ConnectionReset) =>
@@ -217,10 +222,8 @@ impl Driver {
         let cx = &mut Context::from_waker(Waker::noop());
         self.shared
             .with(|state| state.machine.take_output(&mut socket.output));
-        let _ = (
-            socket.poll_write(cx),
-            socket.stream.as_mut().poll_shutdown(cx),
-        );
+        let _ = socket.poll_write(cx);
+        let _ = socket.stream.as_mut().poll_shutdown(cx);
     }
 }
 
@@ -242,7 +245,8 @@ mod tests {
     #[tokio::test]
     async fn input_is_still_read_after_a_write_has_failed() {
         let dial = |_, _| async {
-            let ((input, mut peer), (broken_output, _)) = (duplex(64), duplex(64));
+            let (input, mut peer) = duplex(64);
+            let (broken_output, _) = duplex(64);
             tokio::spawn(async move { peer.write_all(b"HTTP/1.1 400 Bad Request").await });
             Ok(join(input, broken_output))
         };

@@ -1,4 +1,5 @@
-//! The connection's task: chooses a broker, and reconnects with back-off when the connection is lost.
+//! The connection's task: chooses a broker, and reconnects with back-off when the connection is
+//! lost.
 
 use crate::driver::{Driver, Socket};
 use crate::options::hostname;
@@ -13,12 +14,13 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 /// A connection that lasts less than this does not reset the back-off.
-const FLAPPING: Duration = Duration::from_millis(50);
+const MIN_STABLE_TIME: Duration = Duration::from_millis(50);
 
 pub(crate) struct Failover {
     driver: Driver,
     options: ConnectOptions,
-    /// The brokers in the order of the next round. The last one used is first, since only it knows unconfirmed work.
+    /// The brokers in the order of the next round. The last one used is first, since only it knows
+    /// unconfirmed work.
     candidates: Vec<Endpoint>,
     status: watch::Sender<ConnectionStatus>,
 }
@@ -51,25 +53,28 @@ impl Failover {
             }
             result => result,
         }?;
+
         loop {
             let connected_at = Instant::now();
             let Err(error) = self.driver.serve(&mut socket, |_| false).await else {
                 continue;
             };
+
             self.driver.hang_up(socket);
             self.status.send_modify(|status| {
-                (status.is_connected, status.last_error) = (false, Some(error.clone()))
+                status.is_connected = false;
+                status.last_error = Some(error.clone());
             });
-            if !self.options.config.reconnects
-                || !error.is_retry_safe() && error.kind() != ErrorKind::Tls
-            {
+            let is_permanent = !error.is_retry_safe() && error.kind() != ErrorKind::Tls;
+            if !self.options.config.reconnects || is_permanent {
                 return Err(error);
             }
+
             event!(warn, broker = %self.candidates[0], %error, "connection lost; reconnecting");
             self.driver
                 .shared
                 .with(|state| state.machine.disconnect(&error));
-            backoff = if connected_at.elapsed() < FLAPPING {
+            backoff = if connected_at.elapsed() < MIN_STABLE_TIME {
                 backoff.saturating_mul(2)
             } else {
                 self.options.min_backoff
@@ -98,6 +103,7 @@ impl Failover {
         let rounds = async {
             loop {
                 backoff = backoff.min(max_backoff).max(Duration::from_millis(1));
+                // Up to half of the pause, from one random byte.
                 let jitter = backoff / 512 * u32::from(uuid::Uuid::new_v4().as_bytes()[0]);
                 self.driver.offline(sleep(backoff - jitter)).await?;
                 match self.try_each().await {
@@ -107,12 +113,14 @@ impl Failover {
                 backoff = backoff.saturating_mul(2);
             }
         };
+
         timeout(reconnect_timeout, rounds)
             .await
             .unwrap_or(Err(error))
     }
 
-    /// Tries each broker once. The error names them all, and is retryable if one of them may yet accept.
+    /// Tries each broker once. The error names them all, and is retryable if one of them may yet
+    /// accept.
     async fn try_each(&mut self) -> Result<Socket> {
         let mut errors = Vec::new();
         for endpoint in self.candidates.clone() {
@@ -135,15 +143,14 @@ impl Failover {
                 }
             }
         }
-        let join = |a: Error, b: Error| {
-            Error::new(
-                if b.is_retry_safe() {
-                    b.kind()
-                } else {
-                    a.kind()
-                },
-                format!("{a}; {b}"),
-            )
+
+        let join = |earlier: Error, later: Error| {
+            let kind = if later.is_retry_safe() {
+                later.kind()
+            } else {
+                earlier.kind()
+            };
+            Error::new(kind, format!("{earlier}; {later}"))
         };
         Err(errors
             .into_iter()
@@ -159,20 +166,17 @@ impl Failover {
         let login = async {
             let stream = driver.offline(transport::dial(options, endpoint)).await??;
             let mut socket = driver.connect(stream, options.login(endpoint), hostname(endpoint));
-            driver
-                .serve(&mut socket, Machine::is_online)
-                .await
-                .map(|()| socket)
+            driver.serve(&mut socket, Machine::is_online).await?;
+            Ok(socket)
         };
         let mut socket = within(options.connect_timeout, login).await?;
-        within(
-            options.config.request_timeout,
-            driver.serve(&mut socket, Machine::is_restored),
-        )
-        .await?;
+
+        let restore = driver.serve(&mut socket, Machine::is_restored);
+        within(options.config.request_timeout, restore).await?;
         Ok(socket)
     }
 
+    /// Orders the candidates for the next reconnect, and publishes the new status.
     fn on_connected(&mut self, endpoint: Endpoint) {
         event!(info, broker = %endpoint, "connected");
         let servers = self
@@ -188,20 +192,29 @@ impl Failover {
                 self.candidates.push(candidate);
             }
         }
+
         self.status.send_modify(|status| {
-            status.reconnects += u64::from(status.last_error.is_some());
-            (status.is_connected, status.address) = (true, endpoint.to_string());
+            if status.last_error.is_some() {
+                status.reconnects += 1;
+            }
+            status.is_connected = true;
+            status.address = endpoint.to_string();
         });
     }
 }
 
-/// Returns the endpoint for an entry of `failover-server-list`. A connection never falls back from TLS to plain TCP.
+/// Returns the endpoint for an entry of `failover-server-list`. A connection never falls back from
+/// TLS to plain TCP.
 fn advertised(server: FailoverServer, current: &Endpoint) -> Option<Endpoint> {
-    let uses_tls = server
-        .scheme
-        .as_deref()
-        .map_or(Some(current.uses_tls), scheme_uses_tls)?;
-    (uses_tls || !current.uses_tls).then(|| Endpoint {
+    let uses_tls = match &server.scheme {
+        Some(scheme) => scheme_uses_tls(scheme)?,
+        None => current.uses_tls,
+    };
+    if current.uses_tls && !uses_tls {
+        return None;
+    }
+
+    Some(Endpoint {
         host: server.host,
         port: server.port,
         uses_tls,

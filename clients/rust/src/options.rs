@@ -13,10 +13,12 @@ use std::{fmt, io};
 use tokio::io::{AsyncRead, AsyncWrite};
 use uuid::Uuid;
 
-/// Brokers refuse heartbeats that are more frequent than this calls for.
+/// Brokers refuse the frequent heartbeats that a shorter idle timeout would need.
 const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Leaves space for the other fields of an `open`, which is limited to 512 bytes.
 const MAX_NAME_BYTES: usize = 380;
+/// An upper bound for the length of the client id that is generated if none is set.
+const GENERATED_ID_BYTES: usize = 40;
 
 const URL_OPTIONS: &str = "client_id, connect_timeout, request_timeout, idle_timeout, reconnect, reconnect_timeout, \
     retry_initial_connect, min_backoff, max_backoff, mechanism, allow_plaintext, ca_file, cert_file or key_file";
@@ -50,11 +52,13 @@ pub struct ConnectOptions {
 impl ConnectOptions {
     /// Parses `amqp[s]://[USER:PASSWORD@]HOST[:PORT][/VHOST][?OPTION=VALUE&…]`.
     ///
-    /// For failover, list several hosts or URLs separated by commas, optionally as `failover:(URL,URL)?OPTIONS`. The
-    /// options are named like the methods of this type, as in `?client_id=billing&idle_timeout=10s`.
+    /// For failover, list several hosts or URLs separated by commas, optionally as
+    /// `failover:(URL,URL)?OPTIONS`. The options are named like the methods of this type, as in
+    /// `?client_id=billing&idle_timeout=10s`.
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) for a malformed URL or an unknown option.
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) for a malformed URL or an unknown
+    /// option.
     pub fn new(url: impl AsRef<str>) -> Result<ConnectOptions> {
         let Url { endpoints, options } = Url::parse(url.as_ref())?;
         let defaults = ConnectOptions {
@@ -70,11 +74,13 @@ impl ConnectOptions {
             mechanism: None,
             allow_plaintext: true,
         };
+
         options
             .iter()
             .try_fold(defaults, |options, (name, value)| options.set(name, value))
     }
 
+    /// Applies one option of a URL.
     fn set(self, name: &str, value: &str) -> Result<Self> {
         let bad = |expected| {
             invalid(format!(
@@ -91,6 +97,7 @@ impl ConnectOptions {
             _ => humantime::parse_duration(value)
                 .map_err(|_| bad("a duration such as 500ms or 30s, or never")),
         };
+
         Ok(match name.replace('-', "_").as_str() {
             "client_id" => self.client_id(value),
             "connect_timeout" => self.connect_timeout(duration()?),
@@ -119,12 +126,13 @@ impl ConnectOptions {
         })
     }
 
-    /// Connects to the first broker that accepts. Must be called within a tokio runtime with I/O and time enabled.
+    /// Connects to the first broker that accepts. Must be called within a tokio runtime with I/O
+    /// and time enabled.
     ///
     /// # Errors
     /// [`Unreachable`](crate::ErrorKind::Unreachable), [`Tls`](crate::ErrorKind::Tls),
-    /// [`Unauthorized`](crate::ErrorKind::Unauthorized), or [`Protocol`](crate::ErrorKind::Protocol) if the peer does not
-    /// speak AMQP 1.0.
+    /// [`Unauthorized`](crate::ErrorKind::Unauthorized), or
+    /// [`Protocol`](crate::ErrorKind::Protocol) if the peer does not speak AMQP 1.0.
     pub async fn connect(&self) -> Result<Connection> {
         let longest_host = self
             .endpoints
@@ -132,12 +140,14 @@ impl ConnectOptions {
             .map(|endpoint| hostname(endpoint).len())
             .max()
             .unwrap_or(0);
-        let bytes = longest_host + self.config.client_id.as_ref().map_or(40, String::len);
+        let client_id = self.config.client_id.as_ref();
+        let bytes = longest_host + client_id.map_or(GENERATED_ID_BYTES, String::len);
         if bytes > MAX_NAME_BYTES {
             return Err(invalid(format!(
                 "client id and host must have at most {MAX_NAME_BYTES} bytes together, got {bytes}"
             )));
         }
+
         let mut options = self.clone();
         options.config.id = Uuid::new_v4().into_bytes();
         Connection::open(options).await
@@ -146,13 +156,14 @@ impl ConnectOptions {
     /// Sets the user and password, in place of those in the URL.
     pub fn credentials(mut self, user: impl Into<String>, password: impl Into<String>) -> Self {
         let credentials = Some((user.into(), password.into()));
-        self.endpoints
-            .iter_mut()
-            .for_each(|endpoint| endpoint.credentials = credentials.clone());
+        for endpoint in &mut self.endpoints {
+            endpoint.credentials = credentials.clone();
+        }
         self
     }
 
-    /// Allows only this SASL mechanism. By default the strongest one that both sides support is used.
+    /// Allows only this SASL mechanism. By default the strongest one that both sides support is
+    /// used.
     pub fn mechanism(self, mechanism: Mechanism) -> Self {
         Self {
             mechanism: Some(mechanism),
@@ -160,7 +171,8 @@ impl ConnectOptions {
         }
     }
 
-    /// Sets whether a remote broker without SCRAM may be sent the password without TLS. The default is true.
+    /// Sets whether a remote broker without SCRAM may be sent the password without TLS. The default
+    /// is true.
     pub fn allow_plaintext(self, allow_plaintext: bool) -> Self {
         Self {
             allow_plaintext,
@@ -182,14 +194,15 @@ impl ConnectOptions {
         }
     }
 
-    /// Sets the time for an open, close, commit or rollback, including any reconnect. The default is 60 s.
+    /// Sets the time for an open, close, commit or rollback, including any reconnect. The default
+    /// is 60 s.
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.config.request_timeout = timeout;
         self
     }
 
-    /// Sets the silence after which the connection counts as lost. The default is 30 s and the minimum 2 s.
-    /// Zero disables the check.
+    /// Sets the silence after which the connection counts as lost. The default is 30 s and the
+    /// minimum 2 s. Zero disables the check.
     pub fn idle_timeout(mut self, timeout: Duration) -> Self {
         self.config.idle_timeout = if timeout.is_zero() {
             timeout
@@ -205,7 +218,8 @@ impl ConnectOptions {
         self
     }
 
-    /// Sets how long an outage may last before the connection fails. The default is 60 s; [`Duration::MAX`] never gives up.
+    /// Sets how long an outage may last before the connection fails. The default is 60 s;
+    /// [`Duration::MAX`] never gives up.
     pub fn reconnect_timeout(self, reconnect_timeout: Duration) -> Self {
         Self {
             reconnect_timeout,
@@ -213,7 +227,8 @@ impl ConnectOptions {
         }
     }
 
-    /// Sets whether `connect` keeps trying for the reconnect timeout. By default it tries each broker once.
+    /// Sets whether `connect` keeps trying for the reconnect timeout. By default it tries each
+    /// broker once.
     pub fn retry_initial_connect(self, retry_initial_connect: bool) -> Self {
         Self {
             retry_initial_connect,
@@ -239,7 +254,8 @@ impl ConnectOptions {
         }
     }
 
-    /// Opens connections by calling `dial` with a host and port, for proxies and tests. TLS is added on top.
+    /// Opens connections by calling `dial` with a host and port, for proxies and tests. TLS is
+    /// added on top.
     pub fn dialer<S, F>(self, dial: impl Fn(String, u16) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = io::Result<S>> + Send + 'static,
@@ -278,10 +294,10 @@ impl ConnectOptions {
 
 /// Returns the `hostname` of the `open` frame, which is how RabbitMQ takes a virtual host.
 pub(crate) fn hostname(endpoint: &Endpoint) -> String {
-    endpoint
-        .virtual_host
-        .as_ref()
-        .map_or_else(|| endpoint.host.clone(), |name| format!("vhost:{name}"))
+    match &endpoint.virtual_host {
+        Some(name) => format!("vhost:{name}"),
+        None => endpoint.host.clone(),
+    }
 }
 
 impl FromStr for ConnectOptions {

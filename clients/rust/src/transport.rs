@@ -27,7 +27,8 @@ pub(crate) struct Tls {
     config: Option<Arc<crate::rustls::ClientConfig>>,
 }
 
-/// TLS settings, which apply to `amqps://` brokers. Files are in PEM format, and are read again for each reconnect.
+/// TLS settings, which apply to `amqps://` brokers. Files are in PEM format, and are read again for
+/// each reconnect.
 impl ConnectOptions {
     /// Trusts the issuers or the server certificate in this file, instead of the system's roots.
     pub fn ca_file(mut self, path: impl Into<PathBuf>) -> Self {
@@ -35,7 +36,8 @@ impl ConnectOptions {
         self
     }
 
-    /// Presents this client certificate. Without a user and password, it is also the login (SASL EXTERNAL).
+    /// Presents this client certificate. Without a user and password, it is also the login (SASL
+    /// EXTERNAL).
     pub fn cert_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.tls.cert_file = Some(path.into());
         self
@@ -71,26 +73,25 @@ impl Tls {
         stream: impl Future<Output = Result<Stream>>,
     ) -> Result<Stream> {
         let unusable = |error: packhorse_tls::Error| Error::new(ErrorKind::Tls, error.to_string());
-        let (
-            Tls {
-                ca_file,
-                cert_file,
-                key_file,
-                config,
-            },
-            mut files,
-        ) = (self.clone(), packhorse_tls::ClientOptions::default());
-        (files.ca_file, files.cert_file, files.key_file) = (ca_file, cert_file, key_file);
-        let connector = tokio_rustls::TlsConnector::from(
-            config.map_or_else(|| files.load(), Ok).map_err(unusable)?,
-        );
+        let Tls {
+            ca_file,
+            cert_file,
+            key_file,
+            config,
+        } = self.clone();
+        let mut files = packhorse_tls::ClientOptions::default();
+        files.ca_file = ca_file;
+        files.cert_file = cert_file;
+        files.key_file = key_file;
+        let config = match config {
+            Some(config) => config,
+            None => files.load().map_err(unusable)?,
+        };
+
+        let connector = tokio_rustls::TlsConnector::from(config);
         let name = packhorse_tls::server_name(host).map_err(unusable)?;
-        Ok(Box::pin(
-            connector
-                .connect(name, stream.await?)
-                .await
-                .map_err(io_error)?,
-        ))
+        let secured = connector.connect(name, stream.await?).await;
+        Ok(Box::pin(secured.map_err(io_error)?))
     }
 
     #[cfg(not(feature = "tls"))]
@@ -120,7 +121,8 @@ pub(crate) async fn dial(options: &ConnectOptions, endpoint: &Endpoint) -> Resul
 
 async fn tcp(endpoint: &Endpoint) -> io::Result<Stream> {
     let stream = TcpStream::connect((endpoint.host.as_str(), endpoint.port)).await?;
-    // While nothing listens on a local port, the kernel may pick it as the source port and connect it to itself.
+    // While nothing listens on a local port, the kernel may pick it as the source port and connect
+    // it to itself.
     if stream.local_addr()? == stream.peer_addr()? {
         return Err(io::ErrorKind::ConnectionRefused.into());
     }

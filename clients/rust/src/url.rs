@@ -24,7 +24,8 @@ impl Endpoint {
 
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (host, port) = (self.host.escape_debug(), self.port);
+        let host = self.host.escape_debug();
+        let port = self.port;
         if self.host.contains(':') {
             write!(f, "[{host}]:{port}")
         } else {
@@ -41,7 +42,8 @@ pub(crate) struct Url {
 
 impl Url {
     pub(crate) fn parse(text: &str) -> Result<Url> {
-        let (mut url, text) = (Url::default(), text.trim());
+        let mut url = Url::default();
+        let text = text.trim();
         let mut list = text
             .strip_prefix("failover:")
             .map_or(text, |rest| rest.trim_start_matches('/'));
@@ -52,19 +54,20 @@ impl Url {
             url.add_options(query.trim_start_matches('?'));
             list = inner;
         }
+
         // A comma may also be part of a password, so only one before a scheme starts another URL.
         let mut start = 0;
-        for (comma, _) in list
-            .match_indices(',')
-            .filter(|(at, _)| split_scheme(list[at + 1..].trim_start()).is_some())
-        {
-            url.add(&list[start..comma])?;
-            start = comma + 1;
+        for (comma, _) in list.match_indices(',') {
+            if split_scheme(list[comma + 1..].trim_start()).is_some() {
+                url.add(&list[start..comma])?;
+                start = comma + 1;
+            }
         }
         url.add(&list[start..])?;
         Ok(url)
     }
 
+    /// Adds the brokers and the options of one URL.
     fn add(&mut self, text: &str) -> Result<()> {
         let (scheme, rest) = split_scheme(text.trim()).unwrap_or(("amqp", text.trim()));
         let uses_tls = scheme_uses_tls(scheme).ok_or_else(|| {
@@ -72,21 +75,14 @@ impl Url {
                 "the URL's scheme must be amqp or amqps, got {scheme}"
             ))
         })?;
-        // An `@` in an option's value must not make the text behind it the host, which would be sent the password.
-        let starts_option = |at: &usize| {
-            rest[at + 1..]
-                .trim_start_matches(|c: char| c.is_alphanumeric() || "-._".contains(c))
-                .starts_with('=')
-        };
-        let query_at = rest
-            .match_indices('?')
-            .map(|(at, _)| at)
-            .find(starts_option);
-        let (rest, query) = query_at.map_or((rest.trim_end_matches('?'), ""), |at| {
-            (&rest[..at], &rest[at + 1..])
-        });
+
+        // An `@` in an option's value must not make the text behind it the host, which would be
+        // sent the password.
+        let (rest, query) = split_query(rest);
+
         // Splitting at the last `@` accepts passwords that are not percent-encoded.
         let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+        // Refuse `a@host,b@other`, which would otherwise read as one password.
         let between = credentials
             .split_once('@')
             .and_then(|(_, between)| between.split_once(','));
@@ -95,6 +91,7 @@ impl Url {
                 "each broker with its own user needs a scheme; in a password, write @ as %40",
             ));
         }
+        // A URL without a user has the credentials of the previous one.
         let credentials = match credentials.split_once(':').unwrap_or((credentials, "")) {
             ("", _) => self
                 .endpoints
@@ -102,19 +99,21 @@ impl Url {
                 .and_then(|previous| previous.credentials.clone()),
             (user, password) => Some((decode(user), decode(password))),
         };
+
         let (hosts, path) = rest.split_once('/').unwrap_or((rest, ""));
         let virtual_host = Some(decode(path)).filter(|name| !matches!(name.as_str(), "" | "/"));
+        let default_port = if uses_tls { 5671 } else { 5672 };
         for authority in hosts.split(',') {
-            let (host, port) = split_port(authority.trim(), if uses_tls { 5671 } else { 5672 })?;
-            let (credentials, virtual_host) = (credentials.clone(), virtual_host.clone());
+            let (host, port) = split_port(authority.trim(), default_port)?;
             self.endpoints.push(Endpoint {
                 host: host.into(),
                 port,
                 uses_tls,
-                credentials,
-                virtual_host,
+                credentials: credentials.clone(),
+                virtual_host: virtual_host.clone(),
             });
         }
+
         self.add_options(query);
         Ok(())
     }
@@ -138,35 +137,46 @@ pub(crate) fn scheme_uses_tls(scheme: &str) -> Option<bool> {
     }
 }
 
+fn is_name_character(character: char) -> bool {
+    character.is_alphanumeric() || "-._".contains(character)
+}
+
+/// Splits at the first `?` that is followed by `NAME=`. Any other `?` may be part of a password.
+fn split_query(text: &str) -> (&str, &str) {
+    for (at, _) in text.match_indices('?') {
+        let query = &text[at + 1..];
+        if query.trim_start_matches(is_name_character).starts_with('=') {
+            return (&text[..at], query);
+        }
+    }
+    (text.trim_end_matches('?'), "")
+}
+
 fn split_scheme(text: &str) -> Option<(&str, &str)> {
-    let (scheme, rest) = text.split_at(text.find(|c: char| !c.is_ascii_alphabetic() && c != '+')?);
+    let scheme_end =
+        text.find(|character: char| !character.is_ascii_alphabetic() && character != '+')?;
+    let (scheme, rest) = text.split_at(scheme_end);
     Some((scheme, rest.strip_prefix("://")?))
 }
 
 fn split_port(authority: &str, default_port: u16) -> Result<(&str, u16)> {
-    let (host, port) = match authority
-        .rsplit_once(':')
-        .filter(|_| !authority.ends_with(']'))
-    {
-        Some((host, port)) => (
-            host,
-            port.parse()
-                .map_err(|_| invalid("the URL's port must be a number up to 65535"))?,
-        ),
-        None => (authority, default_port),
-    };
-    match host
-        .strip_prefix('[')
-        .and_then(|host| host.strip_suffix(']'))
-    {
-        Some(address) if address.parse::<Ipv6Addr>().is_ok() => Ok((address, port)),
-        None if !host.is_empty()
-            && host
-                .chars()
-                .all(|c| c.is_alphanumeric() || "-._".contains(c)) =>
-        {
-            Ok((host, port))
+    let (host, port) = match authority.rsplit_once(':') {
+        // A colon inside brackets belongs to an IPv6 address.
+        Some((host, port)) if !authority.ends_with(']') => {
+            let port = port
+                .parse()
+                .map_err(|_| invalid("the URL's port must be a number up to 65535"))?;
+            (host, port)
         }
+        _ => (authority, default_port),
+    };
+
+    let bracketed = host
+        .strip_prefix('[')
+        .and_then(|host| host.strip_suffix(']'));
+    match bracketed {
+        Some(address) if address.parse::<Ipv6Addr>().is_ok() => Ok((address, port)),
+        None if !host.is_empty() && host.chars().all(is_name_character) => Ok((host, port)),
         _ => Err(invalid(
             "the URL must name a host, as in amqp://localhost:5672 or amqp://[::1]",
         )),
