@@ -12,8 +12,8 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 /// Reads the body of a [`Delivery`](crate::Delivery).
 ///
-/// A streamed body can be read once, and must be read before a commit. Its I/O errors wrap an [`Error`], which is
-/// [`Stale`](ErrorKind::Stale) after a rollback or a lost connection.
+/// A streamed body can be read once, and must be read before a commit. Its I/O errors wrap an
+/// [`Error`], which is [`Stale`](ErrorKind::Stale) after a rollback or a lost connection.
 ///
 /// ```
 /// # use packhorse_client::{ConsumerOptions, Message};
@@ -47,6 +47,7 @@ impl AsyncRead for BodyReader<'_> {
     }
 }
 
+/// The part of a streamed body that the application has not read.
 #[derive(Debug)]
 pub(crate) struct StreamedBody {
     shared: Shared,
@@ -78,12 +79,13 @@ impl StreamedBody {
                 out.put_slice(&data);
                 return Poll::Ready(Ok(()));
             }
-            match ready!(
-                self.waiter
-                    .poll(&self.shared, self.key.consumer(), cx, |state| state
-                        .machine
-                        .poll_body(self.key))
-            )? {
+
+            let next_chunk = self
+                .waiter
+                .poll(&self.shared, self.key.consumer(), cx, |state| {
+                    state.machine.poll_body(self.key)
+                });
+            match ready!(next_chunk)? {
                 Some(chunk) => self.undecoded = chunk,
                 None => return Poll::Ready(self.decoder.finish().map_err(malformed)),
             }

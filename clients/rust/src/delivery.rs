@@ -11,7 +11,8 @@ use std::sync::Arc;
 
 /// A received [`Message`].
 ///
-/// Dropping it settles nothing: an unacknowledged message returns to its queue when the session recovers or closes.
+/// Dropping it settles nothing: an unacknowledged message returns to its queue when the session
+/// recovers or closes.
 pub struct Delivery {
     message: Message,
     encoded: Bytes,
@@ -22,24 +23,26 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    pub(crate) fn new(
-        Incoming {
+    pub(crate) fn new(incoming: Incoming, session: &Arc<SessionInner>) -> Delivery {
+        let Incoming {
             key,
             bytes,
             layout,
             is_streamed,
             ..
-        }: Incoming,
-        session: &Arc<SessionInner>,
-    ) -> Delivery {
-        let body = layout
-            .filter(|_| is_streamed)
-            .map(|layout| bytes.slice(layout.body_start()..));
+        } = incoming;
+        let body = match &layout {
+            Some(layout) if is_streamed => Some(bytes.slice(layout.body_start()..)),
+            _ => None,
+        };
+        // A malformed message has no layout, and its raw bytes become the body.
+        let message = match &layout {
+            Some(layout) => Message::from_layout(&bytes, layout),
+            None => bytes.clone().into(),
+        };
+
         Delivery {
-            message: layout.as_ref().map_or_else(
-                || bytes.clone().into(),
-                |layout| Message::from_layout(&bytes, layout),
-            ),
+            message,
             encoded: bytes,
             earlier_deliveries: layout
                 .and_then(|layout| layout.header.delivery_count)
@@ -50,7 +53,8 @@ impl Delivery {
         }
     }
 
-    /// Returns 1 for the first delivery of the message, 2 for the second and so on, like `JMSXDeliveryCount`.
+    /// Returns 1 for the first delivery of the message, 2 for the second and so on, like
+    /// `JMSXDeliveryCount`.
     pub fn delivery_count(&self) -> u32 {
         self.earlier_deliveries.saturating_add(1)
     }
@@ -60,7 +64,8 @@ impl Delivery {
         self.earlier_deliveries > 0
     }
 
-    /// Returns the AMQP sections as the broker sent them. For a streamed message this is only the beginning.
+    /// Returns the AMQP sections as the broker sent them. For a streamed message this is only the
+    /// beginning.
     pub fn encoded(&self) -> &Bytes {
         &self.encoded
     }
@@ -70,7 +75,8 @@ impl Delivery {
         self.stream.is_some()
     }
 
-    /// Returns a reader of the body, whether that is [streamed](crate::ConsumerOptions::stream_above) or not.
+    /// Returns a reader of the body, whether that is
+    /// [streamed](crate::ConsumerOptions::stream_above) or not.
     pub fn body_reader(&mut self) -> BodyReader<'_> {
         BodyReader {
             whole: self.message.body(),
@@ -83,18 +89,22 @@ impl Delivery {
         self.message
     }
 
-    /// Frees the message's memory and leaves it empty, for a delivery that is kept only to be settled later.
+    /// Frees the message's memory and leaves it empty, for a delivery that is kept only to be
+    /// settled later.
     pub fn discard_content(&mut self) {
-        (self.message, self.encoded, self.stream) = Default::default();
+        self.message = Message::default();
+        self.encoded = Bytes::new();
+        self.stream = None;
     }
 
-    /// Acknowledges the message; in [`AckMode::Client`](crate::AckMode::Client) also all others that the session has
-    /// received. Doing so again has no effect. See [`Delivery::settle`].
+    /// Acknowledges the message; in [`AckMode::Client`](crate::AckMode::Client) also all others
+    /// that the session has received. Doing so again has no effect. See [`Delivery::settle`].
     pub fn ack(&self) -> Result<()> {
         self.settle(Outcome::Accept)
     }
 
-    /// Returns the message to its queue as a failed attempt. Prefetched messages overtake it. See [`Delivery::settle`].
+    /// Returns the message to its queue as a failed attempt. Prefetched messages overtake it. See
+    /// [`Delivery::settle`].
     pub fn retry(&self) -> Result<()> {
         self.settle(Outcome::RETRY)
     }
@@ -104,25 +114,28 @@ impl Delivery {
         self.settle(Outcome::Reject(reason.into()))
     }
 
-    /// Gives the message an outcome, which goes out with the connection's next write. In a transaction it takes effect
-    /// at the commit, in place of the acknowledgement.
+    /// Gives the message an outcome, which goes out with the connection's next write. In a
+    /// transaction it takes effect at the commit, in place of the acknowledgement.
     ///
     /// # Errors
     /// [`Stale`](crate::ErrorKind::Stale) after a rollback, recover or reconnect, and
-    /// [`IllegalState`](crate::ErrorKind::IllegalState) if the message already has an outcome. A transaction
-    /// acknowledges its messages early when a send waits for a full queue, or when a consumer holds over 4,096.
+    /// [`IllegalState`](crate::ErrorKind::IllegalState) if the message already has an outcome. A
+    /// transaction acknowledges its messages early when a send waits for a full queue, or when a
+    /// consumer holds over 4,096.
     pub fn settle(&self, outcome: Outcome) -> Result<()> {
         self.session
             .shared()
             .with(|state| state.machine.settle(self.key, outcome, None))
     }
 
-    /// As [`Delivery::settle`], and returns a future that resolves when the broker has made the outcome durable.
+    /// As [`Delivery::settle`], and returns a future that resolves when the broker has made the
+    /// outcome durable.
     ///
     /// # Errors
     /// [`IllegalState`](crate::ErrorKind::IllegalState) in a transaction, and
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) on brokers other than Packhorse. The future has the errors of
-    /// [`Delivery::settle`], and [`InDoubt`](crate::ErrorKind::InDoubt) if the connection is lost first.
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) on brokers other than Packhorse. The future
+    /// has the errors of [`Delivery::settle`], and [`InDoubt`](crate::ErrorKind::InDoubt) if the
+    /// connection is lost first.
     pub fn settle_confirmed(&self, outcome: Outcome) -> Result<Confirm> {
         let ((), confirm) = self
             .session

@@ -1,7 +1,7 @@
 //! Messages and their bodies.
 //!
-//! A message keeps its sections encoded. Receiving decodes only what the application reads, and forwarding preserves
-//! the bytes of every section that was not changed.
+//! A message keeps its sections encoded. Receiving decodes only what the application reads, and
+//! forwarding preserves the bytes of every section that was not changed.
 
 mod metadata;
 
@@ -38,8 +38,11 @@ const FRAMING_BYTES: usize = 48;
 #[derive(Clone)]
 pub struct Message {
     header: Header,
+    /// The encoded message annotations.
     annotations: Bytes,
+    /// The encoded properties section, which has the standard fields.
     fields: Bytes,
+    /// The encoded application properties.
     properties: Bytes,
     payload: Bytes,
     encoding: Encoding,
@@ -70,12 +73,11 @@ impl Message {
             durable: Some(true),
             ..Header::default()
         };
-        let (annotations, fields, properties) = Default::default();
         Message {
             header,
-            annotations,
-            fields,
-            properties,
+            annotations: Bytes::new(),
+            fields: Bytes::new(),
+            properties: Bytes::new(),
             payload,
             encoding,
             delay: Duration::ZERO,
@@ -83,7 +85,8 @@ impl Message {
         }
     }
 
-    /// Decodes AMQP message sections. Sending the result reproduces them, except for what concerns one delivery.
+    /// Decodes AMQP message sections. Sending the result reproduces them, except for what concerns
+    /// one delivery.
     ///
     /// # Errors
     /// [`Decode`](ErrorKind::Decode) if they are malformed.
@@ -95,16 +98,18 @@ impl Message {
     }
 
     pub(crate) fn from_layout(bytes: &Bytes, layout: &Layout) -> Message {
+        // The application properties are what follows the standard fields.
         let bare = &bytes[layout.bare_start()..layout.body_start()];
         let properties =
             Properties::decode(bare, &Limits::default()).map_or(bare, |(_, rest)| rest);
-        let (payload, encoding) = match layout.is_whole() {
-            true => (
-                payload(bytes, layout),
-                Encoding::Sections(bytes.slice(layout.body_start()..)),
-            ),
-            false => (Bytes::new(), Encoding::Streamed),
+        let (payload, encoding) = if layout.is_whole() {
+            let payload = payload(bytes, layout);
+            let sections = bytes.slice(layout.body_start()..);
+            (payload, Encoding::Sections(sections))
+        } else {
+            (Bytes::new(), Encoding::Streamed)
         };
+
         Message {
             header: Header {
                 delivery_count: None,
@@ -138,7 +143,8 @@ impl Message {
         }
     }
 
-    /// Returns the bytes of a binary or text body. They are empty for a [structured](Message::value) or streamed body.
+    /// Returns the bytes of a binary or text body. They are empty for a
+    /// [structured](Message::value) or streamed body.
     pub fn body(&self) -> &Bytes {
         &self.payload
     }
@@ -180,11 +186,10 @@ impl Message {
             }
             Encoding::Sections(encoded) => encoded,
         };
+
         let mut items = None;
-        for section in MessageView::parse(encoded, &Limits::default())
-            .iter()
-            .flat_map(MessageView::body)
-        {
+        let view = MessageView::parse(encoded, &Limits::default());
+        for section in view.iter().flat_map(MessageView::body) {
             match section {
                 BodySection::Data(_) => return Ok(self.payload.to_vec().into()),
                 BodySection::Value(value) => return Ok(Value::decode(value.data())),
@@ -227,15 +232,15 @@ impl Message {
 
     pub(crate) fn into_outgoing(mut self) -> Outgoing {
         let mut body = std::mem::take(&mut self.payload);
-        let mut outgoing = match (
-            std::mem::replace(&mut self.encoding, Encoding::Data),
-            body.len().try_into(),
-        ) {
+        let encoding = std::mem::replace(&mut self.encoding, Encoding::Data);
+        let length = u32::try_from(body.len());
+
+        let mut outgoing = match (encoding, length) {
             (Encoding::Sections(sections), _) if !sections.is_empty() => {
+                // The head must include the descriptor of the body.
                 body = sections;
-                self.into_head(|out| {
-                    out.extend_from_slice(&body.split_to(body.len().min(DESCRIPTOR_BYTES)))
-                })
+                let descriptor = body.split_to(body.len().min(DESCRIPTOR_BYTES));
+                self.into_head(|out| out.extend_from_slice(&descriptor))
             }
             (Encoding::Data | Encoding::Sections(_), Ok(length)) => {
                 self.into_head(|out| put_data_prefix(out, length))
@@ -250,6 +255,7 @@ impl Message {
                 self.into_head(|_| {})
             }
         };
+
         outgoing.body = body;
         outgoing
     }
@@ -264,25 +270,26 @@ impl Message {
                 .elapsed()
                 .unwrap_or_default()
                 .saturating_add(self.delay);
-            self = self.with_annotation(
-                DELIVERY_TIME,
-                i64::try_from(due.as_millis()).unwrap_or(i64::MAX),
-            );
+            let due_ms = i64::try_from(due.as_millis()).unwrap_or(i64::MAX);
+            self = self.with_annotation(DELIVERY_TIME, due_ms);
         }
+
         let sections = [&self.annotations, &self.fields, &self.properties];
-        let mut head = Vec::with_capacity(
-            FRAMING_BYTES + sections.iter().map(|section| section.len()).sum::<usize>(),
-        );
+        let section_bytes: usize = sections.iter().map(|section| section.len()).sum();
+        let mut head = Vec::with_capacity(FRAMING_BYTES + section_bytes);
         self.header.encode(&mut head);
-        sections
-            .iter()
-            .for_each(|section| head.extend_from_slice(section));
+        for section in sections {
+            head.extend_from_slice(section);
+        }
         begin_body(&mut head);
-        (outgoing.head, outgoing.problem) = (head, self.problem);
+
+        outgoing.head = head;
+        outgoing.problem = self.problem;
         outgoing
     }
 }
 
+/// Returns the bytes of a binary or text body. They are copied only if there are several sections.
 fn payload(bytes: &Bytes, layout: &Layout) -> Bytes {
     let mut parts = layout
         .view(bytes)
@@ -296,15 +303,13 @@ fn payload(bytes: &Bytes, layout: &Layout) -> Bytes {
             },
             BodySection::Sequence(_) => None,
         });
-    match (parts.next().unwrap_or_default(), parts.next()) {
-        (only, None) => bytes.slice_ref(only),
-        (first, Some(second)) => [first, second]
-            .into_iter()
-            .chain(parts)
-            .collect::<Vec<_>>()
-            .concat()
-            .into(),
-    }
+
+    let first = parts.next().unwrap_or_default();
+    let Some(second) = parts.next() else {
+        return bytes.slice_ref(first);
+    };
+    let all: Vec<_> = [first, second].into_iter().chain(parts).collect();
+    all.concat().into()
 }
 
 /// Appends the beginning of a data section of `length` bytes.

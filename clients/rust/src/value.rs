@@ -3,7 +3,8 @@
 use crate::{Error, ErrorKind, Result};
 use packhorse_client_core::codec::{self, Data, Descriptor, ValueWriter};
 
-/// An AMQP value. It converts from and to the matching Rust types, and an integer to any type that holds it.
+/// An AMQP value. It converts from and to the matching Rust types, and an integer to any type that
+/// holds it.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Value {
@@ -71,8 +72,13 @@ macro_rules! codec {
                     Data::Symbol(text) => Value::Symbol(text.into()),
                     Data::List(list) => Value::List(list.iter().map(decode).collect()),
                     Data::Array(array) => Value::List(array.iter().map(Value::decode).collect()),
-                    Data::Map(map) => Value::Map(map.iter().map(|(key, value)| (decode(key), decode(value))).collect()),
-                    Data::Described(Descriptor::Code(code), value) => Value::Described((code.into(), decode(value)).into()),
+                    Data::Map(map) => {
+                        let entries = map.iter().map(|(key, value)| (decode(key), decode(value)));
+                        Value::Map(entries.collect())
+                    }
+                    Data::Described(Descriptor::Code(code), value) => {
+                        Value::Described((code.into(), decode(value)).into())
+                    }
                     Data::Described(Descriptor::Symbol(name), value) => {
                         Value::Described((Value::Symbol(name.into()), decode(value)).into())
                     }
@@ -86,14 +92,22 @@ macro_rules! codec {
                     Value::Binary(bytes) => codec::put_binary(out, bytes),
                     Value::Symbol(text) if text.is_ascii() => codec::put_symbol(out, text),
                     Value::String(text) | Value::Symbol(text) => codec::put_string(out, text),
-                    Value::List(items) => ValueWriter::list(out, |list| items.iter().for_each(|v| v.encode(list.next()))),
-                    Value::Map(entries) => ValueWriter::map(out, |map| {
-                        entries.iter().flat_map(|(key, value)| [key, value]).for_each(|v| v.encode(map.next()));
+                    Value::List(items) => ValueWriter::list(out, |list| {
+                        for item in items {
+                            item.encode(list.next());
+                        }
                     }),
-                    Value::Described(pair) => {
+                    Value::Map(entries) => ValueWriter::map(out, |map| {
+                        for (key, value) in entries {
+                            key.encode(map.next());
+                            value.encode(map.next());
+                        }
+                    }),
+                    Value::Described(described) => {
+                        let (descriptor, value) = &**described;
                         out.push(DESCRIBED);
-                        pair.0.encode(out);
-                        pair.1.encode(out);
+                        descriptor.encode(out);
+                        value.encode(out);
                     }
                 }
             }
@@ -105,10 +119,23 @@ macro_rules! codec {
 const DESCRIBED: u8 = 0;
 
 codec! {
-    Bool Boolean put_boolean, Char Char put_char, Timestamp Timestamp put_timestamp, Uuid Uuid put_uuid,
-    U8 Ubyte put_ubyte, U16 Ushort put_ushort, U32 Uint put_uint, U64 Ulong put_ulong,
-    I8 Byte put_byte, I16 Short put_short, I32 Int put_int, I64 Long put_long, F32 Float put_float, F64 Double put_double,
-    Decimal32 Decimal32 put_decimal32, Decimal64 Decimal64 put_decimal64, Decimal128 Decimal128 put_decimal128,
+    Bool Boolean put_boolean,
+    Char Char put_char,
+    Timestamp Timestamp put_timestamp,
+    Uuid Uuid put_uuid,
+    U8 Ubyte put_ubyte,
+    U16 Ushort put_ushort,
+    U32 Uint put_uint,
+    U64 Ulong put_ulong,
+    I8 Byte put_byte,
+    I16 Short put_short,
+    I32 Int put_int,
+    I64 Long put_long,
+    F32 Float put_float,
+    F64 Double put_double,
+    Decimal32 Decimal32 put_decimal32,
+    Decimal64 Decimal64 put_decimal64,
+    Decimal128 Decimal128 put_decimal128,
 }
 
 impl Value {
@@ -123,14 +150,14 @@ impl Value {
 
     fn as_integer(&self) -> Option<i128> {
         Some(match *self {
-            Value::U8(n) => n.into(),
-            Value::U16(n) => n.into(),
-            Value::U32(n) => n.into(),
-            Value::U64(n) => n.into(),
-            Value::I8(n) => n.into(),
-            Value::I16(n) => n.into(),
-            Value::I32(n) => n.into(),
-            Value::I64(n) => n.into(),
+            Value::U8(number) => number.into(),
+            Value::U16(number) => number.into(),
+            Value::U32(number) => number.into(),
+            Value::U64(number) => number.into(),
+            Value::I8(number) => number.into(),
+            Value::I16(number) => number.into(),
+            Value::I32(number) => number.into(),
+            Value::I64(number) => number.into(),
             _ => return None,
         })
     }
@@ -159,7 +186,8 @@ macro_rules! try_into {
             type Error = Error;
 
             fn try_from(value: Value) -> Result<$target> {
-                value.as_integer().and_then(|n| n.try_into().ok()).ok_or_else(|| value.mismatch(stringify!($target)))
+                let converted = value.as_integer().and_then(|number| number.try_into().ok());
+                converted.ok_or_else(|| value.mismatch(stringify!($target)))
             }
         }
     )*};

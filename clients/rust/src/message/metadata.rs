@@ -13,7 +13,8 @@ use std::time::Duration;
 
 const DEFAULT_PRIORITY: u8 = 4;
 
-/// Defines the getter and the builder method of standard fields. `ascii` marks those that are symbols.
+/// Defines the getter and the builder method of standard fields. `ascii` marks those that are
+/// symbols.
 macro_rules! fields {
     ($($field:ident $setter:ident: $type:ty, $($ascii:ident)? $what:literal;)*) => {$(
         #[doc = concat!("Returns ", $what, ".")]
@@ -32,7 +33,8 @@ macro_rules! fields {
     )*};
 }
 
-/// Metadata. A builder method's invalid argument makes the send fail with [`ErrorKind::InvalidArgument`].
+/// Metadata. A builder method's invalid argument makes the send fail with
+/// [`ErrorKind::InvalidArgument`].
 impl Message {
     fn fields(&self) -> Properties<'_> {
         Properties::decode(&self.fields, &Limits::default())
@@ -84,7 +86,8 @@ impl Message {
         self
     }
 
-    /// Keeps the message from consumers until `delay` after the send, as measured by the sender's clock.
+    /// Keeps the message from consumers until `delay` after the send, as measured by the sender's
+    /// clock.
     #[must_use]
     pub fn with_delay(self, delay: Duration) -> Message {
         Message { delay, ..self }
@@ -98,13 +101,11 @@ impl Message {
     /// Sets the message id.
     #[must_use]
     pub fn with_id(self, id: impl Into<MessageId>) -> Message {
-        Message {
-            fields: encode(Properties {
-                message_id: Some(id.into().to_wire()),
-                ..self.fields()
-            }),
-            ..self
-        }
+        let fields = encode(Properties {
+            message_id: Some(id.into().to_wire()),
+            ..self.fields()
+        });
+        Message { fields, ..self }
     }
 
     /// Returns the id that relates a reply to its request.
@@ -115,13 +116,11 @@ impl Message {
     /// Sets the id that relates a reply to its request.
     #[must_use]
     pub fn with_correlation_id(self, id: impl Into<MessageId>) -> Message {
-        Message {
-            fields: encode(Properties {
-                correlation_id: Some(id.into().to_wire()),
-                ..self.fields()
-            }),
-            ..self
-        }
+        let fields = encode(Properties {
+            correlation_id: Some(id.into().to_wire()),
+            ..self.fields()
+        });
+        Message { fields, ..self }
     }
 
     fields! {
@@ -165,23 +164,18 @@ impl Message {
     /// Sets an application property, which must not be a list or a map.
     #[must_use]
     pub fn with_property(self, name: &str, value: impl Into<Value>) -> Message {
-        match value.into() {
-            Value::List(_) | Value::Map(_) | Value::Described(_) => Message {
-                problem: Some(invalid(format!(
-                    "the property {name:?} must have a simple type"
-                ))),
+        let value = value.into();
+        if matches!(value, Value::List(_) | Value::Map(_) | Value::Described(_)) {
+            let problem = invalid(format!("the property {name:?} must have a simple type"));
+            return Message {
+                problem: Some(problem),
                 ..self
-            },
-            value => Message {
-                properties: edit(
-                    &self.properties,
-                    Section::ApplicationProperties,
-                    name,
-                    Some(value),
-                ),
-                ..self
-            },
+            };
         }
+
+        let section = Section::ApplicationProperties;
+        let properties = edit(&self.properties, section, name, Some(value));
+        Message { properties, ..self }
     }
 
     /// Removes an application property.
@@ -193,9 +187,11 @@ impl Message {
         }
     }
 
-    /// Sets the id by which Packhorse and Artemis drop a repeated message, even one from another process.
+    /// Sets the id by which Packhorse and Artemis drop a repeated message, even one from another
+    /// process.
     ///
-    /// On Packhorse a producer reattaches between messages with and without an id, so alternating them is slow.
+    /// On Packhorse a producer reattaches between messages with and without an id, so alternating
+    /// them is slow.
     #[must_use]
     pub fn with_duplicate_id(self, id: &str) -> Message {
         self.with_property(DUPLICATE_ID, id)
@@ -222,18 +218,17 @@ impl Message {
                 ..self
             };
         }
+
+        let section = Section::MessageAnnotations;
+        let annotations = edit(&self.annotations, section, name, Some(value.into()));
         Message {
-            annotations: edit(
-                &self.annotations,
-                Section::MessageAnnotations,
-                name,
-                Some(value.into()),
-            ),
+            annotations,
             ..self
         }
     }
 
-    /// Returns whether the producer resent this message to a broker that could not check it against the first copy.
+    /// Returns whether the producer resent this message to a broker that could not check it against
+    /// the first copy.
     pub fn is_possible_duplicate(&self) -> bool {
         self.annotation(POSSIBLE_DUPLICATE) == Some(Value::Bool(true))
     }
@@ -253,16 +248,15 @@ fn encode(fields: Properties<'_>) -> Bytes {
     section.into()
 }
 
+/// Returns the map in an encoded section.
 fn map(section: &[u8]) -> Option<Map<'_>> {
     if section.is_empty() {
-        None
-    } else {
-        codec::Value::from_encoded(section, &Limits::default())
-            .ok()?
-            .as_described()?
-            .1
-            .as_map()
+        return None;
     }
+
+    let described = codec::Value::from_encoded(section, &Limits::default()).ok()?;
+    let (_descriptor, value) = described.as_described()?;
+    value.as_map()
 }
 
 fn entries(section: &[u8]) -> impl Iterator<Item = (&str, Value)> {
@@ -277,14 +271,13 @@ fn edit(section: &[u8], kind: Section, name: &str, value: Option<Value>) -> Byte
     let mut edited = Vec::with_capacity(section.len() + name.len() + 48);
     put_descriptor(&mut edited, kind.code().into());
     ValueWriter::map(&mut edited, |out| {
-        for (key, value) in map(section)
-            .unwrap_or_default()
-            .iter()
-            .filter(|(key, _)| key.as_text() != Some(name))
-        {
-            put_value(out.next(), &key);
-            put_value(out.next(), &value);
+        for (key, value) in map(section).unwrap_or_default().iter() {
+            if key.as_text() != Some(name) {
+                put_value(out.next(), &key);
+                put_value(out.next(), &value);
+            }
         }
+
         if let Some(value) = value {
             let put_key = if kind == Section::MessageAnnotations {
                 put_symbol
