@@ -16,10 +16,9 @@ async fn main() -> Result<()> {
     let url = std::env::args().nth(1).unwrap_or("amqp://localhost".into());
     let connection = packhorse_client::connect(url).await?;
     let session = connection.session_with(AckMode::Transacted).await?;
-    let (orders, invoices) = (
-        session.consumer("orders").await?,
-        session.producer("invoices").await?,
-    );
+    let orders = session.consumer("orders").await?;
+    let invoices = session.producer("invoices").await?;
+
     loop {
         let mut count = 0;
         while count < BATCH

@@ -1,7 +1,7 @@
 //! The same client for programs without `async`.
 //!
-//! Each connection has a thread, so heartbeats and reconnects continue while the program does something else. The calls
-//! block the calling thread, and must not be made from async code.
+//! Each connection has a thread, so heartbeats and reconnects continue while the program does
+//! something else. The calls block the calling thread, and must not be made from async code.
 //!
 //! ```
 //! # packhorse_client_tests::blocking_example(|url| {
@@ -38,11 +38,15 @@ pub fn connect_with(options: &ConnectOptions) -> Result<Connection> {
     let runtime = Runtime::start()
         .map_err(|error| Error::new(ErrorKind::Io, format!("cannot start a thread: {error}")))?;
     let inner = runtime.block_on(options.connect())?;
+
     // The thread must outlive the handles, to close the connection after they are dropped.
-    let (closed, keep_alive) = (inner.closed(), runtime.clone());
-    runtime
-        .handle
-        .spawn(async move { drop((closed.await, keep_alive)) });
+    let closed = inner.closed();
+    let keep_alive = runtime.clone();
+    runtime.handle.spawn(async move {
+        closed.await;
+        drop(keep_alive);
+    });
+
     Ok(Connection { inner, runtime })
 }
 
@@ -55,11 +59,10 @@ struct Runtime {
 
 impl Runtime {
     fn start() -> io::Result<Runtime> {
-        let (runtime, (alive, dropped)) = (
-            Builder::new_current_thread().enable_all().build()?,
-            oneshot::channel(),
-        );
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let (alive, dropped) = oneshot::channel();
         let handle = runtime.handle().clone();
+
         thread::Builder::new()
             .name("packhorse-client".into())
             .spawn(move || runtime.block_on(dropped))?;
@@ -76,10 +79,9 @@ impl Runtime {
             thread: thread::current(),
             is_set: AtomicBool::new(false),
         });
-        let (waker, mut future) = (
-            Waker::from(signal.clone()),
-            pin!(tokio::task::coop::unconstrained(future)),
-        );
+        let waker = Waker::from(signal.clone());
+        let mut future = pin!(tokio::task::coop::unconstrained(future));
+
         loop {
             if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
                 return output;
@@ -91,6 +93,7 @@ impl Runtime {
     }
 }
 
+/// Wakes a thread that is parked in [`Runtime::block_on`].
 struct Signal {
     thread: Thread,
     is_set: AtomicBool,
@@ -270,10 +273,10 @@ impl Producer {
         mut source: impl Read,
         length: Option<u64>,
     ) -> Result<()> {
-        self.runtime.block_on(
-            self.inner
-                .send_stream(message, BlockingSource(&mut source), length),
-        )
+        let send = self
+            .inner
+            .send_stream(message, BlockingSource(&mut source), length);
+        self.runtime.block_on(send)
     }
 }
 
@@ -298,19 +301,25 @@ impl AsyncRead for BlockingSource<'_> {
 impl Consumer {
     /// See [`crate::Consumer::listen`].
     pub fn listen(&self, mut handler: impl FnMut(Delivery) -> HandlerResult) -> Result<()> {
-        self.runtime.block_on(
-            self.inner
-                .listen(|delivery| std::future::ready(handler(delivery))),
-        )
+        let listen = self
+            .inner
+            .listen(|delivery| std::future::ready(handler(delivery)));
+        self.runtime.block_on(listen)
     }
 
     /// Copies a delivery's body to `out`, and returns its length. See [`crate::BodyReader`].
     pub fn copy_body(&self, delivery: &mut Delivery, mut out: impl Write) -> io::Result<u64> {
-        let (mut body, mut buffer, mut length) = (delivery.body_reader(), vec![0; 64 << 10], 0);
-        while let count @ 1.. = self.runtime.block_on(body.read(&mut buffer))? {
+        let mut body = delivery.body_reader();
+        let mut buffer = vec![0; 64 << 10];
+        let mut length = 0;
+        loop {
+            let count = self.runtime.block_on(body.read(&mut buffer))?;
+            if count == 0 {
+                return Ok(length);
+            }
+
             out.write_all(&buffer[..count])?;
             length += count as u64;
         }
-        Ok(length)
     }
 }

@@ -19,11 +19,12 @@ use crate::{Consumer, Delivery, Result};
 pub struct Browser(pub(crate) Consumer);
 
 impl Browser {
-    /// Returns the next message, or `None` at the end of the queue. Acknowledging it has no effect. This is cancel-safe.
+    /// Returns the next message, or `None` at the end of the queue. Acknowledging it has no effect.
+    /// This is cancel-safe.
     ///
     /// # Errors
-    /// As [`Consumer::receive`], and [`ConnectionLost`](crate::ErrorKind::ConnectionLost), because a browser cannot
-    /// resume after a reconnect.
+    /// As [`Consumer::receive`], and [`ConnectionLost`](crate::ErrorKind::ConnectionLost), because
+    /// a browser cannot resume after a reconnect.
     pub async fn next(&self) -> Result<Option<Delivery>> {
         self.0.receive_available().await
     }

@@ -1,4 +1,5 @@
-//! The handle of a consumer. `receive`, the stream and listeners all take messages through [`Receive`].
+//! The handle of a consumer. `receive`, the stream and listeners all take messages through
+//! [`Receive`].
 
 use crate::session::Link;
 use crate::shared::{DETACHED, State, Waiter};
@@ -11,14 +12,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-/// Artemis completes a drain asynchronously, which can cancel the credit of the next one. So an empty result is checked
-/// again after this pause.
+/// Artemis completes a drain asynchronously, which can cancel the credit of the next one. So an
+/// empty result is checked again after this pause.
 const ARTEMIS_DRAIN_PAUSE: Duration = Duration::from_millis(100);
 
 /// Receives messages from one address.
 ///
-/// As a [`Stream`] it yields the results of [`Consumer::receive`]. The stream ends when the consumer is closed, and
-/// after any error except [`Decode`](ErrorKind::Decode).
+/// As a [`Stream`] it yields the results of [`Consumer::receive`]. The stream ends when the
+/// consumer is closed, and after any error except [`Decode`](ErrorKind::Decode).
 ///
 /// ```
 /// # use {packhorse_client::AckMode, std::time::Duration};
@@ -62,19 +63,21 @@ impl Receive {
         ack: AutoAck,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Delivery>> {
-        // A loop over a full buffer must let the connection's task send acknowledgements and credit.
+        // A loop over a full buffer must let the connection's task send acknowledgements and
+        // credit.
         let budget = ready!(tokio::task::coop::poll_proceed(cx));
-        let incoming = ready!(
-            self.waiter
-                .poll(&link.owned.shared, link.owned.key, cx, |state| {
-                    let poll = take(state, link, ack);
-                    if poll.is_pending() && !state.is_stopped && state.machine.pull(link.owned.key)
-                    {
-                        self.pulled.get_or_insert_with(|| link.clone());
-                    }
-                    poll
-                })
-        );
+
+        let poll = self
+            .waiter
+            .poll(&link.owned.shared, link.owned.key, cx, |state| {
+                let poll = take(state, link, ack);
+                if poll.is_pending() && !state.is_stopped && state.machine.pull(link.owned.key) {
+                    self.pulled.get_or_insert_with(|| link.clone());
+                }
+                poll
+            });
+        let incoming = ready!(poll);
+
         budget.made_progress();
         self.pulled = None;
         Poll::Ready(incoming.map(|incoming| Delivery::new(incoming, &link.session)))
@@ -85,19 +88,22 @@ impl Drop for Receive {
     fn drop(&mut self) {
         if let Some(link) = &self.pulled {
             // Unused credit would keep a later message from other consumers.
+            let link = &link.owned;
             let _ = link
-                .owned
                 .shared
-                .with(|state| state.machine.drain(link.owned.key, DETACHED));
+                .with(|state| state.machine.drain(link.key, DETACHED));
         }
     }
 }
 
+/// Takes the next buffered message unless the connection is stopped, and acknowledges it if that is
+/// due now.
 fn take(state: &mut State, link: &Link, ack: AutoAck) -> Poll<Result<Incoming>> {
     if state.is_stopped {
         state.machine.watch_consumer(link.owned.key)?;
         return Poll::Pending;
     }
+
     let incoming = ready!(state.machine.poll_receive(link.owned.key))?;
     if ack == AutoAck::Now && link.session.mode == Some(AckMode::Auto) {
         state.machine.settle(incoming.key, Outcome::Accept, None)?;
@@ -118,8 +124,10 @@ impl Consumer {
     /// This is cancel-safe: a message leaves the buffer only in the poll that returns it.
     ///
     /// # Errors
-    /// * [`Decode`](ErrorKind::Decode) for a malformed message. It is rejected, and the consumer stays usable.
-    /// * [`TooLarge`](ErrorKind::TooLarge) above [`max_message_bytes`](crate::ConsumerOptions::max_message_bytes).
+    /// * [`Decode`](ErrorKind::Decode) for a malformed message. It is rejected, and the consumer
+    ///   stays usable.
+    /// * [`TooLarge`](ErrorKind::TooLarge) above
+    ///   [`max_message_bytes`](crate::ConsumerOptions::max_message_bytes).
     /// * [`NotFound`](ErrorKind::NotFound) if the queue was deleted.
     pub async fn receive(&self) -> Result<Delivery> {
         let mut receive = Receive::default();
@@ -134,58 +142,46 @@ impl Consumer {
         }
     }
 
-    /// As [`Consumer::receive`], but returns `None` if the broker confirms that it has no message ready.
+    /// As [`Consumer::receive`], but returns `None` if the broker confirms that it has no message
+    /// ready.
     pub async fn receive_available(&self) -> Result<Option<Delivery>> {
         if let Some(delivery) = self.try_receive()? {
             return Ok(Some(delivery));
         }
+
         let next = self.receive_after_drain().await?;
         let is_artemis = |state: &mut State| {
-            state
-                .machine
-                .broker()
-                .product
-                .as_ref()
-                .is_some_and(|name| name.contains("artemis"))
+            let product = state.machine.broker().product.as_ref();
+            product.is_some_and(|name| name.contains("artemis"))
         };
         if next.is_some() || !self.link.owned.shared.with(is_artemis) {
             return Ok(next);
         }
+
         tokio::time::sleep(ARTEMIS_DRAIN_PAUSE).await;
         self.receive_after_drain().await
     }
 
     async fn receive_after_drain(&self) -> Result<Option<Delivery>> {
-        self.link
-            .owned
-            .shared
-            .with(|state| state.machine.pull(self.link.owned.key));
+        let link = &self.link.owned;
+        link.shared.with(|state| state.machine.pull(link.key));
         self.drain().await?;
+
         // A buffered message is held back while the connection is stopped or the session commits.
-        let next = self
-            .link
-            .owned
-            .until(|state| match take(state, &self.link, AutoAck::Now) {
-                Poll::Pending
-                    if state.machine.consumer_status(self.link.owned.key).buffered == 0 =>
-                {
-                    Poll::Ready(Ok(None))
-                }
-                poll => poll.map_ok(Some),
-            });
-        Ok(next
-            .await?
-            .map(|incoming| Delivery::new(incoming, &self.link.session)))
+        let next = link.until(|state| match take(state, &self.link, AutoAck::Now) {
+            Poll::Pending if state.machine.consumer_status(link.key).buffered == 0 => {
+                Poll::Ready(Ok(None))
+            }
+            poll => poll.map_ok(Some),
+        });
+        let incoming = next.await?;
+        Ok(incoming.map(|incoming| Delivery::new(incoming, &self.link.session)))
     }
 
     /// As [`Consumer::receive`], but returns `None` at once if no message is buffered.
     pub fn try_receive(&self) -> Result<Option<Delivery>> {
-        match self
-            .link
-            .owned
-            .shared
-            .with(|state| take(state, &self.link, AutoAck::Now))?
-        {
+        let shared = &self.link.owned.shared;
+        match shared.with(|state| take(state, &self.link, AutoAck::Now))? {
             Poll::Ready(incoming) => Ok(Some(Delivery::new(incoming, &self.link.session))),
             Poll::Pending => Ok(None),
         }
@@ -196,52 +192,47 @@ impl Consumer {
     /// # Errors
     /// [`IllegalState`](ErrorKind::IllegalState) unless the consumer's prefetch is 0.
     pub fn set_credit(&self, count: u32) -> Result<()> {
-        self.link
-            .owned
-            .shared
-            .with(|state| state.machine.set_credit(self.link.owned.key, count))
+        let link = &self.link.owned;
+        link.shared
+            .with(|state| state.machine.set_credit(link.key, count))
     }
 
-    /// Waits until the messages that the broker has ready are buffered, as far as credit and buffer allow.
+    /// Waits until the messages that the broker has ready are buffered, as far as credit and buffer
+    /// allow.
     ///
     /// The rest of the credit from [`Consumer::set_credit`] expires.
     pub async fn drain(&self) -> Result<()> {
-        self.link
-            .owned
-            .shared
-            .call(|machine, ticket| machine.drain(self.link.owned.key, ticket))
-            .await
-            .map(drop)
+        let link = &self.link.owned;
+        link.shared
+            .call(|machine, ticket| machine.drain(link.key, ticket))
+            .await?;
+        Ok(())
     }
 
     /// Returns the credit and the state of the buffer.
     pub fn status(&self) -> ConsumerStatus {
-        self.link
-            .owned
-            .shared
-            .with(|state| state.machine.consumer_status(self.link.owned.key))
+        let link = &self.link.owned;
+        link.shared
+            .with(|state| state.machine.consumer_status(link.key))
     }
 
-    /// Returns the address as the broker names it. That of a temporary queue changes with each reconnect.
+    /// Returns the address as the broker names it. That of a temporary queue changes with each
+    /// reconnect.
     pub async fn address(&self) -> Result<String> {
-        self.link
-            .owned
-            .until(|state| {
-                state
-                    .machine
-                    .poll_address(self.link.owned.key)
-                    .map_ok(String::from)
-            })
+        let link = &self.link.owned;
+        link.until(|state| state.machine.poll_address(link.key).map_ok(String::from))
             .await
     }
 
     /// Closes the consumer, and returns its prefetched messages to the queue.
     ///
-    /// Messages that the application has received stay with the session, and can still be acknowledged or committed.
-    /// Waits for the session's running listener, unless it is called from that listener.
+    /// Messages that the application has received stay with the session, and can still be
+    /// acknowledged or committed. Waits for the session's running listener, unless it is called
+    /// from that listener.
     ///
     /// # Errors
-    /// [`InDoubt`](ErrorKind::InDoubt) if the connection is lost before the broker has confirmed the latest acknowledgements.
+    /// [`InDoubt`](ErrorKind::InDoubt) if the connection is lost before the broker has confirmed
+    /// the latest acknowledgements.
     pub async fn close(&self) -> Result<()> {
         let _turn = listener::exclude_session(&self.link.session).await?;
         self.link.owned.close().await
@@ -262,10 +253,17 @@ impl Stream for Consumer {
         let Some(receive) = stream else {
             return Poll::Ready(None);
         };
+
         let result = ready!(receive.poll(link, AutoAck::Now, cx));
-        let kind = result.as_ref().err().map(crate::Error::kind);
-        stream.take_if(|_| kind.is_some_and(|kind| kind != ErrorKind::Decode));
-        Poll::Ready((kind != Some(ErrorKind::Closed)).then_some(result))
+        if let Err(error) = &result
+            && error.kind() != ErrorKind::Decode
+        {
+            *stream = None;
+            if error.kind() == ErrorKind::Closed {
+                return Poll::Ready(None);
+            }
+        }
+        Poll::Ready(Some(result))
     }
 }
 

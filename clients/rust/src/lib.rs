@@ -11,24 +11,33 @@
 //! # });
 //! ```
 //!
-//! A [`Connection`] has [`Session`]s, and a session has [`Producer`]s and [`Consumer`]s. All are cheap to clone, can be
-//! shared between tasks, and keep working across reconnects. One tokio task per connection owns the socket. It never
-//! runs a message handler, so a handler may commit, roll back and send freely.
+//! A [`Connection`] has [`Session`]s, and a session has [`Producer`]s and [`Consumer`]s. All are
+//! cheap to clone, can be shared between tasks, and keep working across reconnects. One tokio task
+//! per connection owns the socket. It never runs a message handler, so a handler may commit, roll
+//! back and send freely.
+//!
+//! Start with [`connect`] or [`ConnectOptions`], and then [`Session`]. This crate owns the sockets,
+//! timers and handles. The protocol state is in the crate `packhorse-client-core`; in the source,
+//! `shared.rs` shows how handles and the task use it.
 //!
 //! # Errors
 //!
-//! Each method lists the [`ErrorKind`]s that are specific to it. Besides those, any call can fail with
+//! Each method lists the [`ErrorKind`]s that are specific to it. Besides those, any call can fail
+//! with
 //!
-//! * [`Closed`](ErrorKind::Closed) after the application has closed the handle or one of its parents,
+//! * [`Closed`](ErrorKind::Closed) after the application has closed the handle or one of its
+//!   parents,
 //! * [`Timeout`](ErrorKind::Timeout) after [`ConnectOptions::request_timeout`], and
-//! * the error that ended the link, session or connection for good, such as [`ConnectionLost`](ErrorKind::ConnectionLost)
-//!   after reconnecting has failed. Retry on a new handle then.
+//! * the error that ended the link, session or connection for good, such as
+//!   [`ConnectionLost`](ErrorKind::ConnectionLost) after reconnecting has failed. Retry on a new
+//!   handle then.
 //!
 //! # Dropping
 //!
-//! Dropping the last clone of a handle closes it in the background, once its children are gone too. A transacted or XA
-//! session does not wait for its children: it rolls back at once. Await [`Connection::close`] before the program ends,
-//! so that the last acknowledgements reach the broker.
+//! Dropping the last clone of a handle closes it in the background, once its children are gone too.
+//! A transacted or XA session does not wait for its children: it rolls back at once. Await
+//! [`Connection::close`] before the program ends, so that the last acknowledgements reach the
+//! broker.
 
 /// Emits a `tracing` event if that feature is on.
 macro_rules! event {

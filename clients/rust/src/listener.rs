@@ -1,6 +1,7 @@
 //! Listeners: a loop of `receive` in the application's task.
 //!
-//! Only `close` and `stop` wait for a listener, never for the one that calls them, and at most for the request timeout.
+//! Only `close` and `stop` wait for a listener, never for the one that calls them, and at most for
+//! the request timeout.
 
 use crate::consumer::{AutoAck, Receive};
 use crate::session::SessionInner;
@@ -21,12 +22,14 @@ tokio::task_local! {
 }
 
 impl Consumer {
-    /// Calls `handler` for each message, until the consumer, its session or its connection is closed.
+    /// Calls `handler` for each message, until the consumer, its session or its connection is
+    /// closed.
     ///
-    /// The handlers of one session run one at a time. A handler may commit, roll back, recover and close its consumer.
-    /// In [`AckMode::Auto`] its message is acknowledged when it returns `Ok`. If it fails, panics or is cancelled, the
-    /// message is redelivered until the broker's delivery limit: a transacted session rolls back, one in
-    /// [`AckMode::Individual`] retries that message, and the others recover, which keeps the order.
+    /// The handlers of one session run one at a time. A handler may commit, roll back, recover and
+    /// close its consumer. In [`AckMode::Auto`] its message is acknowledged when it returns `Ok`.
+    /// If it fails, panics or is cancelled, the message is redelivered until the broker's delivery
+    /// limit: a transacted session rolls back, one in [`AckMode::Individual`] retries that message,
+    /// and the others recover, which keeps the order.
     ///
     /// ```
     /// # packhorse_client_tests::example(async |url| {
@@ -46,7 +49,8 @@ impl Consumer {
     ///
     /// # Errors
     /// As [`Consumer::receive`], except that malformed messages are skipped.
-    /// [`IllegalState`](ErrorKind::IllegalState) in an XA session, and inside a handler of the same session.
+    /// [`IllegalState`](ErrorKind::IllegalState) in an XA session, and inside a handler of the same
+    /// session.
     pub async fn listen<F: Future<Output = HandlerResult>>(
         &self,
         mut handler: impl FnMut(Delivery) -> F,
@@ -56,8 +60,11 @@ impl Consumer {
             let text = "a listener cannot run in an XA session or inside another listener of its session; use receive";
             return Err(Error::new(ErrorKind::IllegalState, text));
         }
+
         let mut receive = Receive::default();
         loop {
+            // Holding both locks marks a handler as running, for the connection and for the
+            // session.
             let turn = (
                 session.connection.0.listeners.read().await,
                 session.turn.lock().await,
@@ -108,7 +115,8 @@ async fn next_wake() {
     .await;
 }
 
-/// One call of a handler. Dropping it settles the message, so that panics and cancellation count as failures.
+/// One call of a handler. Dropping it settles the message, so that panics and cancellation count as
+/// failures.
 struct Attempt<'a> {
     session: &'a SessionInner,
     key: DeliveryKey,
@@ -118,24 +126,25 @@ struct Attempt<'a> {
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
         let session = self.session.owned.key;
-        // An error means that the broker has already taken the message back, or that the handler has settled it.
-        let _ = self
-            .session
-            .shared()
-            .with(|state| match (self.session.mode, self.has_succeeded) {
-                (Some(AckMode::Auto), true) => {
-                    state.machine.settle(self.key, Outcome::Accept, None)
+
+        // An error means that the broker has already taken the message back, or that the handler
+        // has settled it.
+        let _ = self.session.shared().with(|state| {
+            let machine = &mut state.machine;
+            match self.session.mode {
+                Some(AckMode::Auto) if self.has_succeeded => {
+                    machine.settle(self.key, Outcome::Accept, None)
                 }
-                (_, true) => Ok(()),
-                (Some(AckMode::Transacted), false) => state.machine.rollback(session, DETACHED),
-                (Some(AckMode::Individual), false) => {
-                    state.machine.settle(self.key, Outcome::RETRY, None)
-                }
-                (_, false) => state.machine.recover(session, DETACHED),
-            });
+                _ if self.has_succeeded => Ok(()),
+                Some(AckMode::Transacted) => machine.rollback(session, DETACHED),
+                Some(AckMode::Individual) => machine.settle(self.key, Outcome::RETRY, None),
+                _ => machine.recover(session, DETACHED),
+            }
+        });
     }
 }
 
+/// Returns whether the caller runs inside a handler whose session passes `is_own`.
 fn is_inside(is_own: impl FnOnce(&Arc<SessionInner>) -> bool) -> bool {
     HANDLING.try_with(is_own).unwrap_or(false)
 }
@@ -158,26 +167,19 @@ pub(crate) fn forbid_inside(
 pub(crate) async fn exclude_session(
     session: &Arc<SessionInner>,
 ) -> Result<Option<MutexGuard<'_, ()>>> {
-    exclude(
-        &session.connection,
-        is_inside(|own| Arc::ptr_eq(own, session)),
-        session.turn.lock(),
-    )
-    .await
+    let is_held = is_inside(|own| Arc::ptr_eq(own, session));
+    exclude(&session.connection, is_held, session.turn.lock()).await
 }
 
 /// Waits until no handler of the connection runs, unless the caller is one.
 pub(crate) async fn exclude_connection(
     connection: &Connection,
 ) -> Result<Option<RwLockWriteGuard<'_, ()>>> {
-    exclude(
-        connection,
-        is_inside(|own| Arc::ptr_eq(&own.connection.0, &connection.0)),
-        connection.0.listeners.write(),
-    )
-    .await
+    let is_held = is_inside(|own| Arc::ptr_eq(&own.connection.0, &connection.0));
+    exclude(connection, is_held, connection.0.listeners.write()).await
 }
 
+/// Awaits `lock` for at most the request timeout, unless the caller's own listener holds it.
 async fn exclude<G>(
     connection: &Connection,
     is_held: bool,
@@ -186,6 +188,7 @@ async fn exclude<G>(
     if is_held {
         return Ok(None);
     }
+
     let limit = connection.0.request_timeout;
     let timed_out = |_| {
         Error::new(

@@ -17,30 +17,35 @@ const CHUNK_BYTES: u64 = 256 << 10;
 
 /// Sends messages to one address, in the order of the calls.
 ///
-/// Unconfirmed messages are resent after a reconnect. The same Packhorse broker stores them once; any other gets them
-/// [flagged](Message::is_possible_duplicate).
+/// Unconfirmed messages are resent after a reconnect. The same Packhorse broker stores them once;
+/// any other gets them [flagged](Message::is_possible_duplicate).
 #[derive(Clone, Debug)]
 pub struct Producer(pub(crate) Arc<Link>);
 
 impl Producer {
-    /// Sends a message and waits until the broker has confirmed it. If this is cancelled, the message may still be sent.
+    /// Sends a message and waits until the broker has confirmed it. If this is cancelled, the
+    /// message may still be sent.
     ///
     /// In a transaction, success is provisional until the commit.
     ///
     /// # Errors
-    /// * [`InDoubt`](ErrorKind::InDoubt) if the broker may have the message. After any other error it does not.
-    /// * The broker's refusal, such as [`ResourceLimit`](ErrorKind::ResourceLimit) or [`TooLarge`](ErrorKind::TooLarge).
-    /// * [`Timeout`](ErrorKind::Timeout) after [`send_timeout`](crate::ProducerOptions::send_timeout).
+    /// * [`InDoubt`](ErrorKind::InDoubt) if the broker may have the message. After any other error
+    ///   it does not.
+    /// * The broker's refusal, such as [`ResourceLimit`](ErrorKind::ResourceLimit) or
+    ///   [`TooLarge`](ErrorKind::TooLarge).
+    /// * [`Timeout`](ErrorKind::Timeout) after
+    ///   [`send_timeout`](crate::ProducerOptions::send_timeout).
     /// * [`Unsupported`](ErrorKind::Unsupported) for a delay that the broker would ignore.
     pub async fn send(&self, message: impl Into<Message>) -> Result<()> {
         self.send_pipelined(message).await?.await
     }
 
-    /// Queues a message and returns the future of its confirm, which has the errors of [`Producer::send`].
+    /// Queues a message and returns the future of its confirm, which has the errors of
+    /// [`Producer::send`].
     ///
-    /// Waits only while the [buffer](crate::ProducerOptions::buffer_bytes) is full or the session commits or rolls back.
-    /// If this is cancelled, the message is not sent. In a transaction the confirm can be dropped, because a failed
-    /// send fails the commit.
+    /// Waits only while the [buffer](crate::ProducerOptions::buffer_bytes) is full or the session
+    /// commits or rolls back. If this is cancelled, the message is not sent. In a transaction the
+    /// confirm can be dropped, because a failed send fails the commit.
     ///
     /// ```
     /// # packhorse_client_tests::example(async |url| {
@@ -71,10 +76,11 @@ impl Producer {
     /// Sends messages pipelined, and waits until all are confirmed.
     ///
     /// # Errors
-    /// The first error, as for [`Producer::send`]. Unless the session is transacted, other messages may have been
-    /// stored; a retryable error is then reported as [`InDoubt`](ErrorKind::InDoubt).
+    /// The first error, as for [`Producer::send`]. Unless the session is transacted, other messages
+    /// may have been stored; a retryable error is then reported as [`InDoubt`](ErrorKind::InDoubt).
     pub async fn send_all(&self, messages: impl IntoIterator<Item: Into<Message>>) -> Result<()> {
-        let (mut pending, mut queued) = (VecDeque::new(), 0_u64);
+        let mut pending = VecDeque::new();
+        let mut queued = 0_u64;
         let send = async {
             for message in messages {
                 pending.push_back(self.send_pipelined(message).await?);
@@ -83,11 +89,13 @@ impl Producer {
                     confirm.await?;
                 }
             }
+
             for confirm in pending {
                 confirm.await?;
             }
             Ok::<(), Error>(())
         };
+
         match send.await {
             Err(error)
                 if error.is_retry_safe() && queued > 0 && !self.0.session.is_transactional() =>
@@ -101,32 +109,38 @@ impl Producer {
         }
     }
 
-    /// Sends `message` with a binary body that is read from `source` as it is sent, and waits for the confirm.
+    /// Sends `message` with a binary body that is read from `source` as it is sent, and waits for
+    /// the confirm.
     ///
-    /// Give the `length` in bytes if it is known. Otherwise, and from 4 GiB on, the body is sent as many AMQP data
-    /// sections, of which JMS clients read only one. Cancelling before the end of `source` aborts the message.
+    /// Give the `length` in bytes if it is known. Otherwise, and from 4 GiB on, the body is sent as
+    /// many AMQP data sections, of which JMS clients read only one. Cancelling before the end of
+    /// `source` aborts the message.
     ///
     /// # Errors
-    /// As [`Producer::send`]; [`Io`](ErrorKind::Io) if `source` fails or does not have that length; and
-    /// [`ConnectionLost`](ErrorKind::ConnectionLost), because a streamed message cannot be resent.
+    /// As [`Producer::send`]; [`Io`](ErrorKind::Io) if `source` fails or does not have that length;
+    /// and [`ConnectionLost`](ErrorKind::ConnectionLost), because a streamed message cannot be
+    /// resent.
     pub async fn send_stream(
         &self,
         message: Message,
         source: impl AsyncRead,
         length: Option<u64>,
     ) -> Result<()> {
-        let section = length.and_then(|length| u32::try_from(length).ok());
+        // The body is one data section if its length is known and fits into one.
+        let section_length = length.and_then(|length| u32::try_from(length).ok());
         let mut head = message.into_head(|out| {
-            section
-                .into_iter()
-                .for_each(|length| put_data_prefix(out, length))
+            if let Some(length) = section_length {
+                put_data_prefix(out, length);
+            }
         });
         head.is_streamed = true;
         let mut upload = Upload {
             link: &self.0,
             confirm: self.queue(head).await?,
         };
-        let (mut source, mut total) = (pin!(source), 0);
+
+        let mut source = pin!(source);
+        let mut total = 0;
         let unreadable =
             |error: io::Error| Error::new(ErrorKind::Io, format!("cannot read the body: {error}"));
         loop {
@@ -139,19 +153,21 @@ impl Producer {
                 .map_err(unreadable)? as u64;
             let is_last = count < CHUNK_BYTES;
             total += count;
-            if let Some(length) =
-                length.filter(|length| total > *length || is_last && total < *length)
+            if let Some(length) = length
+                && (total > length || (is_last && total < length))
             {
                 return Err(Error::new(
                     ErrorKind::Io,
                     format!("the body must have {length} bytes, but {total} were read"),
                 ));
             }
-            if section.is_none() {
+
+            if section_length.is_none() {
                 let data = std::mem::take(&mut chunk);
                 write_data(&mut chunk, &data);
             }
-            if !upload.write(chunk.into(), is_last).await || is_last {
+            let is_pending = upload.write(chunk.into(), is_last).await;
+            if !is_pending || is_last {
                 return (&mut upload.confirm).await;
             }
         }
@@ -159,10 +175,9 @@ impl Producer {
 
     /// Returns the credit and the number of pending messages.
     pub fn status(&self) -> ProducerStatus {
-        self.0
-            .owned
-            .shared
-            .with(|state| state.machine.producer_status(self.0.owned.key))
+        let link = &self.0.owned;
+        link.shared
+            .with(|state| state.machine.producer_status(link.key))
     }
 
     /// Waits for the pending sends, whose results go to their confirms, and closes the producer.

@@ -19,7 +19,8 @@ const CACHED_PRODUCERS: usize = 64;
 /// # packhorse_client_tests::example(async |url| {
 /// # let connection = packhorse_client::connect(url).await?;
 /// let session = connection.session().await?;
-/// let (requests, mut responder) = (session.consumer("shout").await?, session.responder());
+/// let requests = session.consumer("shout").await?;
+/// let mut responder = session.responder();
 /// tokio::spawn(async move {
 ///     let request = requests.receive().await?;
 ///     responder.reply(&request, request.text()?.to_uppercase()).await
@@ -39,19 +40,20 @@ pub struct Requester {
 }
 
 impl Connection {
-    /// Opens a requester whose replies come through a temporary queue. A reconnect loses the outstanding replies.
+    /// Opens a requester whose replies come through a temporary queue. A reconnect loses the
+    /// outstanding replies.
     ///
     /// # Errors
     /// As [`Session::temporary_consumer`] and [`Session::producer_with`].
     pub async fn requester(&self, address: impl Into<Address>) -> Result<Requester> {
         let session = self.session().await?;
-        Ok(Requester::new(
-            session.producer(address).await?,
-            session.temporary_consumer().await?,
-        ))
+        let producer = session.producer(address).await?;
+        let replies = session.temporary_consumer().await?;
+        Ok(Requester::new(producer, replies))
     }
 
-    /// Opens a requester whose replies come through a named queue, which must have no other consumer.
+    /// Opens a requester whose replies come through a named queue, which must have no other
+    /// consumer.
     ///
     /// # Errors
     /// As [`Session::producer_with`].
@@ -61,10 +63,9 @@ impl Connection {
         reply_queue: &str,
     ) -> Result<Requester> {
         let session = self.session().await?;
-        Ok(Requester::new(
-            session.producer(address).await?,
-            session.consumer(reply_queue).await?,
-        ))
+        let producer = session.producer(address).await?;
+        let replies = session.consumer(reply_queue).await?;
+        Ok(Requester::new(producer, replies))
     }
 }
 
@@ -85,8 +86,8 @@ impl Requester {
     /// Sets the message's id, correlation id and reply address, sends it, and returns the reply.
     ///
     /// # Errors
-    /// As [`Producer::send`], and [`InDoubt`](ErrorKind::InDoubt) if no reply comes within `timeout`, since the request
-    /// may still be carried out. A late reply is discarded.
+    /// As [`Producer::send`], and [`InDoubt`](ErrorKind::InDoubt) if no reply comes within
+    /// `timeout`, since the request may still be carried out. A late reply is discarded.
     pub async fn request(&self, message: impl Into<Message>, timeout: Duration) -> Result<Message> {
         let (sender, reply) = oneshot::channel();
         let pending = PendingRequest {
@@ -94,14 +95,14 @@ impl Requester {
             id: format!("ID:{}", uuid::Uuid::new_v4()).into(),
         };
         self.waiting().insert(pending.id.clone(), sender);
+
         let message = message
             .into()
             .with_id(pending.id.clone())
             .with_correlation_id(pending.id.clone());
         let exchange = async {
-            self.producer
-                .send(message.with_reply_to(&self.replies.address().await?))
-                .await?;
+            let reply_to = self.replies.address().await?;
+            self.producer.send(message.with_reply_to(&reply_to)).await?;
             tokio::select! {
                 biased;
                 Ok(reply) = reply => Ok(reply),
@@ -114,6 +115,7 @@ impl Requester {
             .map_err(timed_out)?
     }
 
+    /// Hands each reply to the request that waits for it, until the consumer fails.
     async fn distribute_replies(&self) -> Error {
         let _receiving = self.receiving.lock().await;
         loop {
@@ -145,7 +147,8 @@ impl Drop for PendingRequest<'_> {
     }
 }
 
-/// Sends replies in a session, and so in its transaction if it has one. See [`Requester`] for an example.
+/// Sends replies in a session, and so in its transaction if it has one. See [`Requester`] for an
+/// example.
 #[derive(Debug)]
 pub struct Responder {
     session: Session,
@@ -164,10 +167,12 @@ impl Session {
 }
 
 impl Responder {
-    /// Sends `reply` to the request's reply address, with the request's correlation id or else its message id.
+    /// Sends `reply` to the request's reply address, with the request's correlation id or else its
+    /// message id.
     ///
     /// # Errors
-    /// As [`Producer::send`], and [`InvalidArgument`](ErrorKind::InvalidArgument) if the request has no reply address.
+    /// As [`Producer::send`], and [`InvalidArgument`](ErrorKind::InvalidArgument) if the request
+    /// has no reply address.
     pub async fn reply(&mut self, request: &Message, reply: impl Into<Message>) -> Result<()> {
         let address = request
             .reply_to()
@@ -176,6 +181,7 @@ impl Responder {
         if let Some(id) = request.correlation_id().or_else(|| request.id()) {
             reply = reply.with_correlation_id(id);
         }
+
         let cached = self
             .producers
             .iter()
@@ -184,6 +190,7 @@ impl Responder {
             Some(entry) => entry,
             None => (address.into(), self.session.producer(address).await?),
         };
+
         producer.send(reply).await?;
         self.producers.push_front((address, producer));
         self.producers.truncate(CACHED_PRODUCERS);

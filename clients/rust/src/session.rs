@@ -9,7 +9,8 @@ use packhorse_client_core::session::{LinkKey, Machine, Origin, SessionKey};
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
-/// Producers and consumers that share an acknowledgement mode and, if transacted, one transaction at a time.
+/// Producers and consumers that share an acknowledgement mode and, if transacted, one transaction
+/// at a time.
 ///
 /// ```
 /// # use packhorse_client::AckMode;
@@ -17,7 +18,8 @@ use tokio::sync::Mutex;
 /// # let connection = packhorse_client::connect(url).await?;
 /// # connection.session().await?.producer("orders").await?.send_all(["first", "second"]).await?;
 /// let session = connection.session_with(AckMode::Transacted).await?;
-/// let (orders, invoices) = (session.consumer("orders").await?, session.producer("invoices").await?);
+/// let orders = session.consumer("orders").await?;
+/// let invoices = session.producer("invoices").await?;
 /// assert_eq!(orders.receive().await?.text()?, "first");
 /// session.rollback().await?;
 ///
@@ -30,7 +32,8 @@ use tokio::sync::Mutex;
 #[derive(Clone, Debug)]
 pub struct Session {
     pub(crate) inner: Arc<SessionInner>,
-    /// Closes a transactional session with its last handle, because nothing could commit its work any more.
+    /// Closes a transactional session with its last handle, because nothing could commit its work
+    /// any more.
     _rollback_on_drop: Option<Arc<Owned<SessionKey>>>,
 }
 
@@ -73,19 +76,21 @@ impl Session {
             mode,
             turn: Mutex::new(()),
         });
-        let guard = || {
-            Arc::new(Owned {
+
+        let mut rollback_on_drop = None;
+        if inner.is_transactional() {
+            rollback_on_drop = Some(Arc::new(Owned {
                 shared: inner.shared().clone(),
                 key: inner.owned.key,
-            })
-        };
+            }));
+        }
         Session {
-            _rollback_on_drop: inner.is_transactional().then(guard),
             inner,
+            _rollback_on_drop: rollback_on_drop,
         }
     }
 
-    async fn link(
+    async fn open_link(
         &self,
         open: impl FnOnce(&mut Machine, SessionKey, u64) -> Result<LinkKey>,
     ) -> Result<Arc<Link>> {
@@ -100,8 +105,8 @@ impl Session {
         }))
     }
 
-    async fn receiver(&self, origin: Origin, options: ConsumerOptions) -> Result<Consumer> {
-        self.link(|machine, key, ticket| machine.open_consumer(key, origin, options, ticket))
+    async fn open_receiver(&self, origin: Origin, options: ConsumerOptions) -> Result<Consumer> {
+        self.open_link(|machine, key, ticket| machine.open_consumer(key, origin, options, ticket))
             .await
             .map(Consumer::new)
     }
@@ -130,7 +135,7 @@ impl Session {
         options: ProducerOptions,
     ) -> Result<Producer> {
         let address = address.into();
-        self.link(|machine, key, ticket| machine.open_producer(key, address, options, ticket))
+        self.open_link(|machine, key, ticket| machine.open_producer(key, address, options, ticket))
             .await
             .map(Producer)
     }
@@ -143,23 +148,24 @@ impl Session {
     /// Opens a consumer for a queue or topic. It starts to prefetch at once.
     ///
     /// # Errors
-    /// As [`Session::producer_with`], and [`Unsupported`](crate::ErrorKind::Unsupported) if the broker lacks selectors or
-    /// the kind of subscription.
+    /// As [`Session::producer_with`], and [`Unsupported`](crate::ErrorKind::Unsupported) if the
+    /// broker lacks selectors or the kind of subscription.
     pub async fn consumer_with(
         &self,
         address: impl Into<Address>,
         options: ConsumerOptions,
     ) -> Result<Consumer> {
-        self.receiver(Origin::Consume(address.into()), options)
+        self.open_receiver(Origin::Consume(address.into()), options)
             .await
     }
 
-    /// Opens a consumer on a new queue that ends with it. [`Consumer::address`] returns the queue's name.
+    /// Opens a consumer on a new queue that ends with it. [`Consumer::address`] returns the queue's
+    /// name.
     ///
     /// # Errors
     /// [`Unsupported`](crate::ErrorKind::Unsupported) if the broker has no temporary queues.
     pub async fn temporary_consumer(&self) -> Result<Consumer> {
-        self.receiver(Origin::Temporary, ConsumerOptions::new())
+        self.open_receiver(Origin::Temporary, ConsumerOptions::new())
             .await
     }
 
@@ -168,13 +174,14 @@ impl Session {
         self.browser_with(queue, ConsumerOptions::new()).await
     }
 
-    /// Opens a browser, which reads a queue without removing messages. Errors are as for [`Session::consumer_with`].
+    /// Opens a browser, which reads a queue without removing messages. Errors are as for
+    /// [`Session::consumer_with`].
     pub async fn browser_with(
         &self,
         queue: impl Into<Address>,
         options: ConsumerOptions,
     ) -> Result<Browser> {
-        self.receiver(Origin::Browse(queue.into()), options)
+        self.open_receiver(Origin::Browse(queue.into()), options)
             .await
             .map(Browser)
     }
@@ -182,26 +189,25 @@ impl Session {
     /// Deletes a durable subscription and its messages. Close its consumers first.
     ///
     /// # Errors
-    /// [`NotFound`](crate::ErrorKind::NotFound) if the connection's client id has no such subscription.
+    /// [`NotFound`](crate::ErrorKind::NotFound) if the connection's client id has no such
+    /// subscription.
     pub async fn unsubscribe(&self, name: &str) -> Result<()> {
-        self.receiver(
-            Origin::Unsubscribe(name.into()),
-            ConsumerOptions::new().prefetch(0),
-        )
-        .await?
-        .link
-        .owned
-        .close()
-        .await
+        // Closing a consumer of this kind deletes the subscription.
+        let origin = Origin::Unsubscribe(name.into());
+        let options = ConsumerOptions::new().prefetch(0);
+        let consumer = self.open_receiver(origin, options).await?;
+        consumer.link.owned.close().await
     }
 
-    /// Commits all sends and receives since the last commit or rollback. Once started, it proceeds even if cancelled;
-    /// calling it again before any other work then returns its result.
+    /// Commits all sends and receives since the last commit or rollback. Once started, it proceeds
+    /// even if cancelled; calling it again before any other work then returns its result.
     ///
     /// # Errors
-    /// * [`TransactionRolledBack`](crate::ErrorKind::TransactionRolledBack) if the connection was lost during the
-    ///   transaction, a send failed or the broker refused. The received messages come again, from the first.
-    /// * [`InDoubt`](crate::ErrorKind::InDoubt) if the reply was lost and no broker could tell the outcome in time.
+    /// * [`TransactionRolledBack`](crate::ErrorKind::TransactionRolledBack) if the connection was
+    ///   lost during the transaction, a send failed or the broker refused. The received messages
+    ///   come again, from the first.
+    /// * [`InDoubt`](crate::ErrorKind::InDoubt) if the reply was lost and no broker could tell the
+    ///   outcome in time.
     /// * [`IllegalState`](crate::ErrorKind::IllegalState) if the session is not transacted.
     pub async fn commit(&self) -> Result<()> {
         let result = self.call(Machine::commit).await;
@@ -212,7 +218,8 @@ impl Session {
         result
     }
 
-    /// Discards the transaction's sends. Its received messages come again, flagged and in their original order.
+    /// Discards the transaction's sends. Its received messages come again, flagged and in their
+    /// original order.
     ///
     /// # Errors
     /// [`IllegalState`](crate::ErrorKind::IllegalState) if the session is not transacted.
@@ -230,13 +237,15 @@ impl Session {
         self.call(Machine::recover).await
     }
 
-    /// Waits for a running listener and for pending sends, then closes the session with its producers and consumers.
+    /// Waits for a running listener and for pending sends, then closes the session with its
+    /// producers and consumers.
     ///
     /// An open transaction is rolled back, and unacknowledged messages return to their queues.
     ///
     /// # Errors
     /// [`IllegalState`](crate::ErrorKind::IllegalState) from one of the session's own listeners.
-    /// [`InDoubt`](crate::ErrorKind::InDoubt) if the connection is lost before the broker has confirmed the latest acknowledgements.
+    /// [`InDoubt`](crate::ErrorKind::InDoubt) if the connection is lost before the broker has
+    /// confirmed the latest acknowledgements.
     pub async fn close(&self) -> Result<()> {
         listener::forbid_inside("session", |session| Arc::ptr_eq(session, &self.inner))?;
         let _turn = listener::exclude_session(&self.inner).await?;

@@ -1,7 +1,7 @@
 //! The state that a connection's handles share with its task, and the futures that wait on it.
 //!
-//! Handles call the state machine directly under one lock, which is never held across an await, a system call or
-//! application code. The task is woken once for all that accumulates until it runs.
+//! Handles call the state machine directly under one lock, which is never held across an await, a
+//! system call or application code. The task is woken once for all that accumulates until it runs.
 
 use crate::Result;
 use packhorse_client_core::session::{LinkKey, Machine, Notice, Reply, SessionKey};
@@ -15,9 +15,11 @@ use std::task::{Context, Poll, Waker, ready};
 /// The ticket of a command whose result is not awaited.
 pub(crate) const DETACHED: u64 = u64::MAX;
 
+/// The state of a ticket.
 enum Slot {
     Waiting(Option<Waker>),
     Done(Result<Reply>),
+    /// Its [`Confirm`] was dropped before the result came.
     Abandoned,
 }
 
@@ -28,6 +30,7 @@ pub(crate) struct State {
     /// Whether [`crate::Connection::stop`] is in effect.
     pub(crate) is_stopped: bool,
     tickets: Slab<Slot>,
+    /// The tasks that wait for a link, each under a unique number.
     waiters: BTreeMap<(LinkKey, u64), Waker>,
     last_waiter: u64,
 }
@@ -37,23 +40,25 @@ impl State {
         self.tickets.vacant_key() as u64
     }
 
+    /// Stores the results that the machine reports. Returns the tasks to wake once the lock is
+    /// released.
     fn dispatch_notices(&mut self) -> Vec<Waker> {
         let mut wakers = Vec::new();
         while let Some(notice) = self.machine.next_notice() {
             match notice {
                 Notice::Done(ticket, result) if ticket != DETACHED => {
-                    match std::mem::replace(&mut self.tickets[ticket as usize], Slot::Done(result))
-                    {
+                    let slot = &mut self.tickets[ticket as usize];
+                    match std::mem::replace(slot, Slot::Done(result)) {
                         Slot::Waiting(waker) => wakers.extend(waker),
-                        _ => drop(self.tickets.remove(ticket as usize)),
+                        _ => {
+                            self.tickets.remove(ticket as usize);
+                        }
                     }
                 }
                 Notice::Ready(link) => {
-                    wakers.extend(
-                        self.waiters
-                            .extract_if((link, 0)..=(link, u64::MAX), |_, _| true)
-                            .map(|(_, waker)| waker),
-                    );
+                    let of_link = (link, 0)..=(link, u64::MAX);
+                    let waiters = self.waiters.extract_if(of_link, |_, _| true);
+                    wakers.extend(waiters.map(|(_, waker)| waker));
                 }
                 _ => {}
             }
@@ -67,13 +72,12 @@ pub(crate) struct Shared(Arc<Mutex<State>>);
 
 impl Shared {
     pub(crate) fn new(machine: Machine) -> Shared {
-        let (tickets, waiters) = Default::default();
         Shared(Arc::new(Mutex::new(State {
             machine,
             driver: None,
             is_stopped: false,
-            tickets,
-            waiters,
+            tickets: Slab::new(),
+            waiters: BTreeMap::new(),
             last_waiter: 0,
         })))
     }
@@ -82,6 +86,7 @@ impl Shared {
     pub(crate) fn with<T>(&self, action: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let result = action(&mut state);
+
         let wakers = state.dispatch_notices();
         let driver = if state.machine.needs_advance() {
             state.driver.take()
@@ -89,14 +94,16 @@ impl Shared {
             None
         };
         drop(state);
+
         wakers.into_iter().chain(driver).for_each(Waker::wake);
         result
     }
 
     pub(crate) fn wake_all(&self) {
-        self.with(|state| std::mem::take(&mut state.waiters))
-            .into_values()
-            .for_each(Waker::wake);
+        let waiters = self.with(|state| std::mem::take(&mut state.waiters));
+        for waker in waiters.into_values() {
+            waker.wake();
+        }
     }
 
     /// Returns the future for [`State::next_ticket`], which a command has just used.
@@ -114,10 +121,8 @@ impl Shared {
     ) -> Result<(T, Confirm)> {
         self.with(|state| {
             let ticket = state.next_ticket();
-            Ok((
-                command(&mut state.machine, ticket)?,
-                self.issue_ticket(state),
-            ))
+            let value = command(&mut state.machine, ticket)?;
+            Ok((value, self.issue_ticket(state)))
         })
     }
 
@@ -140,7 +145,8 @@ impl Shared {
             shared: self.clone(),
             key,
         };
-        opened.await.map(|()| owned)
+        opened.await?;
+        Ok(owned)
     }
 }
 
@@ -150,7 +156,8 @@ impl fmt::Debug for Shared {
     }
 }
 
-/// Resolves when the broker has confirmed a send or an acknowledgement. Dropping it cancels nothing.
+/// Resolves when the broker has confirmed a send or an acknowledgement. Dropping it cancels
+/// nothing.
 #[derive(Debug)]
 pub struct Confirm {
     shared: Shared,
@@ -181,6 +188,7 @@ impl Confirm {
             }
             _ => Poll::Ready(state.tickets.remove(ticket)),
         }));
+
         self.ticket = None;
         let Slot::Done(result) = slot else {
             unreachable!("only a dropped Confirm abandons its slot")
@@ -209,7 +217,14 @@ impl Drop for Confirm {
 
 /// A task's place among those that wait for a link. Dropping it gives the place up.
 #[derive(Debug, Default)]
-pub(crate) struct Waiter(Option<(Shared, (LinkKey, u64))>);
+pub(crate) struct Waiter(Option<Registration>);
+
+#[derive(Debug)]
+struct Registration {
+    shared: Shared,
+    /// The key in [`State::waiters`].
+    key: (LinkKey, u64),
+}
 
 impl Waiter {
     /// Tries `action`. If that is pending, the task is woken when the link is ready.
@@ -221,16 +236,19 @@ impl Waiter {
         action: impl FnOnce(&mut State) -> Poll<T>,
     ) -> Poll<T> {
         shared.with(|state| {
-            if let Some((_, place)) = self.0.take() {
-                state.waiters.remove(&place);
+            if let Some(Registration { key, .. }) = self.0.take() {
+                state.waiters.remove(&key);
             }
+
             let poll = action(state);
             if poll.is_pending() {
                 state.last_waiter += 1;
-                state
-                    .waiters
-                    .insert((link, state.last_waiter), cx.waker().clone());
-                self.0 = Some((shared.clone(), (link, state.last_waiter)));
+                let key = (link, state.last_waiter);
+                state.waiters.insert(key, cx.waker().clone());
+                self.0 = Some(Registration {
+                    shared: shared.clone(),
+                    key,
+                });
             }
             poll
         })
@@ -239,8 +257,8 @@ impl Waiter {
 
 impl Drop for Waiter {
     fn drop(&mut self) {
-        if let Some((shared, place)) = &self.0 {
-            shared.with(|state| state.waiters.remove(place));
+        if let Some(Registration { shared, key }) = &self.0 {
+            shared.with(|state| state.waiters.remove(key));
         }
     }
 }

@@ -21,7 +21,8 @@ pub enum Vote {
 /// # use packhorse_client::{Vote, Xid};
 /// # packhorse_client_tests::example(async |url| {
 /// # let connection = packhorse_client::connect(url).await?;
-/// let (session, xid) = (connection.xa_session().await?, Xid::new(1, "order-17", "broker")?);
+/// let session = connection.xa_session().await?;
+/// let xid = Xid::new(1, "order-17", "broker")?;
 /// session.start(&xid).await?;
 /// session.producer("shipping").await?.send("ship order 17").await?;
 /// session.end(&xid).await?;
@@ -34,9 +35,10 @@ pub enum Vote {
 /// # Errors
 ///
 /// A failed verb has an [`xa_code`](crate::Error::xa_code). The `XA_RB*` codes are of kind
-/// [`TransactionRolledBack`](crate::ErrorKind::TransactionRolledBack), and the broker's other codes of kind
-/// [`Xa`](crate::ErrorKind::Xa). A lost connection rolls back a branch that is not prepared. A prepare or decision whose
-/// reply is lost is repeated at the same broker, and is otherwise [`InDoubt`](crate::ErrorKind::InDoubt).
+/// [`TransactionRolledBack`](crate::ErrorKind::TransactionRolledBack), and the broker's other codes
+/// of kind [`Xa`](crate::ErrorKind::Xa). A lost connection rolls back a branch that is not
+/// prepared. A prepare or decision whose reply is lost is repeated at the same broker, and is
+/// otherwise [`InDoubt`](crate::ErrorKind::InDoubt).
 #[derive(Clone, Debug)]
 pub struct XaSession(pub(crate) Session);
 
@@ -86,13 +88,10 @@ impl XaSession {
 
     /// Makes an ended branch durable, so that it can be decided after any crash.
     pub async fn prepare(&self, xid: &Xid) -> Result<Vote> {
-        Ok(
-            if self.apply(XaVerb::Prepare, xid).await? == Reply::ReadOnly {
-                Vote::ReadOnly
-            } else {
-                Vote::Prepared
-            },
-        )
+        match self.apply(XaVerb::Prepare, xid).await? {
+            Reply::ReadOnly => Ok(Vote::ReadOnly),
+            _ => Ok(Vote::Prepared),
+        }
     }
 
     /// Commits a prepared branch.
@@ -107,7 +106,8 @@ impl XaSession {
 
     /// Rolls back an ended or prepared branch.
     ///
-    /// Unless the session works in another branch, its consumers get the branch's messages ahead of later ones.
+    /// Unless the session works in another branch, its consumers get the branch's messages ahead of
+    /// later ones.
     pub async fn rollback(&self, xid: &Xid) -> Result<()> {
         self.apply(XaVerb::Rollback, xid).await.map(drop)
     }
@@ -119,12 +119,11 @@ impl XaSession {
 
     /// Lists all branches that are prepared or were decided by an operator.
     pub async fn recover(&self) -> Result<Vec<Xid>> {
-        match self
-            .inner
-            .shared()
-            .call(|machine, ticket| machine.xa_recover(self.inner.owned.key, ticket))
-            .await?
-        {
+        let session = &self.inner.owned;
+        let call = session
+            .shared
+            .call(|machine, ticket| machine.xa_recover(session.key, ticket));
+        match call.await? {
             Reply::Branches(xids) => Ok(xids),
             other => unreachable!("recover is answered with branches, got {other:?}"),
         }

@@ -14,10 +14,12 @@ fn a_close_without_a_reply_is_in_doubt_only_after_an_acknowledgement() {
                 let session = connection.session_with(AckMode::Client).await?;
                 let consumer = session.consumer(QUEUE).await?;
                 let delivery = consumer.receive().await?;
+
                 world.network.swallow(Direction::ToBroker);
                 if acknowledges {
                     delivery.ack()?;
                 }
+
                 let close = async {
                     match handle {
                         "consumer" => consumer.close().await,
@@ -29,6 +31,7 @@ fn a_close_without_a_reply_is_in_doubt_only_after_an_acknowledgement() {
                     tokio::time::sleep(Duration::from_secs(1)).await;
                     world.network.cut();
                 };
+
                 let (result, ()) = tokio::join!(close, cut);
                 assert_eq!(result.map_err(|error| error.kind()), expected, "{handle}");
                 Ok(())

@@ -53,7 +53,8 @@ impl Example {
 
 impl Drop for Example {
     fn drop(&mut self) {
-        let _ = (self.child.kill(), self.child.wait());
+        let _ = self.child.kill();
+        let _ = self.child.wait();
     }
 }
 
@@ -64,16 +65,11 @@ fn url(broker: &Broker) -> String {
 #[tokio::main(flavor = "current_thread")]
 async fn send(broker: &Broker, queue: &str, bodies: &[String]) {
     let connection = packhorse_client::connect(url(broker)).await.unwrap();
-    connection
-        .session()
-        .await
-        .unwrap()
-        .producer(queue)
-        .await
-        .unwrap()
-        .send_all(bodies)
-        .await
-        .unwrap();
+    let session = connection.session().await.unwrap();
+    let producer = session.producer(queue).await.unwrap();
+    producer.send_all(bodies).await.unwrap();
+    drop(producer);
+    drop(session);
     connection.close().await.unwrap();
 }
 
@@ -88,6 +84,7 @@ async fn assert_queue(broker: &Broker, queue: &str, expected: &[String]) {
                 .all(|counter| broker.queue(queue)[counter] == expected.len())
         },
     );
+
     let connection = packhorse_client::connect(url(broker)).await.unwrap();
     let browser = connection
         .session()
@@ -107,6 +104,7 @@ fn work_queue_does_each_job_once_and_dead_letters_the_invalid_one() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
     let lines = Example::start("work_queue", &[&url(&broker)]).finish();
+
     let mut results: Vec<_> = lines
         .iter()
         .map(|line| line.split_once(": ").unwrap().1)
@@ -153,17 +151,20 @@ fn failover_continues_at_the_second_broker() {
         "failover",
         &[&format!("failover:({},{})", url(&first), url(&second))],
     );
+
     example.type_line("before");
     assert_eq!(
         example.next_line(),
         format!("confirmed by {}", first.amqp())
     );
+
     first.kill();
     example.type_line("after");
     assert_eq!(
         example.finish(),
         [format!("confirmed by {}", second.amqp())]
     );
+
     assert_queue(&second, "events", &["after".into()]);
     assert_queue(
         &Broker::start(dirs[0].path(), &[]),

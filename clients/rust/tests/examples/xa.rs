@@ -23,8 +23,10 @@ fn xa_postgres_books_each_payment_once_after_a_kill_at_each_step() {
     };
     let dir = tempfile::tempdir().unwrap();
     let start_broker = || Broker::start(dir.path(), &["--set", "data.segment_bytes=1MiB"]);
-    let (mut broker, mut payments) = (start_broker(), Vec::new());
+    let mut broker = start_broker();
+    let mut payments = Vec::new();
     database.query("BEGIN; PREPARE TRANSACTION 'another program'");
+
     for kills_servers in [false, true] {
         for (step, recovery) in STEPS {
             let new = [1, 2]
