@@ -11,6 +11,7 @@ pub struct SyntaxError {
 }
 
 impl SyntaxError {
+    /// `offset` counts bytes of `text`. The error reports it as a position in characters.
     pub(crate) fn new(text: &str, offset: usize, reason: impl Into<String>) -> SyntaxError {
         let before = text
             .char_indices()

@@ -5,7 +5,7 @@ use crate::value::{Comparison, Operator};
 use crate::{Field, Fields, Key, Value};
 use alloc::{boxed::Box, collections::BTreeSet, string::String, vec::Vec};
 
-/// Chains of operators are lists, so the depth of the tree is bounded by the nesting limit.
+/// A node of the syntax tree. Chains of operators are lists, so the nesting limit bounds the depth of the tree.
 #[derive(Clone, Debug)]
 pub(crate) enum Expression {
     Literal(Value<'static>),
@@ -13,6 +13,7 @@ pub(crate) enum Expression {
     Property(String),
     /// A property whose text counts as the number or boolean that it spells.
     Converted(String),
+    /// The first operand, then each operator with its right operand. Evaluated from left to right.
     Arithmetic(Box<Expression>, Vec<(Operator, Expression)>),
     Compare(Comparison, Box<[Expression; 2]>),
     /// The value, then the lower and the upper bound.
@@ -29,6 +30,7 @@ pub(crate) enum Expression {
 }
 
 impl Expression {
+    /// Evaluates the expression as a condition. Null is unknown, and any other value that is not a boolean is false.
     pub(crate) fn truth(&self, message: &dyn Fields) -> Option<bool> {
         self.evaluate(message)
             .compare(Comparison::Equal, &Value::Bool(true))
@@ -46,20 +48,25 @@ impl Expression {
                     left.apply(*operator, &right.evaluate(message))
                 });
             }
-            Expression::Compare(comparison, sides) => sides[0]
-                .evaluate(message)
-                .compare(*comparison, &sides[1].evaluate(message)),
+            Expression::Compare(comparison, sides) => {
+                let [left, right] = &**sides;
+                left.evaluate(message)
+                    .compare(*comparison, &right.evaluate(message))
+            }
             Expression::Between { negated, operands } => {
                 let [value, low, high] =
                     operands.each_ref().map(|operand| operand.evaluate(message));
-                let (to_low, to_high) = match negated {
-                    true => (Comparison::Less, Comparison::Greater),
-                    false => (Comparison::GreaterOrEqual, Comparison::LessOrEqual),
-                };
-                combine(
-                    *negated,
-                    [value.compare(to_low, &low), value.compare(to_high, &high)],
-                )
+                if *negated {
+                    any_true([
+                        value.compare(Comparison::Less, &low),
+                        value.compare(Comparison::Greater, &high),
+                    ])
+                } else {
+                    all_true([
+                        value.compare(Comparison::GreaterOrEqual, &low),
+                        value.compare(Comparison::LessOrEqual, &high),
+                    ])
+                }
             }
             // The Jakarta Messaging TCK requires that a number matches neither `IN` nor `NOT IN`.
             Expression::In(operand, set) => match operand.evaluate(message) {
@@ -73,9 +80,10 @@ impl Expression {
             },
             Expression::IsNull(operand) => Some(operand.evaluate(message) == Value::Null),
             Expression::Not(operand) => operand.truth(message).map(|truth| !truth),
-            Expression::And(terms) => combine(false, terms.iter().map(|term| term.truth(message))),
-            Expression::Or(terms) => combine(true, terms.iter().map(|term| term.truth(message))),
+            Expression::And(terms) => all_true(terms.iter().map(|term| term.truth(message))),
+            Expression::Or(terms) => any_true(terms.iter().map(|term| term.truth(message))),
         };
+
         truth.map_or(Value::Null, Value::Bool)
     }
 
@@ -89,6 +97,7 @@ impl Expression {
                     | Expression::Header(_)
             )
         };
+
         let operands: Vec<&mut Expression> = match self {
             Expression::Property(name) => {
                 *self = Expression::Converted(core::mem::take(name));
@@ -102,7 +111,7 @@ impl Expression {
             Expression::Compare(_, sides) => sides.iter_mut().collect(),
             Expression::Arithmetic(first, rest) => rest
                 .iter_mut()
-                .map(|(_, it)| it)
+                .map(|(_, operand)| operand)
                 .chain([&mut **first])
                 .collect(),
             Expression::Between { operands, .. } => operands.iter_mut().collect(),
@@ -110,11 +119,15 @@ impl Expression {
             Expression::And(terms) | Expression::Or(terms) => terms.iter_mut().collect(),
             _ => return false,
         };
-        operands
-            .into_iter()
-            .fold(false, |any, operand| operand.convert_text() | any)
+
+        let mut has_converted = false;
+        for operand in operands {
+            has_converted |= operand.convert_text();
+        }
+        has_converted
     }
 
+    /// Returns a field and the key that it must have for this condition to be true.
     pub(crate) fn equality(&self) -> Option<(Field<'_>, Key<'_>)> {
         match self {
             Expression::Compare(Comparison::Equal, sides) => match &**sides {
@@ -126,17 +139,10 @@ impl Expression {
             Expression::In(operand, set) if set.len() == 1 => {
                 Some((operand.field()?, Key::Text(set.first()?)))
             }
-            // Prefer the term that is likely to match the fewest messages.
-            Expression::And(terms) => {
-                terms
-                    .iter()
-                    .filter_map(Expression::equality)
-                    .min_by_key(|term| match term {
-                        (Field::CorrelationId | Field::MessageId, _) => 0,
-                        (Field::Property(_) | Field::GroupId, Key::Text(_) | Key::Number(_)) => 1,
-                        _ => 2,
-                    })
-            }
+            Expression::And(terms) => terms
+                .iter()
+                .filter_map(Expression::equality)
+                .min_by_key(|&(field, key)| selectivity_rank(field, key)),
             _ => None,
         }
     }
@@ -150,14 +156,34 @@ impl Expression {
     }
 }
 
-/// `OR` if `decisive` is true, and `AND` if it is false. Stops at the first term with that value.
+/// Ranks an equality by how many messages it is likely to match. The lowest rank matches the fewest.
+fn selectivity_rank(field: Field<'_>, key: Key<'_>) -> u8 {
+    match (field, key) {
+        (Field::CorrelationId | Field::MessageId, _) => 0,
+        (Field::Property(_) | Field::GroupId, Key::Text(_) | Key::Number(_)) => 1,
+        _ => 2,
+    }
+}
+
+/// Three-valued `AND`.
+fn all_true(terms: impl IntoIterator<Item = Option<bool>>) -> Option<bool> {
+    combine(false, terms)
+}
+
+/// Three-valued `OR`.
+fn any_true(terms: impl IntoIterator<Item = Option<bool>>) -> Option<bool> {
+    combine(true, terms)
+}
+
+/// Returns `decisive` as soon as a term has that value. Otherwise the result is unknown if any term is.
 fn combine(decisive: bool, terms: impl IntoIterator<Item = Option<bool>>) -> Option<bool> {
     let mut result = Some(!decisive);
     for term in terms {
-        if term == Some(decisive) {
-            return term;
+        match term {
+            Some(truth) if truth == decisive => return term,
+            Some(_) => {}
+            None => result = None,
         }
-        result = result.and(term);
     }
     result
 }

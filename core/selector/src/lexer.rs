@@ -7,7 +7,7 @@ const KEYWORDS: [&str; 11] = [
     "AND", "OR", "NOT", "BETWEEN", "IN", "LIKE", "ESCAPE", "IS", "NULL", "TRUE", "FALSE",
 ];
 
-/// A symbol precedes its prefixes.
+/// The first match wins, so a symbol such as `<=` must come before its prefix `<`.
 const SYMBOLS: [&str; 15] = [
     "<>", "!=", "<=", ">=", "=", "<", ">", "+", "-", "*", "/", "%", "(", ")", ",",
 ];
@@ -18,7 +18,7 @@ pub(crate) enum Token<'a> {
     Fixed(&'static str),
     Identifier(String),
     Text(String),
-    /// Not yet converted, because its range depends on a preceding sign.
+    /// A numeric literal. The parser converts it, because its valid range depends on a preceding sign.
     Number(&'a str),
     End,
 }
@@ -27,7 +27,9 @@ pub(crate) enum Token<'a> {
 pub(crate) struct Lexer<'a> {
     text: &'a str,
     pub(crate) token: Token<'a>,
+    /// The byte offset at which `token` starts.
     pub(crate) start: usize,
+    /// The byte offset just after `token`.
     end: usize,
 }
 
@@ -43,23 +45,28 @@ impl<'a> Lexer<'a> {
         Ok(lexer)
     }
 
+    /// Moves to the next token.
     pub(crate) fn advance(&mut self) -> Result<(), SyntaxError> {
         let rest = self.text[self.end..].trim_start();
         self.start = self.text.len() - rest.len();
+
         let (token, length) = scan(rest).map_err(|reason| self.error_at(self.start, reason))?;
-        (self.token, self.end) = (token, self.start + length);
+        self.token = token;
+        self.end = self.start + length;
         Ok(())
     }
 
-    /// Skips the keyword or symbol if it is next.
+    /// Skips the keyword or symbol if it is next, and returns whether it was.
     pub(crate) fn accept(&mut self, fixed: &'static str) -> Result<bool, SyntaxError> {
-        if self.token == Token::Fixed(fixed) {
-            self.advance().map(|()| true)
-        } else {
-            Ok(false)
+        if self.token != Token::Fixed(fixed) {
+            return Ok(false);
         }
+
+        self.advance()?;
+        Ok(true)
     }
 
+    /// Skips the keyword or symbol, which must be next.
     pub(crate) fn require(&mut self, fixed: &'static str) -> Result<(), SyntaxError> {
         if self.accept(fixed)? {
             Ok(())
@@ -68,13 +75,17 @@ impl<'a> Lexer<'a> {
         }
     }
 
+    /// Consumes a string literal, which must be next.
     pub(crate) fn string(&mut self) -> Result<String, SyntaxError> {
         let Token::Text(text) = self.token.clone() else {
             return Err(self.expected("a string in single quotes"));
         };
-        self.advance().map(|()| text)
+
+        self.advance()?;
+        Ok(text)
     }
 
+    /// Returns the error for finding the current token in place of `what`.
     pub(crate) fn expected(&self, what: &str) -> SyntaxError {
         let found: String = self.text[self.start..self.end].chars().take(40).collect();
         let found = if found.is_empty() {
@@ -95,43 +106,53 @@ fn scan(text: &str) -> Result<(Token<'_>, usize), String> {
     let Some(first) = text.chars().next() else {
         return Ok((Token::End, 0));
     };
-    if let '\'' | '"' = first {
+
+    if matches!(first, '\'' | '"') {
         let (content, length) = unquote(text, first).ok_or("this quote is not closed")?;
-        Ok((
-            if first == '"' {
-                Token::Identifier(content)
-            } else {
-                Token::Text(content)
-            },
-            length,
-        ))
-    } else if text
-        .strip_prefix('.')
-        .unwrap_or(text)
-        .starts_with(|char: char| char.is_ascii_digit())
-    {
-        let length = number_length(text);
-        Ok((Token::Number(&text[..length]), length))
-    } else if is_identifier_part(first) {
-        let word = &text[..text
-            .find(|char| !is_identifier_part(char))
-            .unwrap_or(text.len())];
-        let keyword = KEYWORDS
-            .into_iter()
-            .find(|keyword| keyword.eq_ignore_ascii_case(word));
-        Ok((
-            keyword.map_or_else(|| Token::Identifier(word.into()), Token::Fixed),
-            word.len(),
-        ))
-    } else if let Some(symbol) = SYMBOLS.into_iter().find(|symbol| text.starts_with(symbol)) {
-        Ok((Token::Fixed(symbol), symbol.len()))
-    } else {
-        let advice = match first {
-            '&' | '|' | '!' => "; write AND, OR or NOT",
-            '.' | ':' => "; a property name that contains it needs double quotes",
-            _ => "",
+        let token = if first == '"' {
+            Token::Identifier(content)
+        } else {
+            Token::Text(content)
         };
-        Err(format!("unexpected character {first:?}{advice}"))
+        return Ok((token, length));
+    }
+
+    if starts_with_number(text) {
+        let length = number_length(text);
+        return Ok((Token::Number(&text[..length]), length));
+    }
+
+    if is_identifier_part(first) {
+        let length = text
+            .find(|char| !is_identifier_part(char))
+            .unwrap_or(text.len());
+        return Ok((keyword_or_identifier(&text[..length]), length));
+    }
+
+    if let Some(symbol) = SYMBOLS.into_iter().find(|symbol| text.starts_with(symbol)) {
+        return Ok((Token::Fixed(symbol), symbol.len()));
+    }
+
+    let advice = match first {
+        '&' | '|' | '!' => "; write AND, OR or NOT",
+        '.' | ':' => "; a property name that contains it needs double quotes",
+        _ => "",
+    };
+    Err(format!("unexpected character {first:?}{advice}"))
+}
+
+fn starts_with_number(text: &str) -> bool {
+    let digits = text.strip_prefix('.').unwrap_or(text);
+    digits.starts_with(|char: char| char.is_ascii_digit())
+}
+
+fn keyword_or_identifier(word: &str) -> Token<'static> {
+    let keyword = KEYWORDS
+        .into_iter()
+        .find(|keyword| keyword.eq_ignore_ascii_case(word));
+    match keyword {
+        Some(keyword) => Token::Fixed(keyword),
+        None => Token::Identifier(word.into()),
     }
 }
 
@@ -141,13 +162,18 @@ fn is_identifier_part(char: char) -> bool {
         || matches!(char, '_' | '$' | '¢'..='¥' | '\u{20a0}'..='\u{20c0}' | '\u{300}'..='\u{36f}')
 }
 
-/// Returns the content, in which a doubled quote stands for one, and the length with the quotes.
+/// Reads the quoted token that starts `text`. Returns its content, and its length in bytes including the quotes.
+///
+/// A doubled quote stands for one quote character.
 fn unquote(text: &str, quote: char) -> Option<(String, usize)> {
-    let (mut content, mut rest) = (String::new(), text);
+    let mut content = String::new();
+    let mut rest = text;
     loop {
+        // `rest` starts with the opening quote, or with the second quote of a doubled one.
         let (piece, after) = rest[1..].split_once(quote)?;
         content.push_str(piece);
         rest = after;
+
         if !rest.starts_with(quote) {
             return Some((content, text.len() - rest.len()));
         }
@@ -159,52 +185,60 @@ fn hex_digits(text: &str) -> Option<&str> {
     text.strip_prefix("0x").or_else(|| text.strip_prefix("0X"))
 }
 
+/// Returns the length in bytes of the numeric literal that starts `text`, including a type suffix.
 fn number_length(text: &str) -> usize {
-    let is_digit = |char: char| char.is_ascii_digit();
-    let rest = hex_digits(text).map_or_else(
-        || {
-            let rest = text.trim_start_matches(|char| is_digit(char) || char == '.');
-            let exponent = rest
-                .strip_prefix(['e', 'E'])
-                .map(|rest| rest.strip_prefix(['+', '-']).unwrap_or(rest));
-            exponent.map_or(rest, |digits| digits.trim_start_matches(is_digit))
-        },
-        |digits| digits.trim_start_matches(|char: char| char.is_ascii_hexdigit()),
-    );
-    text.len()
-        - rest
-            .strip_prefix(['l', 'L', 'f', 'F', 'd', 'D'])
-            .unwrap_or(rest)
-            .len()
+    let after_digits = match hex_digits(text) {
+        Some(digits) => digits.trim_start_matches(|char: char| char.is_ascii_hexdigit()),
+        None => skip_decimal(text),
+    };
+    let after_suffix = after_digits
+        .strip_prefix(['l', 'L', 'f', 'F', 'd', 'D'])
+        .unwrap_or(after_digits);
+
+    text.len() - after_suffix.len()
+}
+
+/// Returns the text after the digits, the decimal point and the exponent.
+fn skip_decimal(text: &str) -> &str {
+    let after_mantissa = text.trim_start_matches(|char: char| char.is_ascii_digit() || char == '.');
+    let Some(exponent) = after_mantissa.strip_prefix(['e', 'E']) else {
+        return after_mantissa;
+    };
+
+    let digits = exponent.strip_prefix(['+', '-']).unwrap_or(exponent);
+    digits.trim_start_matches(|char: char| char.is_ascii_digit())
 }
 
 /// Converts a Java numeric literal, or returns `None` if it is malformed or out of range. `sign` is 1 or -1.
 pub(crate) fn number(literal: &str, sign: i8) -> Option<Value<'static>> {
     let integer = literal.strip_suffix(['l', 'L']).unwrap_or(literal);
-    let bits = |digits, radix| {
-        u64::from_str_radix(digits, radix)
-            .ok()
-            .map(|bits| (bits as i64).wrapping_mul(sign.into()))
-    };
     if let Some(digits) = hex_digits(integer) {
-        bits(digits, 16).map(Value::Integer)
-    } else if integer.bytes().all(|byte| byte.is_ascii_digit()) {
-        let decimal = || {
-            (integer.parse::<i128>().ok()? * i128::from(sign))
-                .try_into()
-                .ok()
-        };
-        if integer.starts_with('0') {
-            bits(integer, 8)
-        } else {
-            decimal()
-        }
-        .map(Value::Integer)
-    } else if let Some(digits) = literal.strip_suffix(['f', 'F']) {
-        let value = digits.parse::<f32>().ok()? * f32::from(sign);
-        value.is_finite().then_some(Value::Float(value))
-    } else {
-        let value = literal.trim_end_matches(['d', 'D']).parse::<f64>().ok()? * f64::from(sign);
-        value.is_finite().then_some(Value::Double(value))
+        return bit_pattern(digits, 16, sign);
     }
+
+    if integer.bytes().all(|byte| byte.is_ascii_digit()) {
+        if integer.starts_with('0') {
+            return bit_pattern(integer, 8, sign);
+        }
+
+        // The magnitude of `i64::MIN` does not fit in an `i64`.
+        let magnitude: i128 = integer.parse().ok()?;
+        let value = i64::try_from(magnitude * i128::from(sign)).ok()?;
+        return Some(Value::Integer(value));
+    }
+
+    if let Some(digits) = literal.strip_suffix(['f', 'F']) {
+        let value = digits.parse::<f32>().ok()? * f32::from(sign);
+        return value.is_finite().then_some(Value::Float(value));
+    }
+
+    let digits = literal.trim_end_matches(['d', 'D']);
+    let value = digits.parse::<f64>().ok()? * f64::from(sign);
+    value.is_finite().then_some(Value::Double(value))
+}
+
+/// Converts a hexadecimal or octal literal. As in Java it may use all 64 bits, so `0xFFFFFFFFFFFFFFFF` is -1.
+fn bit_pattern(digits: &str, radix: u32, sign: i8) -> Option<Value<'static>> {
+    let bits = u64::from_str_radix(digits, radix).ok()?;
+    Some(Value::Integer((bits as i64).wrapping_mul(sign.into())))
 }

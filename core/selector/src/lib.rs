@@ -1,6 +1,10 @@
 //! JMS message selectors, independent of any message format.
 //!
 //! A [`Selector`] is parsed once and then evaluated, without allocating, against anything that implements [`Fields`].
+//! A message answers each [`Field`] with a [`Value`].
+//!
+//! Start at [`Selector::parse`]. `lexer` splits the text into tokens, `parser` builds the syntax tree, and `expression`
+//! evaluates it. `value` has the rules for comparison and arithmetic, and `like` those for patterns.
 #![no_std]
 
 extern crate alloc;
@@ -29,8 +33,10 @@ pub const MAX_DEPTH: usize = 64;
 /// The longest `LIKE` pattern, in characters.
 pub const MAX_PATTERN_CHARS: usize = 1024;
 
-/// Ends the text of a selector that converts strings. The term is always true, so that any broker can parse it.
-const CONVERTS: &str = " AND 'convert_string_expressions' <> ''";
+/// Marks a selector that converts string properties, so that its text alone restores that behavior.
+///
+/// The term is valid and always true, so a broker that does not know the marker can still parse the selector.
+const CONVERSION_MARKER: &str = " AND 'convert_string_expressions' <> ''";
 
 /// A parsed selector. Two selectors are equal if their texts are.
 #[derive(Clone, Debug)]
@@ -46,9 +52,10 @@ impl Selector {
     /// The text is not a valid condition, or exceeds a limit.
     pub fn parse(text: &str) -> Result<Selector, SyntaxError> {
         let mut condition = parser::parse(text)?;
-        if text.ends_with(CONVERTS) {
+        if text.ends_with(CONVERSION_MARKER) {
             condition.convert_text();
         }
+
         Ok(Selector {
             condition,
             text: text.into(),
@@ -61,16 +68,19 @@ impl Selector {
     /// As for [`Selector::parse`].
     pub fn parse_converting(text: &str) -> Result<Selector, SyntaxError> {
         let mut plain = Selector::parse(text)?;
-        if plain.condition.convert_text() {
-            Selector::parse(&[text, CONVERTS].concat())
-        } else {
-            Ok(plain)
+        let needs_conversion = plain.condition.convert_text();
+        if !needs_conversion {
+            return Ok(plain);
         }
+
+        Selector::parse(&[text, CONVERSION_MARKER].concat())
     }
 
     /// The text without the term that [`Selector::parse_converting`] adds.
     pub fn written_text(&self) -> &str {
-        self.text.strip_suffix(CONVERTS).unwrap_or(&self.text)
+        self.text
+            .strip_suffix(CONVERSION_MARKER)
+            .unwrap_or(&self.text)
     }
 
     /// The text that was parsed.
@@ -102,28 +112,37 @@ impl Eq for Selector {}
 /// Checks that any input is either refused at a position inside it, or evaluates in agreement with its equality.
 #[doc(hidden)]
 pub fn fuzz(data: &[u8]) {
+    /// A message in which every field has the same value.
     struct Uniform<'a>(Value<'a>);
+
     impl Fields for Uniform<'_> {
         fn get(&self, _: Field<'_>) -> Value<'_> {
             self.0.borrowed()
         }
     }
+
     let text = alloc::string::String::from_utf8_lossy(data);
     let selector = match Selector::parse(&text) {
         Ok(selector) => selector,
-        Err(error) => return assert!((1..=text.chars().count() + 1).contains(&error.position())),
+        Err(error) => {
+            let positions = 1..=text.chars().count() + 1;
+            assert!(positions.contains(&error.position()));
+            return;
+        }
     };
-    for value in [
+
+    let values = [
         Value::Null,
         Value::Bool(true),
         Value::Integer(i64::MIN),
         Value::Float(1.0),
         Value::Text(text),
-    ] {
-        if let (true, Some((_, key))) = (
-            selector.matches(&Uniform(value.borrowed())),
-            selector.equality(),
-        ) {
+    ];
+    for value in values {
+        let is_match = selector.matches(&Uniform(value.borrowed()));
+        if let Some((_, key)) = selector.equality()
+            && is_match
+        {
             assert_eq!(value.key(), Some(key));
         }
     }

@@ -5,36 +5,45 @@
 
 use alloc::{string::String, vec, vec::Vec};
 
+/// A pattern, split at its `%` signs.
 #[derive(Clone, Debug)]
 pub(crate) struct Pattern {
     /// The parts that are followed by `%`.
     leading: Vec<Part>,
+    /// The part after the last `%`, or the whole pattern if it has none.
     last: Part,
 }
 
-/// One or more literals, with a `_` between each two.
+/// A piece of a pattern without `%`, split at its `_` signs: `a__b` is `["a", "", "b"]`.
 #[derive(Clone, Debug)]
 struct Part(Vec<String>);
 
 impl Pattern {
     /// `escape` is an ordinary character unless `%`, `_` or itself follows.
     pub(crate) fn new(pattern: &str, escape: Option<char>) -> Pattern {
-        let (mut leading, mut literals, mut literal) = (vec![], vec![], String::new());
+        let mut leading = vec![];
+        let mut literals = vec![];
+        let mut literal = String::new();
+
         let mut chars = pattern.chars().peekable();
         while let Some(char) = chars.next() {
-            match (
-                char,
-                chars.next_if(|next| escape == Some(char) && ['%', '_', char].contains(next)),
-            ) {
-                ('%' | '_', None) => {
+            if escape == Some(char)
+                && let Some(escaped) = chars.next_if(|next| ['%', '_', char].contains(next))
+            {
+                literal.push(escaped);
+                continue;
+            }
+
+            match char {
+                '_' => literals.push(core::mem::take(&mut literal)),
+                '%' => {
                     literals.push(core::mem::take(&mut literal));
-                    if char == '%' {
-                        leading.push(Part(core::mem::take(&mut literals)));
-                    }
+                    leading.push(Part(core::mem::take(&mut literals)));
                 }
-                (_, escaped) => literal.push(escaped.unwrap_or(char)),
+                _ => literal.push(char),
             }
         }
+
         literals.push(literal);
         Pattern {
             leading,
@@ -43,34 +52,45 @@ impl Pattern {
     }
 
     pub(crate) fn matches(&self, text: &str) -> bool {
+        // The last part is anchored at the end of the text, and the first part at its start.
         let Some(text) = self.last.strip_from_end(text) else {
             return false;
         };
         let Some((first, middle)) = self.leading.split_first() else {
             return text.is_empty();
         };
-        first
-            .strip_from_start(text)
-            .and_then(|text| middle.iter().try_fold(text, |text, part| part.skip(text)))
+        let Some(text) = first.strip_from_start(text) else {
+            return false;
+        };
+
+        middle
+            .iter()
+            .try_fold(text, |rest, part| part.skip(rest))
             .is_some()
     }
 }
 
 impl Part {
+    /// Returns the text after this part, if the text starts with it.
     fn strip_from_start<'a>(&self, text: &'a str) -> Option<&'a str> {
-        let (first, rest) = self.0.split_first()?;
-        rest.iter()
-            .try_fold(text.strip_prefix(first)?, |text, literal| {
-                text.strip_prefix(|_| true)?.strip_prefix(literal)
-            })
+        let (first, others) = self.0.split_first()?;
+        let mut rest = text.strip_prefix(first)?;
+        for literal in others {
+            let after_wildcard = rest.strip_prefix(any_char)?;
+            rest = after_wildcard.strip_prefix(literal)?;
+        }
+        Some(rest)
     }
 
+    /// Returns the text before this part, if the text ends with it.
     fn strip_from_end<'a>(&self, text: &'a str) -> Option<&'a str> {
-        let (last, rest) = self.0.split_last()?;
-        rest.iter()
-            .try_rfold(text.strip_suffix(last)?, |text, literal| {
-                text.strip_suffix(|_| true)?.strip_suffix(literal)
-            })
+        let (last, others) = self.0.split_last()?;
+        let mut rest = text.strip_suffix(last)?;
+        for literal in others.iter().rev() {
+            let before_wildcard = rest.strip_suffix(any_char)?;
+            rest = before_wildcard.strip_suffix(literal)?;
+        }
+        Some(rest)
     }
 
     /// Returns the text after the leftmost match.
@@ -82,4 +102,9 @@ impl Part {
                 .find_map(|(at, _)| self.strip_from_start(&text[at..])),
         }
     }
+}
+
+/// What `_` matches.
+fn any_char(_: char) -> bool {
+    true
 }

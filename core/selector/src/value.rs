@@ -48,16 +48,20 @@ impl Comparison {
         !matches!(self, Comparison::Equal | Comparison::NotEqual)
     }
 
-    /// `order` is `None` if an operand is NaN.
+    /// Returns whether two operands in this order satisfy the comparison. `order` is `None` if an operand is NaN.
     fn holds(self, order: Option<Ordering>) -> bool {
-        order.map_or(self == Comparison::NotEqual, |order| match self {
+        let Some(order) = order else {
+            return self == Comparison::NotEqual;
+        };
+
+        match self {
             Comparison::Equal => order.is_eq(),
             Comparison::NotEqual => order.is_ne(),
             Comparison::Less => order.is_lt(),
             Comparison::LessOrEqual => order.is_le(),
             Comparison::Greater => order.is_gt(),
             Comparison::GreaterOrEqual => order.is_ge(),
-        })
+        }
     }
 }
 
@@ -71,13 +75,15 @@ pub(crate) enum Operator {
 }
 
 impl Operator {
+    /// Wraps on overflow, as Java does. Returns `None` for a division by zero.
     fn on_integers(self, a: i64, b: i64) -> Option<i64> {
         match self {
             Operator::Add => Some(a.wrapping_add(b)),
             Operator::Subtract => Some(a.wrapping_sub(b)),
             Operator::Multiply => Some(a.wrapping_mul(b)),
-            Operator::Divide => (b != 0).then(|| a.wrapping_div(b)),
-            Operator::Remainder => (b != 0).then(|| a.wrapping_rem(b)),
+            Operator::Divide | Operator::Remainder if b == 0 => None,
+            Operator::Divide => Some(a.wrapping_div(b)),
+            Operator::Remainder => Some(a.wrapping_rem(b)),
         }
     }
 
@@ -105,10 +111,11 @@ impl Value<'_> {
         match self {
             Value::Bool(value) => Some(Key::Bool(*value)),
             Value::Text(text) => Some(Key::Text(text)),
-            // Adding zero turns -0.0 into 0.0.
-            _ => self
-                .as_double()
-                .map(|number| Key::Number((number as f32 + 0.0).to_bits())),
+            _ => {
+                // Adding zero turns -0.0 into 0.0.
+                let number = self.as_double()? as f32 + 0.0;
+                Some(Key::Number(number.to_bits()))
+            }
         }
     }
 
@@ -125,24 +132,21 @@ impl Value<'_> {
         let Value::Text(text) = &self else {
             return self;
         };
+
         let text = text.trim();
-        let flag = || {
-            [("true", true), ("false", false)]
-                .into_iter()
-                .find(|(word, _)| word.eq_ignore_ascii_case(text))
-        };
-        let double = || {
-            text.parse()
-                .ok()
-                .filter(|it: &f64| it.is_finite())
-                .map(Value::Double)
-        };
-        text.parse()
-            .ok()
-            .map(Value::Integer)
-            .or_else(double)
-            .or_else(|| Some(Value::Bool(flag()?.1)))
-            .unwrap_or(self)
+        if let Ok(integer) = text.parse::<i64>() {
+            Value::Integer(integer)
+        } else if let Ok(double) = text.parse::<f64>()
+            && double.is_finite()
+        {
+            Value::Double(double)
+        } else if text.eq_ignore_ascii_case("true") {
+            Value::Bool(true)
+        } else if text.eq_ignore_ascii_case("false") {
+            Value::Bool(false)
+        } else {
+            self
+        }
     }
 
     fn as_double(&self) -> Option<f64> {
@@ -154,6 +158,7 @@ impl Value<'_> {
         }
     }
 
+    /// Converts both values to their common numeric type. Returns `None` if either is not a number.
     fn promote(&self, other: &Value<'_>) -> Option<Promoted> {
         Some(match (self, other) {
             (Value::Integer(a), Value::Integer(b)) => Promoted::Integers(*a, *b),
@@ -164,7 +169,7 @@ impl Value<'_> {
         })
     }
 
-    /// Unknown if either side is null, and false if the types cannot be compared in this way.
+    /// Returns `None` (unknown) if either side is null, and false if the types cannot be compared in this way.
     pub(crate) fn compare(&self, comparison: Comparison, other: &Value<'_>) -> Option<bool> {
         let order = match (self, other) {
             (Value::Null, _) | (_, Value::Null) => return None,
@@ -180,7 +185,7 @@ impl Value<'_> {
         Some(comparison.holds(order))
     }
 
-    /// Null if either side is not a number, or an integer is divided by zero.
+    /// Computes `self operator other`. The result is null if either side is not a number, or an integer is divided by zero.
     pub(crate) fn apply(&self, operator: Operator, other: &Value<'_>) -> Value<'static> {
         match self.promote(other) {
             Some(Promoted::Integers(a, b)) => operator

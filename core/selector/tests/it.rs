@@ -30,18 +30,13 @@ fn matches(text: &str, x: Value<'_>) -> bool {
         .matches(&Message(x))
 }
 
-/// `selectors` are separated by semicolons.
+/// Asserts that each selector is true, false or unknown (`None`). `selectors` are separated by semicolons.
 fn assert_truth(expected: Option<bool>, selectors: &str) {
     for text in selectors.split(';') {
-        let found = (
-            matches(text, Value::Null),
-            matches(&format!("NOT ({text})"), Value::Null),
-        );
-        assert_eq!(
-            found,
-            (expected == Some(true), expected == Some(false)),
-            "{text}"
-        );
+        let is_true = matches(text, Value::Null);
+        let is_false = matches(&format!("NOT ({text})"), Value::Null);
+        assert_eq!(is_true, expected == Some(true), "{text}");
+        assert_eq!(is_false, expected == Some(false), "{text}");
     }
 }
 
@@ -147,25 +142,23 @@ fn an_error_gives_its_position_and_reason() {
 
 #[test]
 fn selectors_at_the_limits_are_evaluated() {
-    assert!(matches(
-        &format!(
-            "{}yes{}",
-            "(x OR yes AND yes = ".repeat(MAX_DEPTH),
-            ")".repeat(MAX_DEPTH)
-        ),
-        Value::Null
-    ));
-    assert!(matches(
-        &format!("{}yes", "x OR ".repeat(13_000)),
-        Value::Null
-    ));
-    assert!(matches(
-        &format!("0{} = 30000", "+1".repeat(30_000)),
-        Value::Null
-    ));
+    let deepest = format!(
+        "{}yes{}",
+        "(x OR yes AND yes = ".repeat(MAX_DEPTH),
+        ")".repeat(MAX_DEPTH)
+    );
+    assert!(matches(&deepest, Value::Null));
+
+    let long_disjunction = format!("{}yes", "x OR ".repeat(13_000));
+    assert!(matches(&long_disjunction, Value::Null));
+
+    let long_sum = format!("0{} = 30000", "+1".repeat(30_000));
+    assert!(matches(&long_sum, Value::Null));
+
     // A backtracking matcher would never finish this.
+    let many_wildcards = format!("x LIKE '{}%b%'", "%a_".repeat(300));
     assert!(!matches(
-        &format!("x LIKE '{}%b%'", "%a_".repeat(300)),
+        &many_wildcards,
         Value::Text("a".repeat(100_000).into())
     ));
 }
@@ -197,6 +190,7 @@ fn only_a_required_equality_is_offered_for_indexing() {
     }
 }
 
+/// The obvious, exponential matcher, with `!` as the escape character.
 fn like_by_definition(pattern: &[char], text: &[char]) -> bool {
     match pattern {
         [] => text.is_empty(),
