@@ -1,11 +1,14 @@
 //! Turns a byte stream into frames, wherever it is cut.
 
+use crate::frame::HeaderSpan;
 use crate::{Command, Frame, Version};
 use std::ffi::CStr;
 use std::ops::Range;
 
-/// Headers whose text must match that of other clients. In version 1.0 an escaped colon is decoded only in these.
-const REFERENCES: [&str; 4] = ["destination", "reply-to", "correlation-id", "selector"];
+/// Headers whose text must match that of other clients, such as the name of a destination.
+///
+/// Version 1.0 has no escapes, but some clients escape a colon anyway. It is decoded only in these headers.
+const REFERENCE_HEADERS: [&str; 4] = ["destination", "reply-to", "correlation-id", "selector"];
 
 /// Limits on one frame.
 #[derive(Clone, Copy, Debug)]
@@ -69,6 +72,7 @@ pub enum Event<'a> {
     End,
 }
 
+/// The part of a frame that the decoder expects next.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum State {
     #[default]
@@ -84,11 +88,12 @@ enum State {
 pub struct Decoder {
     /// The negotiated version. It may change between frames.
     pub version: Version,
-    /// They may change between frames.
+    /// The limits on one frame. They may change between frames.
     pub limits: Limits,
     state: State,
     /// The start of a line whose end has not arrived.
     line: Vec<u8>,
+    /// The bytes of this frame's command and headers so far.
     head_bytes: usize,
 }
 
@@ -112,6 +117,7 @@ impl Decoder {
                 State::Command => frame.clear(),
                 State::Headers => {}
             }
+
             if self.read_line(input)? {
                 self.parse_line(frame)?;
                 self.line.clear();
@@ -120,83 +126,103 @@ impl Decoder {
                 return Ok(Some(Event::Head));
             }
         }
+
         Ok(None)
     }
 
-    /// Returns whether the line is complete.
+    /// Moves input into `self.line`, up to and without the line feed. Returns whether the line is complete.
     fn read_line(&mut self, input: &mut &[u8]) -> Result<bool, Error> {
         let end = input.iter().position(|byte| matches!(byte, b'\n' | 0));
         let (piece, rest) = input.split_at(end.map_or(input.len(), |at| at + 1));
+
         self.head_bytes += piece.len();
         if self.head_bytes > self.limits.head_bytes {
             return Err(Error::HeadTooLarge(self.limits.head_bytes));
         }
-        // This also answers a client of a binary protocol at once.
+        // Stopping at NUL also refuses a client of a binary protocol at once, although it may never send a line feed.
         if piece.ends_with(&[0]) {
             return Err(Error::NotText);
         }
-        self.line
-            .extend_from_slice(&piece[..end.unwrap_or(piece.len())]);
+
+        let text_bytes = end.unwrap_or(piece.len());
+        self.line.extend_from_slice(&piece[..text_bytes]);
         *input = rest;
         Ok(end.is_some())
     }
 
     fn parse_line(&mut self, frame: &mut Frame) -> Result<(), Error> {
-        let line = str::from_utf8(self.line.strip_suffix(b"\r").unwrap_or(&self.line))
-            .map_err(|_| Error::NotText)?;
+        let line = self.line.strip_suffix(b"\r").unwrap_or(&self.line);
+        let line = str::from_utf8(line).map_err(|_| Error::NotText)?;
+
         match (self.state, line) {
+            // An empty line between frames is a heart-beat.
             (State::Command, "") => self.head_bytes = 0,
             (State::Command, _) => {
-                let unknown = || {
-                    Error::UnknownCommand(line.chars().take_while(|c| *c != ':').take(20).collect())
-                };
-                frame.command = Command::parse(line).ok_or_else(unknown)?;
+                frame.command = Command::parse(line).ok_or_else(|| unknown_command(line))?;
                 self.state = State::Headers;
             }
-            (_, "") => {
-                frame.drop_repeated_headers();
-                let parse = |text: &str| {
-                    text.trim()
-                        .parse()
-                        .map_err(|_| Error::InvalidLength(format!("{text:.30}")))
-                };
-                frame.content_length = frame.get("content-length").map(parse).transpose()?;
-                self.check_length(frame.content_length.unwrap_or(0))?;
-                (self.state, self.head_bytes) = (State::Body { received: 0 }, 0);
-            }
+            (_, "") => self.finish_head(frame)?,
             _ => self.parse_header(line, frame)?,
         }
         Ok(())
     }
 
+    /// Handles the empty line that ends the headers.
+    fn finish_head(&mut self, frame: &mut Frame) -> Result<(), Error> {
+        frame.drop_repeated_headers();
+        frame.content_length = frame
+            .get("content-length")
+            .map(parse_content_length)
+            .transpose()?;
+        self.check_length(frame.content_length.unwrap_or(0))?;
+
+        self.state = State::Body { received: 0 };
+        self.head_bytes = 0;
+        Ok(())
+    }
+
     fn parse_header(&self, line: &str, frame: &mut Frame) -> Result<(), Error> {
+        // Errors name a header by its number, because its text could be a password.
         let number = frame.headers.len() + 1;
         if number > self.limits.headers {
             return Err(Error::TooManyHeaders(self.limits.headers));
         }
-        let (name, value) = line
-            .split_once(':')
-            .filter(|(name, _)| !name.trim().is_empty())
-            .ok_or(Error::MalformedHeader(number))?;
-        let is_v1_0_reference =
-            self.version == Version::V1_0 && REFERENCES.contains(&name) && value.contains(r"\c");
-        let unescaped = is_v1_0_reference.then(|| guess_unescaped(value)).flatten();
-        let mut append = |text: &str| -> Result<Range<usize>, Error> {
-            let start = frame.text.len();
-            match frame.command.syntax(self.version) {
-                // Clients of version 1.0 pad their values, but the version of a `CONNECT` is not known yet.
-                Version::V1_0 if frame.command == Command::Connect => frame.text.push_str(text),
-                Version::V1_0 => frame.text.push_str(text.trim()),
-                version => unescape(text, version, &mut frame.text)
-                    .ok_or(Error::UndefinedEscape(number))?,
-            }
-            Ok(start..frame.text.len())
+
+        let (name, value) = line.split_once(':').ok_or(Error::MalformedHeader(number))?;
+        if name.trim().is_empty() {
+            return Err(Error::MalformedHeader(number));
+        }
+
+        let is_v1_0_reference = self.version == Version::V1_0
+            && REFERENCE_HEADERS.contains(&name)
+            && value.contains(r"\c");
+        let unescaped = if is_v1_0_reference {
+            guess_unescaped(value)
+        } else {
+            None
         };
-        frame.headers.push((
-            append(name)?,
-            append(unescaped.as_deref().unwrap_or(value))?,
-        ));
+        let value = unescaped.as_deref().unwrap_or(value);
+
+        let name = self
+            .append_text(name, frame)
+            .ok_or(Error::UndefinedEscape(number))?;
+        let value = self
+            .append_text(value, frame)
+            .ok_or(Error::UndefinedEscape(number))?;
+        frame.headers.push(HeaderSpan { name, value });
         Ok(())
+    }
+
+    /// Decodes a header's name or value into `frame.text` and returns its place there, or `None` for an undefined escape.
+    fn append_text(&self, text: &str, frame: &mut Frame) -> Option<Range<usize>> {
+        let start = frame.text.len();
+        match frame.command.syntax(self.version) {
+            // Clients of version 1.0 pad their values, but the version of a `CONNECT` is not known yet.
+            Version::V1_0 if frame.command == Command::Connect => frame.text.push_str(text),
+            Version::V1_0 => frame.text.push_str(text.trim()),
+            version => unescape(text, version, &mut frame.text)?,
+        }
+        Some(start..frame.text.len())
     }
 
     fn check_length(&self, length: u64) -> Result<(), Error> {
@@ -208,28 +234,45 @@ impl Decoder {
         }
     }
 
+    /// Returns the next piece of the body, or consumes the NUL that ends the frame. `input` must not be empty.
     fn read_body<'a>(
         &mut self,
         input: &mut &'a [u8],
         length: Option<u64>,
         received: u64,
     ) -> Result<Event<'a>, Error> {
-        let count = match length {
+        // Without `content-length`, the body ends at the first NUL.
+        let piece_bytes = match length {
             Some(length) => (length - received).min(input.len() as u64) as usize,
             None => CStr::from_bytes_until_nul(input).map_or(input.len(), CStr::count_bytes),
         };
-        if count == 0 {
+        if piece_bytes == 0 {
             *input = input
                 .strip_prefix(&[0])
                 .ok_or(Error::Unterminated(received))?;
             self.state = State::Command;
             return Ok(Event::End);
         }
-        let (received, (piece, rest)) = (received + count as u64, input.split_at(count));
+
+        let received = received + piece_bytes as u64;
+        let (piece, rest) = input.split_at(piece_bytes);
         self.check_length(received)?;
-        (self.state, *input) = (State::Body { received }, rest);
+
+        self.state = State::Body { received };
+        *input = rest;
         Ok(Event::Body(piece))
     }
+}
+
+/// Quotes the line only up to a colon, because it could be a header with a password.
+fn unknown_command(line: &str) -> Error {
+    Error::UnknownCommand(line.chars().take_while(|c| *c != ':').take(20).collect())
+}
+
+fn parse_content_length(text: &str) -> Result<u64, Error> {
+    text.trim()
+        .parse()
+        .map_err(|_| Error::InvalidLength(format!("{text:.30}")))
 }
 
 /// Decodes a value that looks escaped although it should not be: go-stomp also escapes `CONNECT` and version 1.0.
@@ -239,11 +282,16 @@ pub fn guess_unescaped(text: &str) -> Option<String> {
     if !text.contains('\\') || text.contains(':') {
         return None;
     }
+
     let mut plain = String::new();
     unescape(text, Version::V1_1, &mut plain)?;
-    (!plain.contains('\n')).then_some(plain)
+    if plain.contains('\n') {
+        return None;
+    }
+    Some(plain)
 }
 
+/// Appends `text` with its escape sequences decoded. Returns `None` at a sequence that `version` does not define.
 fn unescape(mut text: &str, version: Version, out: &mut String) -> Option<()> {
     while let Some((plain, rest)) = text.split_once('\\') {
         out.push_str(plain);

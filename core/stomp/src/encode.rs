@@ -1,4 +1,4 @@
-//! Writes frames. No header can end its line or its frame early, whatever text it has.
+//! Writes frames. Headers are escaped so that no text in them can end a line or a frame early.
 
 use crate::{Command, HeartBeat, Version};
 use std::fmt::{self, Display, Write};
@@ -7,7 +7,7 @@ use std::fmt::{self, Display, Write};
 pub const FRAME_END: &[u8] = b"\0";
 /// [`FRAME_END`] with the optional line feed, which the client of ActiveMQ Classic waits for.
 pub const FRAME_END_LINE: &[u8] = b"\0\n";
-/// What may be sent between frames as a sign of life.
+/// A heart-beat, which may be sent between frames.
 pub const HEART_BEAT: &[u8] = b"\n";
 
 /// Appends one frame to a buffer.
@@ -38,21 +38,20 @@ impl<'a> FrameWriter<'a> {
     /// Writes a header. NUL becomes U+FFFD, and in version 1.0 a line break stays visible as its escape sequence.
     pub fn header(&mut self, name: &str, value: impl Display) -> &mut Self {
         // Writing to memory cannot fail.
-        let _ = Escaped {
+        let mut name_writer = EscapingWriter {
             out: self.out,
             version: self.version,
             is_name: true,
-        }
-        .write_str(name);
+        };
+        let _ = name_writer.write_str(name);
         self.out.push(b':');
-        let _ = write!(
-            Escaped {
-                out: self.out,
-                version: self.version,
-                is_name: false
-            },
-            "{value}"
-        );
+
+        let mut value_writer = EscapingWriter {
+            out: self.out,
+            version: self.version,
+            is_name: false,
+        };
+        let _ = write!(value_writer, "{value}");
         self.out.push(b'\n');
         self
     }
@@ -67,6 +66,7 @@ impl<'a> FrameWriter<'a> {
 
     /// Ends the headers and writes the start of the body. The caller must append the rest and [`FRAME_END`].
     pub fn begin_body(&mut self, start: &[u8]) {
+        // Also make room for the empty line and the end of the frame.
         self.out.reserve(start.len() + 3);
         self.out.push(b'\n');
         self.out.extend_from_slice(start);
@@ -113,18 +113,16 @@ impl ServerEncoder {
 
     /// Writes a `CONNECTED`.
     pub fn connected(&self, out: &mut Vec<u8>, server: &str, session: &str, heart_beat: HeartBeat) {
+        let has_heart_beats = self.version > Version::V1_0;
         self.frame(out, Command::Connected)
             .header("version", self.version.name())
             .header("server", server)
             .header("session", session)
-            .optional(
-                "heart-beat",
-                (self.version > Version::V1_0).then_some(heart_beat),
-            )
+            .optional("heart-beat", has_heart_beats.then_some(heart_beat))
             .finish(&[]);
     }
 
-    /// Writes an `ERROR`. Before the login it `lists_versions`.
+    /// Writes an `ERROR`. Before the login, set `lists_versions` to tell the client which versions are supported.
     pub fn error(
         &self,
         out: &mut Vec<u8>,
@@ -143,13 +141,14 @@ impl ServerEncoder {
     }
 }
 
-struct Escaped<'a> {
+/// Appends a header's name or value with the escape sequences of `version`.
+struct EscapingWriter<'a> {
     out: &'a mut Vec<u8>,
     version: Version,
     is_name: bool,
 }
 
-impl Write for Escaped<'_> {
+impl Write for EscapingWriter<'_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         let has_escapes = self.version > Version::V1_0;
         for byte in text.bytes() {

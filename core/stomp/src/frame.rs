@@ -38,7 +38,7 @@ pub enum Command {
     Error,
 }
 
-/// In the order of the variants, with the alias last.
+/// The commands in the order of the variants, which [`Command::name`] relies on. The alias `STOMP` comes last.
 const NAMES: [(&str, Command); 15] = [
     ("CONNECT", Command::Connect),
     ("CONNECTED", Command::Connected),
@@ -80,13 +80,21 @@ impl Command {
     }
 }
 
+/// Where one header's name and value are in [`Frame::text`].
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct HeaderSpan {
+    pub(crate) name: Range<usize>,
+    pub(crate) value: Range<usize>,
+}
+
 /// A decoded frame without its body. Reuse one for all frames to avoid allocations.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Frame {
     pub(crate) command: Command,
+    /// The decoded names and values of all headers, back to back.
     pub(crate) text: String,
-    /// The name and value of each header in `text`. Once the frame is complete, names are sorted and unique.
-    pub(crate) headers: Vec<(Range<usize>, Range<usize>)>,
+    /// Once the frame is complete, these are sorted by name and have no repeated name.
+    pub(crate) headers: Vec<HeaderSpan>,
     pub(crate) content_length: Option<u64>,
 }
 
@@ -98,20 +106,20 @@ impl Frame {
 
     /// Returns the first value of a header.
     pub fn get(&self, name: &str) -> Option<&str> {
-        let mut candidates = self
-            .headers
-            .iter()
-            .filter(|(key, _)| key.len() == name.len());
-        candidates
-            .find(|(key, _)| &self.text[key.clone()] == name)
-            .map(|(_, value)| &self.text[value.clone()])
+        // Comparing the lengths first avoids slicing the text for most headers.
+        let header = self.headers.iter().find(|header| {
+            header.name.len() == name.len() && &self.text[header.name.clone()] == name
+        })?;
+        Some(&self.text[header.value.clone()])
     }
 
     /// Returns each name with its first value, in the order of the names.
     pub fn headers(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.headers
-            .iter()
-            .map(|(name, value)| (&self.text[name.clone()], &self.text[value.clone()]))
+        self.headers.iter().map(|header| {
+            let name = &self.text[header.name.clone()];
+            let value = &self.text[header.value.clone()];
+            (name, value)
+        })
     }
 
     /// Returns the length of the body in bytes, if the frame states it.
@@ -124,14 +132,17 @@ impl Frame {
         self.headers.clear();
     }
 
+    /// Sorts the headers by name and keeps the first occurrence of each, as the specification requires.
     pub(crate) fn drop_repeated_headers(&mut self) {
         let text = &self.text;
         self.headers
-            .sort_unstable_by_key(|(name, _)| (&text[name.clone()], name.start));
-        self.headers.dedup_by_key(|(name, _)| &text[name.clone()]);
+            .sort_unstable_by_key(|header| (&text[header.name.clone()], header.name.start));
+        self.headers
+            .dedup_by_key(|header| &text[header.name.clone()]);
     }
 }
 
+/// Leaves out the password.
 impl std::fmt::Debug for Frame {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.command.name())?;

@@ -6,7 +6,8 @@ use std::str::FromStr;
 
 /// Maximum length of a value that names something.
 const MAX_NAME_BYTES: usize = 1024;
-const DURABLE_NAME: [&str; 3] = [
+/// The headers that can name a durable subscription, in order of precedence.
+const DURABLE_NAME_HEADERS: [&str; 3] = [
     "activemq.subscriptionName",
     "durable-subscription-name",
     "durable-subscriber-name",
@@ -49,18 +50,22 @@ impl fmt::Display for AckToken {
     }
 }
 
-/// Each of these fails if its header is invalid, or is required and missing.
+/// Typed access to headers. A method fails if its header is invalid, or is required and missing.
 impl Frame {
     /// Returns a header that names something, unless it is absent or empty.
     pub fn identifier(&self, header: &str) -> Result<Option<&str>, HeaderError> {
-        match self.get(header) {
-            Some(text) if text.len() > MAX_NAME_BYTES => Err(HeaderError::invalid(
-                header,
-                &format!("at most {MAX_NAME_BYTES} bytes"),
-                text,
-            )),
-            text => Ok(text.filter(|text| !text.is_empty())),
+        let Some(text) = self.get(header) else {
+            return Ok(None);
+        };
+        if text.is_empty() {
+            return Ok(None);
         }
+        if text.len() > MAX_NAME_BYTES {
+            let rule = format!("at most {MAX_NAME_BYTES} bytes");
+            return Err(HeaderError::invalid(header, &rule, text));
+        }
+
+        Ok(Some(text))
     }
 
     /// As [`Frame::identifier`], for a header that must be present.
@@ -71,25 +76,32 @@ impl Frame {
 
     /// Parses a header, unless it is absent or blank. `rule` describes the valid values.
     pub fn value<T: FromStr>(&self, header: &str, rule: &str) -> Result<Option<T>, HeaderError> {
-        let parse = |text: &str| {
-            let parsed = text.parse().or_else(|_| text.to_ascii_lowercase().parse());
-            parsed.map_err(|_| HeaderError::invalid(header, rule, text))
+        let Some(text) = self.get(header).map(str::trim) else {
+            return Ok(None);
         };
-        self.get(header)
-            .map(str::trim)
-            .filter(|text| !text.is_empty())
-            .map(parse)
-            .transpose()
+        if text.is_empty() {
+            return Ok(None);
+        }
+
+        // The second attempt accepts spellings such as `True`.
+        match text.parse().or_else(|_| text.to_ascii_lowercase().parse()) {
+            Ok(value) => Ok(Some(value)),
+            Err(_) => Err(HeaderError::invalid(header, rule, text)),
+        }
     }
 
     /// Parses a boolean header as clients spell it. ActiveMQ Classic refuses no value, so an unknown one is `None`.
     pub fn flag(&self, header: &str) -> Option<bool> {
-        const WORDS: [[&str; 4]; 2] = [["false", "0", "no", "off"], ["true", "1", "yes", "on"]];
         let text = self.get(header)?.trim();
-        WORDS
-            .iter()
-            .position(|words| words.iter().any(|word| word.eq_ignore_ascii_case(text)))
-            .map(|index| index == 1)
+        let is_one_of = |words: [&str; 4]| words.iter().any(|word| word.eq_ignore_ascii_case(text));
+
+        if is_one_of(["false", "0", "no", "off"]) {
+            Some(false)
+        } else if is_one_of(["true", "1", "yes", "on"]) {
+            Some(true)
+        } else {
+            None
+        }
     }
 
     /// Returns the highest version that a `CONNECT` accepts.
@@ -102,43 +114,51 @@ impl Frame {
 
     /// Returns the heart-beats that a `CONNECT` asks for.
     pub fn heart_beat(&self, version: Version) -> Result<HeartBeat, HeaderError> {
-        let Some(text) = self.get("heart-beat").filter(|_| version > Version::V1_0) else {
+        if version == Version::V1_0 {
+            return Ok(HeartBeat::default());
+        }
+        let Some(text) = self.get("heart-beat") else {
             return Ok(HeartBeat::default());
         };
+
         HeartBeat::parse(text)
             .ok_or_else(|| HeaderError::invalid("heart-beat", "two numbers of milliseconds", text))
     }
 
-    /// Returns whether a destination without a prefix means a topic, as Artemis lets a client say.
+    /// Returns whether a destination without a prefix means a topic, according to the headers that Artemis defines.
     pub fn is_multicast(&self) -> Result<bool, HeaderError> {
-        let says_so = |header| match self.get(header).map(str::trim) {
+        let says_multicast = |header| match self.get(header).map(str::trim) {
             Some(kind) if kind.eq_ignore_ascii_case("MULTICAST") => Ok(true),
             Some(kind) if !kind.eq_ignore_ascii_case("ANYCAST") => {
                 Err(HeaderError::invalid(header, "ANYCAST or MULTICAST", kind))
             }
             _ => Ok(false),
         };
-        Ok(says_so("destination-type")? || says_so("subscription-type")?)
+        Ok(says_multicast("destination-type")? || says_multicast("subscription-type")?)
     }
 
     /// Returns the subscription that the frame names. Version 1.0 may use the destination for that.
     pub fn subscription_id(&self, version: Version) -> Result<&str, HeaderError> {
-        self.required(if version == Version::V1_0 && self.get("id").is_none() {
-            "destination"
+        if version == Version::V1_0 && self.get("id").is_none() {
+            self.required("destination")
         } else {
-            "id"
-        })
+            self.required("id")
+        }
     }
 
     /// Returns the name of a durable subscription, from the header of ActiveMQ Classic or those of Artemis.
     pub fn durable_name(&self) -> Result<Option<&str>, HeaderError> {
-        DURABLE_NAME
-            .iter()
-            .find_map(|header| self.identifier(header).transpose())
-            .transpose()
+        for header in DURABLE_NAME_HEADERS {
+            if let Some(name) = self.identifier(header)? {
+                return Ok(Some(name));
+            }
+        }
+        Ok(None)
     }
 
-    /// Returns what an `ACK` or `NACK` names. Clients also use the header of the other versions.
+    /// Returns the id of the message that an `ACK` or `NACK` refers to.
+    ///
+    /// Version 1.2 renamed the header. Clients mix the two names up, so both are accepted.
     pub fn acknowledged(&self, version: Version) -> Result<&str, HeaderError> {
         let [usual, other] = if version < Version::V1_2 {
             ["message-id", "id"]
@@ -154,6 +174,8 @@ impl Frame {
 /// Returns whether the text lists several destinations in the notation of ActiveMQ Classic.
 pub fn is_composite(text: &str) -> bool {
     let has_scheme = |part: &str| part.starts_with("queue://") || part.starts_with("topic://");
-    let mut further = text.split(',').skip(1).map(str::trim_start);
-    further.any(|part| !has_scheme(text) || has_scheme(part) || part.starts_with('/'))
+
+    // After a scheme, a comma separates destinations only if the next part has a scheme or a prefix of its own.
+    let mut later_parts = text.split(',').skip(1).map(str::trim_start);
+    later_parts.any(|part| !has_scheme(text) || has_scheme(part) || part.starts_with('/'))
 }

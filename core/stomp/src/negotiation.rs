@@ -18,12 +18,13 @@ pub enum Version {
 impl Version {
     /// Returns the highest version in an `accept-version` header, or 1.0 without that header.
     pub fn negotiate(accepted: Option<&str>) -> Option<Version> {
+        let accepted = accepted.unwrap_or("1.0");
         let is_accepted = |version: &Version| {
             accepted
-                .unwrap_or("1.0")
                 .split(',')
                 .any(|name| name.trim() == version.name())
         };
+
         [Version::V1_2, Version::V1_1, Version::V1_0]
             .into_iter()
             .find(is_accepted)
@@ -60,7 +61,7 @@ impl HeartBeat {
         })
     }
 
-    /// Returns the other side's header that accepts these intervals, but none below `min_ms`.
+    /// Returns the header with which the other side accepts these intervals, raising any that is below `min_ms`.
     #[must_use]
     pub fn answer(self, min_ms: u64) -> HeartBeat {
         let accept = |ms: u64| if ms == 0 { 0 } else { ms.max(min_ms) };

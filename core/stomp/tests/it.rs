@@ -9,8 +9,12 @@ use proptest::test_runner::RngSeed;
 
 /// Decodes exactly one frame.
 fn decode(version: Version, mut input: &[u8]) -> Result<(Frame, Vec<u8>), Error> {
-    let (mut decoder, mut frame, mut body) = (Decoder::default(), Frame::default(), Vec::new());
-    (decoder.version, decoder.limits.body_bytes) = (version, 100);
+    let mut decoder = Decoder::default();
+    decoder.version = version;
+    decoder.limits.body_bytes = 100;
+
+    let mut frame = Frame::default();
+    let mut body = Vec::new();
     loop {
         match decoder
             .next(&mut input, &mut frame)?
@@ -21,6 +25,7 @@ fn decode(version: Version, mut input: &[u8]) -> Result<(Frame, Vec<u8>), Error>
             Event::End => break,
         }
     }
+
     assert_eq!(input, b"");
     Ok((frame, body))
 }
@@ -127,9 +132,14 @@ proptest! {
     fn frames_round_trip(headers in btree_map("h[a:\\\\\r\né]{0,5}", "[ac :\\\\\r\né]{0,9}", 0..9), body: Vec<u8>) {
         let mut bytes = Vec::new();
         let mut writer = FrameWriter::new(&mut bytes, V1_2, Command::Message);
-        headers.iter().for_each(|(name, value)| _ = writer.header(name, value));
+        for (name, value) in &headers {
+            writer.header(name, value);
+        }
         writer.header("content-length", body.len()).finish(&body);
+
         let (frame, decoded) = decode(V1_2, &bytes).unwrap();
+
+        // `content-length` sorts before the generated names.
         prop_assert!(frame.headers().skip(1).eq(headers.iter().map(|(name, value)| (&**name, &**value))));
         prop_assert_eq!((frame.command(), decoded), (Command::Message, body));
     }
