@@ -2,6 +2,7 @@
 
 use crate::Error;
 
+/// A type with an AMQP 0-9-1 encoding. `read` advances its input, and `write` appends to its output.
 pub(crate) trait Field<'a>: Sized {
     fn read(input: &mut &'a [u8]) -> Result<Self, Error>;
     fn write(&self, out: &mut Vec<u8>);
@@ -27,13 +28,14 @@ macro_rules! numbers {
 
 numbers!(u8 i8 u16 i16 u32 i32 u64 i64 f32 f64);
 
+/// Reads a short string: one byte of length, then that many bytes.
 #[inline]
 pub(crate) fn read_short<'a>(input: &mut &'a [u8]) -> Result<&'a [u8], Error> {
     let length = u8::read(input)?.into();
     input.split_off(..length).ok_or(Error::Length)
 }
 
-/// Leaves out what does not fit.
+/// Writes a short string, truncated to 255 bytes.
 #[inline]
 pub(crate) fn write_short(bytes: &[u8], out: &mut Vec<u8>) {
     let length = u8::try_from(bytes.len()).unwrap_or(u8::MAX);
@@ -48,10 +50,9 @@ impl<'a> Field<'a> for &'a str {
     }
 
     fn write(&self, out: &mut Vec<u8>) {
-        write_short(
-            &self.as_bytes()[..self.floor_char_boundary(u8::MAX.into())],
-            out,
-        );
+        // Truncate between characters, so that the result is still UTF-8.
+        let length = self.floor_char_boundary(u8::MAX.into());
+        write_short(&self.as_bytes()[..length], out);
     }
 }
 
@@ -68,7 +69,7 @@ impl<'a> Field<'a> for &'a [u8] {
     }
 }
 
-/// Only a table has booleans of a whole byte.
+/// A boolean in a table, where it takes a whole byte. The flags of a method are packed into bits instead.
 impl Field<'_> for bool {
     fn read(input: &mut &[u8]) -> Result<bool, Error> {
         Ok(u8::read(input)? != 0)

@@ -3,7 +3,13 @@
 use crate::field::Field;
 use crate::{Error, Table};
 
-/// A row has the ids, the name, the type of a reserved first argument, and the arguments. Flags stand in brackets.
+/// Generates [`Method`] and its codec from one row per method:
+///
+/// ```text
+/// CLASS_ID METHOD_ID Name (RESERVED_TYPE) { arguments [flags] later arguments };
+/// ```
+///
+/// A reserved first argument is skipped when read, and written as its default. The flags are booleans that share one byte.
 macro_rules! methods {
     ($($class:literal $id:literal $name:ident $(($reserved:ty))?
         $({ $($field:ident: $type:ty),* $([$($flag:ident),+] $($late:ident: $late_type:ty),*)? })?;)*) => {
@@ -24,7 +30,10 @@ macro_rules! methods {
             }
 
             pub(crate) fn read(input: &mut &'a [u8]) -> Result<Method<'a>, Error> {
-                match (u16::read(input)?, u16::read(input)?) {
+                let class = u16::read(input)?;
+                let id = u16::read(input)?;
+
+                match (class, id) {
                     $(($class, $id) => {
                         $(<$reserved>::read(input)?;)?
                         $($(let $field = Field::read(input)?;)*
@@ -32,12 +41,15 @@ macro_rules! methods {
                         $(let $late = Field::read(input)?;)*)?)?
                         Ok(Method::$name $({ $($field,)* $($($flag,)+ $($late,)*)? })?)
                     })*
-                    (class, id) => Err(Error::Method(class, id)),
+                    _ => Err(Error::Method(class, id)),
                 }
             }
 
             pub(crate) fn write(&self, out: &mut Vec<u8>) {
-                <[u16; 2]>::from(self.id()).iter().for_each(|id| id.write(out));
+                let (class, id) = self.id();
+                class.write(out);
+                id.write(out);
+
                 match *self {
                     $(Method::$name $({ $($field,)* $($($flag,)+ $($late,)*)? })? => {
                         $(<$reserved>::default().write(out);)?
@@ -51,17 +63,20 @@ macro_rules! methods {
     };
 }
 
+/// Unpacks flags from a byte. The first flag is the lowest bit.
 fn unpack<const N: usize>(bits: u8) -> [bool; N] {
-    std::array::from_fn(|index| bits >> index & 1 != 0)
+    std::array::from_fn(|index| (bits >> index) & 1 != 0)
 }
 
+/// Packs flags into a byte. The first flag is the lowest bit.
 fn pack(flags: &[bool]) -> u8 {
     flags
         .iter()
-        .rfold(0, |bits, flag| bits << 1 | u8::from(*flag))
+        .rfold(0, |bits, flag| (bits << 1) | u8::from(*flag))
 }
 
 methods! {
+    // connection
     10 10 Start { major: u8, minor: u8, properties: Table<'a>, mechanisms: &'a [u8], locales: &'a [u8] };
     10 11 StartOk { properties: Table<'a>, mechanism: &'a str, response: &'a [u8], locale: &'a str };
     10 30 Tune { channel_max: u16, frame_max: u32, heartbeat: u16 };
@@ -72,12 +87,16 @@ methods! {
     10 51 CloseOk;
     10 60 Blocked { reason: &'a str };
     10 61 Unblocked;
+
+    // channel
     20 10 ChannelOpen (&str);
     20 11 ChannelOpenOk (&[u8]);
     20 20 ChannelFlow { [active] };
     20 21 ChannelFlowOk { [active] };
     20 40 ChannelClose { code: u16, text: &'a str, class: u16, method: u16 };
     20 41 ChannelCloseOk;
+
+    // exchange
     40 10 ExchangeDeclare (u16) { exchange: &'a str, kind: &'a str [passive, durable, auto_delete, internal, no_wait] arguments: Table<'a> };
     40 11 ExchangeDeclareOk;
     40 20 ExchangeDelete (u16) { exchange: &'a str [if_unused, no_wait] };
@@ -86,6 +105,8 @@ methods! {
     40 31 ExchangeBindOk;
     40 40 ExchangeUnbind (u16) { destination: &'a str, source: &'a str, key: &'a str [no_wait] arguments: Table<'a> };
     40 51 ExchangeUnbindOk;
+
+    // queue
     50 10 QueueDeclare (u16) { queue: &'a str [passive, durable, exclusive, auto_delete, no_wait] arguments: Table<'a> };
     50 11 QueueDeclareOk { queue: &'a str, messages: u32, consumers: u32 };
     50 20 QueueBind (u16) { queue: &'a str, exchange: &'a str, key: &'a str [no_wait] arguments: Table<'a> };
@@ -96,6 +117,8 @@ methods! {
     50 41 QueueDeleteOk { messages: u32 };
     50 50 QueueUnbind (u16) { queue: &'a str, exchange: &'a str, key: &'a str, arguments: Table<'a> };
     50 51 QueueUnbindOk;
+
+    // basic
     60 10 Qos { prefetch_size: u32, prefetch_count: u16 [global] };
     60 11 QosOk;
     60 20 Consume (u16) { queue: &'a str, consumer: &'a str [no_local, no_ack, exclusive, no_wait] arguments: Table<'a> };
@@ -114,8 +137,12 @@ methods! {
     60 110 Recover { [requeue] };
     60 111 RecoverOk;
     60 120 Nack { tag: u64 [multiple, requeue] };
+
+    // confirm
     85 10 ConfirmSelect { [no_wait] };
     85 11 ConfirmSelectOk;
+
+    // tx
     90 10 TxSelect;
     90 11 TxSelectOk;
     90 20 TxCommit;

@@ -3,6 +3,9 @@
 use crate::field::{Field, read_short, write_short};
 use crate::{Error, Table};
 
+/// Generates [`Properties`] and its codec from one row per property, in wire order: `BIT name: type = read, write;`.
+///
+/// On the wire, 16 flag bits say which properties are present, and the values of those follow.
 macro_rules! properties {
     ($($bit:literal $name:ident: $type:ty = $read:expr, $write:expr;)*) => {
         /// The properties of a message. Its strings need not be UTF-8, and are cut to 255 bytes.
@@ -19,12 +22,15 @@ macro_rules! properties {
             /// If a value is malformed or missing.
             pub fn decode(input: &mut &'a [u8]) -> Result<Properties<'a>, Error> {
                 let flags = u16::read(input)?;
-                Ok(Properties { $($name: (flags & 1 << $bit != 0).then(|| $read(input)).transpose()?,)* })
+                $(let $name = if flags & (1 << $bit) != 0 { Some($read(input)?) } else { None };)*
+                Ok(Properties { $($name,)* })
             }
 
             /// Appends the flags and the values.
             pub fn encode(&self, out: &mut Vec<u8>) {
-                ($(u16::from(self.$name.is_some()) << $bit)|*).write(out);
+                let flags = $(u16::from(self.$name.is_some()) << $bit)|*;
+                flags.write(out);
+
                 $(if let Some(value) = &self.$name {
                     $write(value, out);
                 })*

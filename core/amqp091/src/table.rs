@@ -14,6 +14,7 @@ pub struct Table<'a>(pub &'a [u8]);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Array<'a>(pub &'a [u8]);
 
+/// Generates [`Value`] and its codec from one row per simple type: the tag on the wire, the variant and its content.
 macro_rules! values {
     ($($(#[$doc:meta])* $tag:literal $name:ident($type:ty),)*) => {
         /// A value in a table or an array.
@@ -29,7 +30,7 @@ macro_rules! values {
         }
 
         impl<'a> Value<'a> {
-            /// Does not look into a table or an array.
+            /// Reads one value, without validating the content of a table or an array.
             fn read(input: &mut &'a [u8]) -> Result<Value<'a>, Error> {
                 Ok(match u8::read(input)? {
                     $($tag => Value::$name(Field::read(input)?),)*
@@ -72,7 +73,7 @@ values! {
     b'd' F64(f64),
     /// Seconds since 1970.
     b'T' Timestamp(u64),
-    /// It need not be UTF-8.
+    /// A long string, which need not be UTF-8.
     b'S' String(&'a [u8]),
     b'x' Bytes(&'a [u8]),
 }
@@ -128,16 +129,18 @@ impl<'a> Value<'a> {
         std::iter::from_fn(move || Value::read(&mut rest).ok())
     }
 
-    fn check(self, depth: usize) -> Result<(), Error> {
+    /// Validates the content of a table or an array, which may nest `levels_left` deep, counting itself.
+    fn check(self, levels_left: usize) -> Result<(), Error> {
         let (Value::Table(Table(mut rest)) | Value::Array(Array(mut rest))) = self else {
             return Ok(());
         };
-        let depth = depth.checked_sub(1).ok_or(Error::Depth)?;
+        let levels_left = levels_left.checked_sub(1).ok_or(Error::Depth)?;
+
         while !rest.is_empty() {
             if let Value::Table(_) = self {
-                <&str>::read(&mut rest)?;
+                let _name = <&str>::read(&mut rest)?;
             }
-            Value::read(&mut rest)?.check(depth)?;
+            Value::read(&mut rest)?.check(levels_left)?;
         }
         Ok(())
     }
@@ -147,10 +150,9 @@ impl<'a> Table<'a> {
     /// Returns the entries in their order.
     pub fn iter(mut self) -> impl Iterator<Item = (&'a str, Value<'a>)> {
         std::iter::from_fn(move || {
-            Some((
-                Field::read(&mut self.0).ok()?,
-                Value::read(&mut self.0).ok()?,
-            ))
+            let name = Field::read(&mut self.0).ok()?;
+            let value = Value::read(&mut self.0).ok()?;
+            Some((name, value))
         })
     }
 
@@ -164,9 +166,9 @@ impl<'a> Table<'a> {
     /// Returns the bytes of a table with these entries.
     pub fn encode(entries: impl IntoIterator<Item = (&'a str, Value<'a>)>) -> Vec<u8> {
         let mut out = Vec::new();
-        entries
-            .into_iter()
-            .for_each(|(name, value)| value.put_entry(name, &mut out));
+        for (name, value) in entries {
+            value.put_entry(name, &mut out);
+        }
         out
     }
 }
@@ -174,7 +176,8 @@ impl<'a> Table<'a> {
 impl<'a> Field<'a> for Table<'a> {
     fn read(input: &mut &'a [u8]) -> Result<Self, Error> {
         let table = Table(Field::read(input)?);
-        Value::Table(table).check(MAX_DEPTH).map(|()| table)
+        Value::Table(table).check(MAX_DEPTH)?;
+        Ok(table)
     }
 
     fn write(&self, out: &mut Vec<u8>) {

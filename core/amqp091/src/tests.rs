@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 fn declare(arguments: &[u8]) -> Vec<u8> {
-    let (mut out, arguments) = (Vec::new(), Table(arguments));
+    let arguments = Table(arguments);
     let method = Method::QueueDeclare {
         queue: "q",
         passive: false,
@@ -15,6 +15,8 @@ fn declare(arguments: &[u8]) -> Vec<u8> {
         no_wait: false,
         arguments,
     };
+
+    let mut out = Vec::new();
     Frame::Method(method).encode(7, &mut out);
     out
 }
@@ -63,10 +65,13 @@ proptest! {
         let entries = [(&*text, Value::I64(number)), ("s", text.as_str().into()), ("d", Value::Decimal(byte, 5)), ("", Value::Void)];
         let table = Table::encode(entries);
         prop_assert!(Table(&table).iter().eq(entries));
+
         let properties = Properties { headers: Some(Table(&table)), priority, app_id: Some(text.as_bytes()), ..Properties::default() };
-        let (frame, mut bytes) = (Frame::Header(number.cast_unsigned(), properties), Vec::new());
+        let frame = Frame::Header(number.cast_unsigned(), properties);
+        let mut bytes = Vec::new();
         frame.encode(1, &mut bytes);
         prop_assert_eq!(Frame::decode(&mut &bytes[..], MIN_FRAME_BYTES), Ok(Some((1, frame))));
+
         bytes.extend(declare(&table));
         *at.get_mut(&mut bytes) = byte;
         fuzz(&bytes);
