@@ -1,16 +1,31 @@
 //! How the JMS client spells selectors, `noLocal` and subscriptions in the terms of Core.
 
-/// Each word of a filter, and the word of a selector that it stands for.
-const WORDS: [[&str; 2]; 8] = [
-    ["AMQDurable", "JMSDeliveryMode"],
-    ["AMQPriority", "JMSPriority"],
-    ["AMQTimestamp", "JMSTimestamp"],
-    ["AMQUserID", "JMSMessageID"],
-    ["AMQExpiration", "JMSExpiration"],
-    ["AMQGroupID", "JMSXGroupID"],
-    ["'DURABLE'", "'PERSISTENT'"],
-    ["'NON_DURABLE'", "'NON_PERSISTENT'"],
+/// A word of a Core filter, and the word of a JMS selector that it stands for.
+struct Synonym {
+    core: &'static str,
+    jms: &'static str,
+}
+
+const fn synonym(core: &'static str, jms: &'static str) -> Synonym {
+    Synonym { core, jms }
+}
+
+const DURABLE_HEADER: &str = "AMQDurable";
+const HEADERS: [Synonym; 6] = [
+    synonym(DURABLE_HEADER, "JMSDeliveryMode"),
+    synonym("AMQPriority", "JMSPriority"),
+    synonym("AMQTimestamp", "JMSTimestamp"),
+    synonym("AMQUserID", "JMSMessageID"),
+    synonym("AMQExpiration", "JMSExpiration"),
+    synonym("AMQGroupID", "JMSXGroupID"),
 ];
+/// The values of [`DURABLE_HEADER`].
+const DELIVERY_MODES: [Synonym; 2] = [
+    synonym("'DURABLE'", "'PERSISTENT'"),
+    synonym("'NON_DURABLE'", "'NON_PERSISTENT'"),
+];
+
+/// The start of the term that implements `noLocal`. A connection id and a closing quote follow.
 const NO_LOCAL: &str = "__AMQ_CID<>'";
 const AND: &str = " AND ";
 
@@ -23,21 +38,59 @@ fn words(mut text: &str) -> impl Iterator<Item = &str> {
             first if is_letter(first) => text.find(|c| !is_letter(c)),
             other => Some(other.len_utf8()),
         };
-        let word;
-        (word, text) = text.split_at(end.unwrap_or(text.len()));
+
+        let (word, rest) = text.split_at(end.unwrap_or(text.len()));
+        text = rest;
         Some(word)
     })
 }
 
-fn translate(text: &str, pairs: &[[&'static str; 2]], from: usize) -> String {
-    words(text)
+/// Translates a Core filter into a JMS selector.
+fn core_to_jms(filter: &str) -> String {
+    // Unless the filter tests the delivery mode, a literal such as 'DURABLE' is the value of some property.
+    let tests_delivery_mode = words(filter).any(|word| word == DURABLE_HEADER);
+    let literals: &[Synonym] = if tests_delivery_mode {
+        &DELIVERY_MODES
+    } else {
+        &[]
+    };
+
+    words(filter)
         .map(|word| {
-            pairs
-                .iter()
-                .find(|pair| pair[from] == word)
-                .map_or(word, |pair| pair[1 - from])
+            let mut synonyms = HEADERS.iter().chain(literals);
+            synonyms
+                .find(|synonym| synonym.core == word)
+                .map_or(word, |synonym| synonym.jms)
         })
         .collect()
+}
+
+/// Translates a JMS selector into a Core filter.
+fn jms_to_core(selector: &str) -> String {
+    words(selector)
+        .map(|word| {
+            let mut synonyms = HEADERS.iter().chain(&DELIVERY_MODES);
+            synonyms
+                .find(|synonym| synonym.jms == word)
+                .map_or(word, |synonym| synonym.core)
+        })
+        .collect()
+}
+
+/// Splits a filter that ends with the `noLocal` term into the selector before that term and the connection id in it.
+fn split_no_local(filter: &str) -> Option<(&str, &str)> {
+    let (before, after) = filter.rsplit_once(NO_LOCAL)?;
+    let selector = if before.is_empty() {
+        before
+    } else {
+        before.strip_suffix(AND)?
+    };
+
+    let connection_id = after.strip_suffix('\'')?;
+    if connection_id.contains('\'') {
+        return None;
+    }
+    Some((selector, connection_id))
 }
 
 /// What a filter says in the terms of JMS.
@@ -45,7 +98,7 @@ fn translate(text: &str, pairs: &[[&'static str; 2]], from: usize) -> String {
 /// It displays as the JMS client writes it. Other clients may spell the same filter differently.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
-    /// Empty if there is none.
+    /// The JMS selector, or an empty string if there is none.
     pub selector: String,
     /// The connection whose messages are left out.
     pub no_local: Option<String>,
@@ -57,27 +110,15 @@ impl Filter {
 
     /// Reads a filter. The selector is not checked.
     pub fn parse(text: &str) -> Filter {
-        let split = text.rsplit_once(NO_LOCAL).and_then(|(before, id)| {
-            let selector = if before.is_empty() {
-                before
-            } else {
-                before.strip_suffix(AND)?
-            };
-            Some((
-                selector,
-                id.strip_suffix('\'').filter(|id| !id.contains('\''))?,
-            ))
-        });
-        let selector = split.map_or(text, |(selector, _)| selector);
-        // The literals may also be the values of a property.
-        let pairs = if words(selector).any(|word| word == WORDS[0][0]) {
-            &WORDS[..]
-        } else {
-            &WORDS[..6]
-        };
-        Filter {
-            selector: translate(selector, pairs, 0),
-            no_local: split.map(|(_, id)| id.into()),
+        match split_no_local(text) {
+            Some((selector, connection_id)) => Filter {
+                selector: core_to_jms(selector),
+                no_local: Some(connection_id.into()),
+            },
+            None => Filter {
+                selector: core_to_jms(text),
+                no_local: None,
+            },
         }
     }
 
@@ -98,6 +139,7 @@ impl Filter {
         self.selector.trim() == other.selector.trim() && self.no_local == other.no_local
     }
 
+    /// Appends the `noLocal` term to `selector`, if this filter has one.
     fn with_no_local(&self, selector: String) -> String {
         match &self.no_local {
             None => selector,
@@ -106,7 +148,7 @@ impl Filter {
         }
     }
 
-    /// Returns a word that only Artemis gives a meaning.
+    /// Returns the first identifier in the selector that has a meaning only in Artemis.
     pub fn unsupported(&self) -> Option<&str> {
         words(&self.selector)
             .find(|word| ["AMQSize", "AMQFullSize", "AMQAddress", "__AMQ_CID"].contains(word))
@@ -115,7 +157,7 @@ impl Filter {
 
 impl std::fmt::Display for Filter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.with_no_local(translate(&self.selector, &WORDS, 1)))
+        f.write_str(&self.with_no_local(jms_to_core(&self.selector)))
     }
 }
 
@@ -131,18 +173,19 @@ pub struct SubscriptionName {
 impl SubscriptionName {
     /// Reads `[CLIENT.]NAME`, with dots escaped by a backslash. Any other text is a name as a whole.
     pub fn parse(queue: &str, durable: bool) -> SubscriptionName {
-        let (mut characters, mut client_id, mut name) = (
+        let escaped = if durable {
             queue
-                .strip_prefix("nonDurable.")
-                .filter(|_| !durable)
-                .unwrap_or(queue)
-                .chars(),
-            None,
-            String::new(),
-        );
+        } else {
+            queue.strip_prefix("nonDurable.").unwrap_or(queue)
+        };
+
+        let mut client_id = None;
+        let mut name = String::new();
+        let mut characters = escaped.chars();
         while let Some(character) = characters.next() {
             match character {
                 '\\' => name.extend(characters.next()),
+                // The JMS client never writes a second unescaped dot.
                 '.' if client_id.is_some() => {
                     return SubscriptionName {
                         client_id: None,
@@ -153,6 +196,7 @@ impl SubscriptionName {
                 _ => name.push(character),
             }
         }
+
         SubscriptionName { client_id, name }
     }
 }

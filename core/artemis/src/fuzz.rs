@@ -8,26 +8,18 @@ use crate::{Filter, Frame, SubscriptionName};
 /// If a decoded packet changes when it is encoded and decoded again.
 pub fn check(mut input: &[u8]) {
     let text = String::from_utf8_lossy(input);
-    let _ = (
-        Filter::parse(&text).to_string(),
-        SubscriptionName::parse(&text, false),
-    );
-    while let Ok(Some(Frame {
-        channel,
-        packet,
-        size,
-    })) = Frame::decode(input, 1 << 20)
-    {
-        input = &input[size..];
+    let _ = Filter::parse(&text).to_string();
+    let _ = SubscriptionName::parse(&text, false);
+
+    while let Ok(Some(frame)) = Frame::decode(input, 1 << 20) {
+        input = &input[frame.size..];
+
+        // The size may differ, because decoding skips unknown fields.
         let mut bytes = Vec::new();
-        let size = packet.encode(channel, &mut bytes);
+        let size = frame.packet.encode(frame.channel, &mut bytes);
         assert_eq!(
             Frame::decode(&bytes, usize::MAX),
-            Ok(Some(Frame {
-                channel,
-                packet,
-                size
-            }))
+            Ok(Some(Frame { size, ..frame }))
         );
     }
 }

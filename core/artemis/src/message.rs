@@ -24,7 +24,7 @@ pub mod property {
     macro_rules! names {
         ($($name:ident = $text:literal: $doc:literal),*) => {
             $(#[doc = $doc] pub const $name: &str = $text;)*
-            /// All of them.
+            /// The names of all these properties.
             pub const RESERVED: &[&str] = &[$($name),*];
         };
     }
@@ -66,28 +66,31 @@ records! {
 /// A message in one packet.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Message<'a> {
-    /// Its layout depends on [`Header::kind`].
+    /// The body, whose layout depends on [`Header::kind`].
     pub body: &'a [u8],
-    /// It follows the body on the wire.
+    /// The header, which follows the body on the wire.
     pub header: Header<'a>,
 }
 
-/// The stated length of a body includes the header of a frame.
+/// The size of a frame's length, type and channel. The length that a message states for its body includes it.
 pub(crate) const FRAME_HEADER_BYTES: u32 = 13;
 
 impl<'a> Wire<'a> for Message<'a> {
     fn get(input: &mut &'a [u8]) -> Result<Self, Error> {
-        let length = u32::get(input)?
+        let stated_length = u32::get(input)?;
+        let body_length = stated_length
             .checked_sub(FRAME_HEADER_BYTES)
             .ok_or(Error::Truncated)?;
+
         Ok(Message {
-            body: take(input, length as usize)?,
+            body: take(input, body_length as usize)?,
             header: Header::get(input)?,
         })
     }
 
     fn put(&self, out: &mut Vec<u8>) {
-        (self.body.len() as u32 + FRAME_HEADER_BYTES).put(out);
+        let stated_length = self.body.len() as u32 + FRAME_HEADER_BYTES;
+        stated_length.put(out);
         out.extend_from_slice(self.body);
         self.header.put(out);
     }

@@ -81,17 +81,17 @@ impl Connector {
             ("port", port.to_string()),
             ("sslEnabled", tls.to_string()),
         ];
+        let parameters = parameters.map(|(name, value)| Parameter {
+            name: name.into(),
+            kind: STRING,
+            value,
+        });
+
         Connector {
             name: host.into(),
             factory: "org.apache.activemq.artemis.core.remoting.impl.netty.NettyConnectorFactory"
                 .into(),
-            parameters: parameters
-                .map(|(name, value)| Parameter {
-                    name: name.into(),
-                    kind: STRING,
-                    value,
-                })
-                .into(),
+            parameters: parameters.into(),
         }
     }
 }
@@ -99,7 +99,8 @@ impl Connector {
 impl QueueAttributes<'_> {
     /// Returns the name of the first attribute that changes a queue's behavior.
     pub fn first_set(&self) -> Option<&'static str> {
-        let all = [
+        // `None` is less than any `Some`, so an absent number never counts as set.
+        let attributes = [
             ("exclusive", self.exclusive == Some(true)),
             ("last-value", self.last_value == Some(true)),
             ("last-value-key", self.last_value_key.is_some()),
@@ -115,7 +116,8 @@ impl QueueAttributes<'_> {
             ("ring-size", self.ring_size > Some(-1)),
             ("enabled", self.enabled == Some(false)),
         ];
-        all.into_iter()
+        attributes
+            .into_iter()
             .find(|(_, is_set)| *is_set)
             .map(|(name, _)| name)
     }
@@ -127,18 +129,24 @@ pub struct BodyEnd(pub Option<i64>);
 
 impl Wire<'_> for BodyEnd {
     fn get(input: &mut &[u8]) -> Result<Self, Error> {
-        (!bool::get(input)?)
-            .then(|| i64::get(input))
-            .transpose()
-            .map(BodyEnd)
+        let continues = bool::get(input)?;
+        if continues {
+            return Ok(BodyEnd(None));
+        }
+
+        Ok(BodyEnd(Some(i64::get(input)?)))
     }
 
     fn put(&self, out: &mut Vec<u8>) {
-        self.0.is_none().put(out);
+        let continues = self.0.is_none();
+        continues.put(out);
         Trailing(self.0).put(out);
     }
 }
 
+/// Generates [`Packet`] and its codec from one row per packet: `TYPE | ALIAS Name { fields in wire order }`.
+///
+/// An alias is another packet type that starts with the same fields. It is decoded, but never encoded.
 macro_rules! packets {
     ($($code:literal $(| $alias:literal)* $name:ident $({ $($field:ident: $type:ty),* })?,)*) => {
         /// A packet. `responds` says whether the sender wants a response.
@@ -179,6 +187,7 @@ macro_rules! packets {
 }
 
 packets! {
+    // Connections
     10 Ping { ttl_ms: i64 },
     11 | 124 | -19 Disconnect { node: Option<Text<'a>> },
     113 SubscribeTopology { is_server: bool, version: i32 },
@@ -190,6 +199,7 @@ packets! {
     32 Reattach { name: String, last_confirmed: i32 },
     33 Reattached { last_confirmed: i32, is_ok: bool },
 
+    // Responses and sessions
     20 Exception { code: i32, text: Option<String>, correlation: i64 },
     21 Done { correlation: i64 },
     22 Confirmed { command: i32 },
@@ -199,6 +209,7 @@ packets! {
     68 Stop,
     69 Close,
 
+    // Addresses and queues
     -11 CreateAddress { address: Text<'a>, routing: Vec<i8>, responds: bool, auto_created: bool },
     -12 CreateQueue {
         queue: NewQueue<'a>, temporary: bool, responds: bool, auto_created: bool, routing: i8, max_consumers: i32,
@@ -214,6 +225,7 @@ packets! {
     49 QueryAddress { address: Text<'a> },
     -15 AddressInfo { info: AddressInfo<'a> },
 
+    // Producers
     71 Send { message: Message<'a>, responds: bool, correlation: i64 },
     72 SendLarge { header: Header<'a> },
     73 SendChunk { bytes: &'a [u8], end: BodyEnd, responds: bool, correlation: i64 },
@@ -221,6 +233,7 @@ packets! {
     80 ProducerCredit { bytes: i32, address: Text<'a> },
     82 ProducerCreditRefused { bytes: i32, address: Text<'a> },
 
+    // Consumers
     40 CreateConsumer { consumer: NewConsumer<'a> },
     74 CloseConsumer { consumer: i64 },
     12 ConsumerEnded { consumer: i64 },
@@ -233,6 +246,7 @@ packets! {
     81 AcknowledgeOne { consumer: i64, id: i64, responds: bool },
     42 Expired { consumer: i64, id: i64 },
 
+    // Transactions
     43 Commit { correlation: Trailing<i64> },
     44 Rollback { has_seen_next: bool },
     51 XaStart { xid: Xid<'a> },
@@ -255,7 +269,7 @@ packets! {
 }
 
 impl Packet<'_> {
-    /// Appends the packet as a frame. Returns the frame's size, which is what it takes of a window.
+    /// Appends the packet as a frame. Returns the frame's size, which is what flow control counts.
     pub fn encode(&self, channel: i64, out: &mut Vec<u8>) -> usize {
         put_sized(out, |out| {
             self.code().put(out);
@@ -318,20 +332,25 @@ impl<'a> Frame<'a> {
     /// # Errors
     /// The frame is malformed, or states a length above `limit`.
     pub fn decode(mut input: &'a [u8], limit: usize) -> Result<Option<Frame<'a>>, Error> {
-        let Ok(length) = u32::get(&mut input).map(|length| length as usize) else {
+        let Ok(length) = u32::get(&mut input) else {
             return Ok(None);
         };
+        let length = length as usize;
         if length > limit {
             return Err(Error::TooLarge { length, limit });
         }
+
         let Some(mut fields) = input.split_off(..length) else {
             return Ok(None);
         };
-        let (code, channel) = (i8::get(&mut fields)?, i64::get(&mut fields)?);
+        let code = i8::get(&mut fields)?;
+        let channel = i64::get(&mut fields)?;
+        let packet = Packet::get(code, &mut fields)?;
+
         Ok(Some(Frame {
             channel,
-            packet: Packet::get(code, &mut fields)?,
-            size: 4 + length,
+            packet,
+            size: size_of::<u32>() + length,
         }))
     }
 }

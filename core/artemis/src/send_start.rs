@@ -27,6 +27,7 @@ impl SendStart {
     /// Returns whether `input` is too short for a start, and may become one.
     #[inline]
     pub fn is_incomplete(input: &[u8]) -> bool {
+        // The packet type follows the four bytes of the frame's length.
         input.len() < SendStart::BYTES && matches!(input.get(4), None | Some(&(SEND | SEND_CHUNK)))
     }
 

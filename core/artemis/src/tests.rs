@@ -9,7 +9,8 @@ proptest! {
 
     #[test]
     fn strings_of_all_three_encodings_survive(text in "[a\0é€😀]{0,12}", repeats in prop_oneof![Just(1), 300..700usize]) {
-        let (text, mut bytes) = (text.repeat(repeats), Vec::new());
+        let text = text.repeat(repeats);
+        let mut bytes = Vec::new();
         text.put(&mut bytes);
         prop_assert_eq!(<String as Wire>::get(&mut &bytes[..]), Ok(text.clone()));
         prop_assert_eq!(Text::new(&text, &mut bytes).to_string(), text);
@@ -17,13 +18,15 @@ proptest! {
 
     #[test]
     fn a_message_survives_and_no_prefix_of_it_decodes(body: Vec<u8>, name: String, number: i64) {
-        let (mut buffer, mut bytes) = (Vec::new(), Vec::new());
+        let mut buffer = Vec::new();
         let mut properties = PropertyWriter::new(&mut buffer);
         properties.put_text(&name, &[&name]);
         properties.put("number", Value::Long(number));
         let header = Header { id: number, properties: properties.finish(), ..Header::default() };
         prop_assert_eq!(header.properties.find("number"), Some(Value::Long(number)));
+
         let packet = Packet::Send { message: Message { body: &body, header }, responds: true, correlation: number };
+        let mut bytes = Vec::new();
         let size = packet.encode(10, &mut bytes);
         prop_assert!((0..size).all(|end| Frame::decode(&bytes[..end], size) == Ok(None)));
         prop_assert_eq!(Frame::decode(&bytes, size), Ok(Some(Frame { channel: 10, packet, size })));
@@ -69,14 +72,9 @@ fn a_filter_becomes_a_selector_and_displays_unchanged() {
         ("__AMQ_CID<>'c'", "", Some("c")),
     ] {
         let filter = Filter::parse(text);
-        assert_eq!(
-            (
-                &*filter.selector,
-                filter.no_local.as_deref(),
-                &*filter.to_string()
-            ),
-            (selector, no_local, text)
-        );
+        assert_eq!(filter.selector, selector);
+        assert_eq!(filter.no_local.as_deref(), no_local);
+        assert_eq!(filter.to_string(), text);
     }
 }
 
@@ -88,9 +86,7 @@ fn a_queue_name_gives_the_client_and_the_subscription() {
         ("a.b.c", true, None, "a.b.c"),
     ] {
         let parsed = SubscriptionName::parse(queue, durable);
-        assert_eq!(
-            (parsed.client_id.as_deref(), &*parsed.name),
-            (client_id, name)
-        );
+        assert_eq!(parsed.client_id.as_deref(), client_id);
+        assert_eq!(parsed.name, name);
     }
 }

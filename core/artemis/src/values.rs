@@ -2,6 +2,7 @@
 
 use crate::{Error, Text, Wire, put_text};
 
+/// Generates [`Value`] and its codec from each type's code, variant and content.
 macro_rules! values {
     ($($code:literal $name:ident($type:ty)),*) => {
         /// The value of a property, or an item of a map or stream message.
@@ -76,7 +77,11 @@ impl<'a> Properties<'a> {
     /// Returns the entries in their order on the wire.
     pub fn iter(self) -> impl Iterator<Item = (Text<'a>, Value<'a>)> {
         let mut rest = self.entries;
-        std::iter::from_fn(move || Some((Text::get(&mut rest).ok()?, Value::get(&mut rest).ok()?)))
+        std::iter::from_fn(move || {
+            let name = Text::get(&mut rest).ok()?;
+            let value = Value::get(&mut rest).ok()?;
+            Some((name, value))
+        })
     }
 
     /// Returns the value under an ASCII name.
@@ -89,16 +94,30 @@ impl<'a> Properties<'a> {
 
 impl<'a> Wire<'a> for Properties<'a> {
     fn get(input: &mut &'a [u8]) -> Result<Self, Error> {
-        let (count, start) = (Option::<u32>::get(input)?.unwrap_or(0), *input);
-        (0..count).try_for_each(|_| Text::get(input).and_then(|_| Value::get(input)).map(drop))?;
+        let count = Option::<u32>::get(input)?.unwrap_or(0);
+
+        // Decoding each entry validates it and finds the end of the map.
+        let start = *input;
+        for _ in 0..count {
+            Text::get(input)?;
+            Value::get(input)?;
+        }
+
+        let length = start.len() - input.len();
         Ok(Properties {
             count,
-            entries: &start[..start.len() - input.len()],
+            entries: &start[..length],
         })
     }
 
     fn put(&self, out: &mut Vec<u8>) {
-        (self.count > 0).then_some(self.count).put(out);
+        // An empty map is encoded as an absent one.
+        let count = if self.count > 0 {
+            Some(self.count)
+        } else {
+            None
+        };
+        count.put(out);
         out.extend_from_slice(self.entries);
     }
 }
@@ -110,12 +129,13 @@ pub struct PropertyWriter<'a> {
 }
 
 impl<'a> PropertyWriter<'a> {
-    /// Empties `buffer`.
+    /// Starts an empty map, discarding what `buffer` holds.
     pub fn new(buffer: &'a mut Vec<u8>) -> PropertyWriter<'a> {
         buffer.clear();
         PropertyWriter { count: 0, buffer }
     }
 
+    /// Writes the name of a new entry, and returns the buffer to which its value must be appended.
     fn entry(&mut self, name: &str) -> &mut Vec<u8> {
         self.count += 1;
         put_text(self.buffer, &[name]);

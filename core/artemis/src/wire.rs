@@ -28,6 +28,7 @@ pub enum Error {
     UnknownType(u8),
 }
 
+/// Maximum items in a list.
 const MAX_ITEMS: u32 = 1 << 16;
 
 /// A field with an encoding.
@@ -42,17 +43,19 @@ pub trait Wire<'a>: Sized {
     fn put(&self, out: &mut Vec<u8>);
 }
 
+/// Takes `length` bytes off the front of `input`.
 #[inline]
 pub(crate) fn take<'a>(input: &mut &'a [u8], length: usize) -> Result<&'a [u8], Error> {
     input.split_off(..length).ok_or(Error::Truncated)
 }
 
-/// Appends what `write` writes behind its 32-bit length, and returns the size of both.
+/// Appends a 32-bit length and then the output of `write`. Returns the size of both together.
 #[inline]
 pub(crate) fn put_sized(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) -> usize {
     let start = out.len();
     0u32.put(out);
     write(out);
+
     let size = out.len() - start;
     out[start..start + 4].copy_from_slice(&(size as u32 - 4).to_be_bytes());
     size
@@ -92,7 +95,8 @@ impl Wire<'_> for bool {
 impl<'a> Wire<'a> for &'a [u8] {
     #[inline]
     fn get(input: &mut &'a [u8]) -> Result<Self, Error> {
-        u32::get(input).and_then(|length| take(input, length as usize))
+        let length = u32::get(input)?;
+        take(input, length as usize)
     }
 
     #[inline]
@@ -103,33 +107,42 @@ impl<'a> Wire<'a> for &'a [u8] {
 
 impl<'a, T: Wire<'a>> Wire<'a> for Option<T> {
     fn get(input: &mut &'a [u8]) -> Result<Self, Error> {
-        bool::get(input)?.then(|| T::get(input)).transpose()
+        let is_present = bool::get(input)?;
+        if is_present {
+            T::get(input).map(Some)
+        } else {
+            Ok(None)
+        }
     }
 
     fn put(&self, out: &mut Vec<u8>) {
         self.is_some().put(out);
-        self.iter().for_each(|value| value.put(out));
+        if let Some(value) = self {
+            value.put(out);
+        }
     }
 }
 
-fn count(input: &mut &[u8]) -> Result<u32, Error> {
-    u32::get(input).and_then(|count| {
-        if count > MAX_ITEMS {
-            Err(Error::TooMany(count))
-        } else {
-            Ok(count)
-        }
-    })
+/// Reads the number of items in a list.
+fn item_count(input: &mut &[u8]) -> Result<u32, Error> {
+    let count = u32::get(input)?;
+    if count > MAX_ITEMS {
+        return Err(Error::TooMany(count));
+    }
+    Ok(count)
 }
 
 impl<'a, T: Wire<'a>> Wire<'a> for Vec<T> {
     fn get(input: &mut &'a [u8]) -> Result<Self, Error> {
-        (0..count(input)?).map(|_| T::get(input)).collect()
+        let count = item_count(input)?;
+        (0..count).map(|_| T::get(input)).collect()
     }
 
     fn put(&self, out: &mut Vec<u8>) {
         (self.len() as u32).put(out);
-        self.iter().for_each(|item| item.put(out));
+        for item in self {
+            item.put(out);
+        }
     }
 }
 
@@ -139,14 +152,17 @@ pub struct Trailing<T>(pub Option<T>);
 
 impl<'a, T: Wire<'a>> Wire<'a> for Trailing<T> {
     fn get(input: &mut &'a [u8]) -> Result<Self, Error> {
-        (!input.is_empty())
-            .then(|| T::get(input))
-            .transpose()
-            .map(Trailing)
+        if input.is_empty() {
+            return Ok(Trailing(None));
+        }
+
+        Ok(Trailing(Some(T::get(input)?)))
     }
 
     fn put(&self, out: &mut Vec<u8>) {
-        self.0.iter().for_each(|value| value.put(out));
+        if let Some(value) = &self.0 {
+            value.put(out);
+        }
     }
 }
 
@@ -172,16 +188,17 @@ impl<'a> Text<'a> {
     /// Appends the code units of `text`, without a length.
     pub fn encode(text: &str, out: &mut Vec<u8>) {
         if !text.is_ascii() {
-            return out.extend(text.encode_utf16().flat_map(u16::to_le_bytes));
+            out.extend(text.encode_utf16().flat_map(u16::to_le_bytes));
+            return;
         }
+
+        // Fast path: each ASCII byte is one code unit.
         let start = out.len();
         out.resize(start + 2 * text.len(), 0);
-        out[start..]
-            .as_chunks_mut()
-            .0
-            .iter_mut()
-            .zip(text.bytes())
-            .for_each(|(unit, byte)| *unit = [byte, 0]);
+        let (units, _) = out[start..].as_chunks_mut();
+        for (unit, byte) in units.iter_mut().zip(text.bytes()) {
+            *unit = [byte, 0];
+        }
     }
 
     fn units(self) -> impl Iterator<Item = u16> + 'a {
@@ -201,15 +218,19 @@ impl<'a> Text<'a> {
 
     /// Appends the text as UTF-8. Returns false if a surrogate was replaced.
     pub fn append_to(self, out: &mut Vec<u8>) -> bool {
-        if self.units().fold(0, |bits, unit| bits | unit) < 0x80 {
+        let is_ascii = self.units().fold(0, |bits, unit| bits | unit) < 0x80;
+        if is_ascii {
             out.extend(self.0.iter().map(|unit| unit[0]));
             return true;
         }
-        char::decode_utf16(self.units()).fold(true, |is_exact, decoded| {
-            let character = decoded.as_ref().unwrap_or(&char::REPLACEMENT_CHARACTER);
+
+        let mut is_exact = true;
+        for decoded in char::decode_utf16(self.units()) {
+            is_exact &= decoded.is_ok();
+            let character = decoded.unwrap_or(char::REPLACEMENT_CHARACTER);
             out.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
-            is_exact && decoded.is_ok()
-        })
+        }
+        is_exact
     }
 
     /// Decodes the text into `buffer`.
@@ -247,61 +268,88 @@ impl<'a> Wire<'a> for Text<'a> {
 /// Appends the concatenation of `parts` as a [`Text`].
 pub fn put_text(out: &mut Vec<u8>, parts: &[&str]) {
     put_sized(out, |out| {
-        parts.iter().for_each(|part| Text::encode(part, out))
+        for part in parts {
+            Text::encode(part, out);
+        }
     });
 }
 
-/// A Java `String` has one of three encodings, depending on its number of code units.
+/// The number of code units from which a `String` is encoded as modified UTF-8.
 const MODIFIED_UTF8_FROM: u32 = 9;
+/// The number of code units from which a `String` is encoded as a [`Text`].
 const TEXT_FROM: u32 = 0xfff;
 
+/// A Java `String`: its number of UTF-16 code units, then one of three encodings that depends on that number.
+///
+/// A short string is its code units with the high byte first, a medium one is modified UTF-8, and a long one is a [`Text`].
 impl Wire<'_> for String {
     fn get(input: &mut &[u8]) -> Result<Self, Error> {
-        let units: Result<Vec<u16>, Error> = match u32::get(input)? {
-            count @ ..MODIFIED_UTF8_FROM => (0..count).map(|_| u16::get(input)).collect(),
-            MODIFIED_UTF8_FROM..TEXT_FROM => {
-                let mut bytes = u16::get(input).and_then(|length| take(input, length.into()))?;
-                std::iter::from_fn(|| (!bytes.is_empty()).then(|| modified_unit(&mut bytes)))
-                    .collect()
-            }
-            _ => Ok(Text::get(input)?.units().collect()),
+        let count = u32::get(input)?;
+        let units: Vec<u16> = match count {
+            ..MODIFIED_UTF8_FROM => (0..count)
+                .map(|_| u16::get(input))
+                .collect::<Result<_, _>>()?,
+            MODIFIED_UTF8_FROM..TEXT_FROM => get_modified_utf8(input)?,
+            _ => Text::get(input)?.units().collect(),
         };
-        String::from_utf16(&units?).map_err(|_| Error::InvalidText)
+
+        String::from_utf16(&units).map_err(|_| Error::InvalidText)
     }
 
     fn put(&self, out: &mut Vec<u8>) {
         let count = self.encode_utf16().count() as u32;
         count.put(out);
+
         match count {
             ..MODIFIED_UTF8_FROM => self.encode_utf16().for_each(|unit| unit.put(out)),
-            MODIFIED_UTF8_FROM..TEXT_FROM => {
-                let mut bytes = Vec::new();
-                for unit in self.encode_utf16() {
-                    let tail = |shift: u32| 0x80 | (unit >> shift) as u8 & 0x3f;
-                    match unit {
-                        1..0x80 => bytes.push(unit as u8),
-                        0x800.. => bytes.extend([0xe0 | (unit >> 12) as u8, tail(6), tail(0)]),
-                        _ => bytes.extend([0xc0 | (unit >> 6) as u8, tail(0)]),
-                    }
-                }
-                (bytes.len() as u16).put(out);
-                out.extend(bytes);
-            }
+            MODIFIED_UTF8_FROM..TEXT_FROM => put_modified_utf8(self, out),
             _ => put_text(out, &[self]),
         }
     }
 }
 
-fn modified_unit(input: &mut &[u8]) -> Result<u16, Error> {
-    let (first, more) = match u8::get(input)? {
+/// Appends a 16-bit length and Java's modified UTF-8, which encodes each surrogate separately and NUL as two bytes.
+fn put_modified_utf8(text: &str, out: &mut Vec<u8>) {
+    let mut bytes = Vec::new();
+    for unit in text.encode_utf16() {
+        let continuation = |shift: u32| 0x80 | ((unit >> shift) as u8 & 0x3f);
+        match unit {
+            1..0x80 => bytes.push(unit as u8),
+            0x800.. => bytes.extend([0xe0 | (unit >> 12) as u8, continuation(6), continuation(0)]),
+            _ => bytes.extend([0xc0 | (unit >> 6) as u8, continuation(0)]),
+        }
+    }
+
+    (bytes.len() as u16).put(out);
+    out.extend(bytes);
+}
+
+/// Reads what [`put_modified_utf8`] writes, as UTF-16 code units.
+fn get_modified_utf8(input: &mut &[u8]) -> Result<Vec<u16>, Error> {
+    let length = u16::get(input)?;
+    let mut bytes = take(input, length.into())?;
+
+    let mut units = Vec::new();
+    while !bytes.is_empty() {
+        units.push(get_modified_unit(&mut bytes)?);
+    }
+    Ok(units)
+}
+
+/// Reads one code unit, which takes one to three bytes.
+fn get_modified_unit(input: &mut &[u8]) -> Result<u16, Error> {
+    let (high_bits, continuation_bytes) = match u8::get(input)? {
         byte @ ..0x80 => (byte, 0),
         byte @ 0xc0..0xe0 => (byte & 0x1f, 1),
         byte @ 0xe0..0xf0 => (byte & 0x0f, 2),
         _ => return Err(Error::InvalidText),
     };
-    Ok(take(input, more)?.iter().fold(first.into(), |unit, byte| {
-        unit << 6 | u16::from(byte & 0x3f)
-    }))
+
+    let mut unit = u16::from(high_bits);
+    for byte in take(input, continuation_bytes)? {
+        unit = (unit << 6) | u16::from(byte & 0x3f);
+    }
+    Ok(unit)
 }
 
 /// Defines structs whose encoding is that of their fields in order.
