@@ -1,6 +1,6 @@
 //! Decompresses and decodes the body of a message.
 
-use crate::wire::Reader;
+use crate::wire::{Reader, checked_length};
 use crate::{Blob, Error, List, Map, Message, MessageKind, Text};
 use miniz_oxide::inflate::stream::{self, InflateState};
 use miniz_oxide::inflate::{TINFLStatus, decompress_to_vec_zlib_with_limit};
@@ -41,43 +41,52 @@ impl<'a> Message<'a> {
             *buffer = inflate(self.kind, content, max_inflated_bytes)?;
             content = buffer;
         }
+
         Ok(match (self.kind, content) {
             (MessageKind::Plain, _) => Body::Empty,
             (MessageKind::Bytes, _) => Body::Bytes(content),
             (MessageKind::Map, _) => Body::Map(Map::decode(content)?),
-            (MessageKind::Object, _) => Body::Object((!content.is_empty()).then_some(content)),
+            (MessageKind::Object, []) => Body::Object(None),
+            (MessageKind::Object, _) => Body::Object(Some(content)),
             (MessageKind::Stream, _) => Body::Stream(List::decode(content)?),
+            // A length of -1 is a null string.
             (MessageKind::Text, [] | [0xff, 0xff, 0xff, 0xff]) => Body::Text(None),
             (MessageKind::Text, _) => {
-                Body::Text(Some(Text::from_bytes(Reader::new(content).sized()?)?))
+                let bytes = Reader::new(content).sized()?;
+                Body::Text(Some(Text::from_bytes(bytes)?))
             }
             (MessageKind::Blob, _) => Body::Blob(self.blob),
         })
     }
 }
 
+/// Decompresses a whole body into at most `limit` bytes.
 fn inflate(kind: MessageKind, content: &[u8], limit: usize) -> Result<Vec<u8>, Error> {
+    // Only a bytes message states its inflated length, before the zlib stream.
     let mut reader = Reader::new(content);
-    let stated = (kind == MessageKind::Bytes)
-        .then(|| crate::wire::length(reader.read()?))
-        .transpose()?;
-    if stated.is_some_and(|length| length > limit) {
+    let stated_length = match kind {
+        MessageKind::Bytes => Some(checked_length(reader.read()?)?),
+        _ => None,
+    };
+    if stated_length.is_some_and(|length| length > limit) {
         return Err(Error::InflatedTooLarge(limit));
     }
+
     // The Java client compresses the spare capacity of a bytes message too, so the stream can exceed the stated length.
-    let inflated = match decompress_to_vec_zlib_with_limit(reader.rest(), stated.unwrap_or(limit)) {
+    let max_bytes = stated_length.unwrap_or(limit);
+    let inflated = match decompress_to_vec_zlib_with_limit(reader.rest(), max_bytes) {
         Ok(inflated) => inflated,
         Err(error) if error.status != TINFLStatus::HasMoreOutput => {
             return Err(Error::InvalidCompression);
         }
-        Err(error) if stated.is_some() => error.output,
+        Err(error) if stated_length.is_some() => error.output,
         Err(_) => return Err(Error::InflatedTooLarge(limit)),
     };
-    if stated.is_none_or(|length| length == inflated.len()) {
-        Ok(inflated)
-    } else {
-        Err(Error::InvalidCompression)
+
+    if stated_length.is_some_and(|length| length != inflated.len()) {
+        return Err(Error::InvalidCompression);
     }
+    Ok(inflated)
 }
 
 /// Decompresses a body piece by piece. In a bytes message, the stream follows a 32-bit length.
@@ -99,6 +108,7 @@ impl Inflater {
         let result = stream::inflate(&mut self.0, input, &mut out[start..], MZFlush::None);
         out.truncate(start + result.bytes_written);
         *input = &input[result.bytes_consumed..];
+
         match result.status {
             Ok(MZStatus::StreamEnd) => Ok(true),
             Ok(MZStatus::Ok) | Err(MZError::Buf) => Ok(false),

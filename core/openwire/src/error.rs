@@ -18,7 +18,7 @@ pub enum Error {
     /// A required value of this type is null.
     #[error("a required {0} is null")]
     Missing(&'static str),
-    /// The named kind of value has no such code.
+    /// A type code is not supported. Has the kind of value that was expected, then the code.
     #[error("code {1} is not a supported {0}")]
     UnknownCode(&'static str, u8),
     /// A string is not modified UTF-8.

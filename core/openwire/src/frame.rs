@@ -1,13 +1,16 @@
 //! Frames: a size, a type code, a command id, a response flag and the command's fields.
 
 use crate::commands::*;
-use crate::wire::{Field, Reader, length, write_sized};
+use crate::wire::{Field, NESTED_HEADER, PRESENT, Reader, checked_length, write_sized};
 use crate::{Error, Message, WireFormatInfo};
 
 const WIRE_FORMAT_INFO: u8 = 1;
 const KEEP_ALIVE_INFO: u8 = 10;
 const SHUTDOWN_INFO: u8 = 11;
 const FLUSH_COMMAND: u8 = 15;
+
+/// The size of a frame's size prefix, and of the length that precedes a message's content.
+const LENGTH_BYTES: usize = size_of::<i32>();
 
 /// Returns the length of the first frame in `input`, including its size prefix, once that prefix is complete.
 ///
@@ -17,10 +20,12 @@ const FLUSH_COMMAND: u8 = 15;
 /// [`Error::NegativeLength`].
 #[inline]
 pub fn frame_length(input: &[u8]) -> Result<Option<usize>, Error> {
-    input
-        .first_chunk()
-        .map(|prefix| Ok(prefix.len() + length(i32::from_be_bytes(*prefix))?))
-        .transpose()
+    let Some(prefix) = input.first_chunk() else {
+        return Ok(None);
+    };
+
+    let size = checked_length(i32::from_be_bytes(*prefix))?;
+    Ok(Some(LENGTH_BYTES + size))
 }
 
 /// A command with its header.
@@ -59,7 +64,9 @@ impl<'a> Frame<'a> {
     /// # Errors
     /// Why the frame is malformed or incomplete.
     pub fn decode(input: &'a [u8]) -> Result<Self, Error> {
-        let mut reader = Reader::new(Reader::new(input).sized()?);
+        let bytes = Reader::new(input).sized()?;
+        let mut reader = Reader::new(bytes);
+
         let frame = match reader.read()? {
             WIRE_FORMAT_INFO => Frame::new(WireFormatInfo::read_fields(&mut reader)?),
             code => Frame {
@@ -68,7 +75,9 @@ impl<'a> Frame<'a> {
                 command: Command::read_fields(code, &mut reader)?,
             },
         };
-        reader.finish().map(|()| frame)
+
+        reader.finish()?;
+        Ok(frame)
     }
 
     /// Appends the frame with its size prefix.
@@ -94,35 +103,32 @@ impl MessageDispatch<'_> {
     /// # Panics
     /// If there is no message, or if the frame has 2 GiB or more.
     pub fn encode_advisory(&self, subject: Command<'_>, out: &mut Vec<u8>) {
-        let (message, mut plain) = (
-            Message {
-                data_structure: None,
-                ..self.message.expect("a message")
-            },
-            Vec::new(),
-        );
-        Frame::new(MessageDispatch {
+        // `Message` cannot hold an arbitrary command. So encode the frame without one, and splice the subject in.
+        let message = Message {
+            data_structure: None,
+            ..self.message.expect("a message")
+        };
+        let dispatch = MessageDispatch {
             message: Some(message),
             ..*self
-        })
-        .encode(&mut plain);
+        };
+        let mut plain = Vec::new();
+        Frame::new(dispatch).encode(&mut plain);
+
         // The content is followed by the properties and the data structure, which take one byte each if absent.
-        let after = Message {
+        let without_properties = Message {
             marshalled_properties: None,
             ..message
-        }
-        .length_after_content()
-            - 2;
-        let end = plain.len() - size_of_val(&self.redelivery_counter) - after;
+        };
+        let later_fields_bytes = without_properties.length_after_content() - 2;
+        let subject_end = plain.len() - size_of_val(&self.redelivery_counter) - later_fields_bytes;
+        let subject_start = subject_end - 1;
+
         write_sized(out, |out| {
-            out.extend_from_slice(&plain[size_of::<i32>()..end - 1]);
-            out.extend(
-                [1, subject.code()]
-                    .iter()
-                    .chain(&crate::wire::NESTED_HEADER),
-            );
+            out.extend_from_slice(&plain[LENGTH_BYTES..subject_start]);
+            out.extend([PRESENT, subject.code()].iter().chain(&NESTED_HEADER));
             subject.write_fields(out);
-            out.extend_from_slice(&plain[end..]);
+            out.extend_from_slice(&plain[subject_end..]);
         });
     }
 
@@ -132,30 +138,35 @@ impl MessageDispatch<'_> {
     /// # Panics
     /// If there is no message, or if the frame has 2 GiB or more.
     pub fn encode_around(&self, length: usize, out: &mut Vec<u8>) -> Vec<u8> {
-        let (message, start) = (
-            Message {
-                content: Some(&[]),
-                ..self.message.expect("a message")
-            },
-            out.len(),
-        );
-        Frame::new(MessageDispatch {
+        let message = Message {
+            content: Some(&[]),
+            ..self.message.expect("a message")
+        };
+        let dispatch = MessageDispatch {
             message: Some(message),
             ..*self
-        })
-        .encode(out);
-        let size = out.len() - start - size_of::<i32>() + length;
-        let after = out.split_off(
-            out.len() - message.length_after_content() - size_of_val(&self.redelivery_counter),
-        );
-        for (at, number) in [(start, size), (out.len() - size_of::<i32>(), length)] {
-            let number = i32::try_from(number).expect("callers limit sizes to less than 2 GiB");
-            out[at..at + size_of::<i32>()].copy_from_slice(&number.to_be_bytes());
-        }
-        after
+        };
+        let frame_start = out.len();
+        Frame::new(dispatch).encode(out);
+        let frame_size = out.len() - frame_start - LENGTH_BYTES + length;
+
+        let content_start =
+            out.len() - message.length_after_content() - size_of_val(&self.redelivery_counter);
+        let after_content = out.split_off(content_start);
+
+        // Both lengths were written for an empty content.
+        overwrite_length(out, frame_start, frame_size);
+        overwrite_length(out, content_start - LENGTH_BYTES, length);
+        after_content
     }
 }
 
+fn overwrite_length(out: &mut [u8], offset: usize, length: usize) {
+    let length = i32::try_from(length).expect("callers limit sizes to less than 2 GiB");
+    out[offset..offset + LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
+}
+
+/// Generates [`Command`], its codec and its `From` conversions from the structures that are commands.
 macro_rules! commands {
     ($($name:ident $(<$life:lifetime>)?,)*) => {
         /// Any command.
@@ -197,6 +208,7 @@ macro_rules! commands {
                     FLUSH_COMMAND => Ok(Command::FlushCommand),
                     $($name::CODE => $name::read_fields(reader).map(Command::$name),)*
                     _ => {
+                        // Each kind of message has a type code of its own.
                         let kind = code.try_into().map_err(|_| Error::UnknownCode("command", code))?;
                         Message::read_fields(kind, reader).map(Command::Message)
                     }

@@ -11,9 +11,11 @@ pub fn frame(input: &[u8]) {
     let Ok(frame) = Frame::decode(input) else {
         return;
     };
-    let (mut encoded, mut stored) = (Vec::new(), Vec::new());
+
+    let mut encoded = Vec::new();
     frame.encode(&mut encoded);
     assert_eq!(Frame::decode(&encoded), Ok(frame));
+
     let Command::Message(message) = frame.command else {
         return;
     };
@@ -21,8 +23,11 @@ pub fn frame(input: &[u8]) {
         start.map(|start| start.destination),
         Ok(message.destination)
     );
+
+    let mut stored = Vec::new();
     message.store(&mut stored);
     assert_eq!(Message::from_stored(&stored), Ok(message));
+
     visit(Primitive::Map(message.properties().unwrap_or_default()));
     match message.body(&mut Vec::new(), 1 << 16) {
         Ok(Body::Map(map)) => visit(Primitive::Map(map)),
@@ -32,6 +37,7 @@ pub fn frame(input: &[u8]) {
     }
 }
 
+/// Decodes all nested values, and checks that each string equals its decoded form.
 fn visit(value: Primitive<'_>) {
     match value {
         Primitive::Map(map) => map.iter().for_each(|(_, value)| visit(value)),

@@ -5,6 +5,7 @@ use crate::{Error, Text};
 use std::fmt;
 
 structures! {
+    // These are not commands, so no header separates their type code from their fields.
     [0u8; 0];
 
     /// Identifies a connection, also across reconnects.

@@ -4,11 +4,17 @@
 //! as one side asks for it, which [`WireFormatInfo`] does. Decoded values borrow from the input and allocate nothing.
 //! Class names are only text, and object bodies only bytes.
 //!
+//! Start at [`Frame`], which carries one [`Command`]. `commands`, `ids` and `message` declare the structures with their
+//! fields in wire order, and the macros in `wire` derive the codecs from those declarations. A [`Message`] decodes its
+//! [`Body`] and its [`Map`] of properties on demand.
+//!
 //! ```
 //! use packhorse_openwire::{Frame, Response, frame_length};
 //!
-//! let (frame, mut bytes) = (Frame::new(Response { correlation_id: 7 }), Vec::new());
+//! let frame = Frame::new(Response { correlation_id: 7 });
+//! let mut bytes = Vec::new();
 //! frame.encode(&mut bytes);
+//!
 //! assert_eq!(frame_length(&bytes)?, Some(bytes.len()));
 //! assert_eq!(Frame::decode(&bytes)?, frame);
 //! # Ok::<(), packhorse_openwire::Error>(())

@@ -1,7 +1,7 @@
 //! Messages, on the wire and in the form in which a broker stores them.
 
 use crate::ids::*;
-use crate::wire::{Field, NESTED_HEADER, Nullable, Reader};
+use crate::wire::{Field, NESTED_HEADER, Nullable, Reader, checked_length};
 use crate::{Array, DestinationInfo, Error, Map, Text};
 
 /// What a client adds to the size of each message in its producer window.
@@ -50,7 +50,7 @@ macro_rules! message {
                 })
             }
 
-            /// Reads the fields that precede the content.
+            /// Skips the fields that precede the content.
             fn skip_to_content(reader: &mut Reader<'a>) -> Result<(), Error> {
                 $(
                     if stringify!($field) == "content" {
@@ -70,7 +70,8 @@ macro_rules! message {
 
             /// Returns the encoded length of the fields that follow the content.
             pub(crate) fn length_after_content(&self) -> usize {
-                let (mut out, mut content_end) = (Vec::new(), 0);
+                let mut out = Vec::new();
+                let mut content_end = 0;
                 $(
                     self.$field.write(&mut out);
                     if stringify!($field) == "content" {
@@ -177,11 +178,13 @@ impl<'a> Message<'a> {
     /// Appends the part of the stored form that precedes the content.
     pub fn store_fields(&self, out: &mut Vec<u8>) {
         self.kind.write(out);
-        Message {
-            content: self.content.map(|_| &[][..]),
-            ..*self
+
+        // An empty content, unlike an absent one, tells `from_stored` that the content follows the fields.
+        let mut fields = *self;
+        if fields.content.is_some() {
+            fields.content = Some(&[]);
         }
-        .write_fields(out);
+        fields.write_fields(out);
     }
 
     /// Decodes the stored form. If `bytes` end within the content, the message has that part of it.
@@ -190,8 +193,12 @@ impl<'a> Message<'a> {
     /// Why the fields are malformed.
     pub fn from_stored(bytes: &'a [u8]) -> Result<Self, Error> {
         let mut reader = Reader::new(bytes);
-        let mut message = Message::read_fields(reader.read()?, &mut reader)?;
-        message.content = message.content.map(|_| reader.rest());
+        let kind = reader.read()?;
+        let mut message = Message::read_fields(kind, &mut reader)?;
+
+        if message.content.is_some() {
+            message.content = Some(reader.rest());
+        }
         Ok(message)
     }
 }
@@ -262,14 +269,18 @@ impl<'a> MessageStart<'a> {
     /// As [`MessageStart::decode`].
     pub fn locate_content(bytes: &'a [u8]) -> Result<Option<std::ops::Range<usize>>, Error> {
         let mut reader = Reader::new(bytes);
-        let (_size, _kind): (i32, MessageKind) = (reader.read()?, reader.read()?);
-        let (_command_id, _response_required): (i32, bool) = (reader.read()?, reader.read()?);
+        let _size: i32 = reader.read()?;
+        let _kind: MessageKind = reader.read()?;
+        let _command_id: i32 = reader.read()?;
+        let _response_required: bool = reader.read()?;
         Message::skip_to_content(&mut reader)?;
-        if !reader.read::<bool>()? {
+
+        let has_content: bool = reader.read()?;
+        if !has_content {
             return Ok(None);
         }
 
-        let length = crate::wire::length(reader.read()?)?;
+        let length = checked_length(reader.read()?)?;
         let start = bytes.len() - reader.rest().len();
         Ok(Some(start..start + length))
     }
@@ -280,7 +291,9 @@ impl<'a> MessageStart<'a> {
     /// [`Error::Truncated`] if more bytes are needed, and another error if the frame is not a message.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, Error> {
         let mut reader = Reader::new(bytes);
-        let (_size, _kind): (i32, MessageKind) = (reader.read()?, reader.read()?);
+        let _size: i32 = reader.read()?;
+        let _kind: MessageKind = reader.read()?;
+
         Ok(MessageStart {
             command_id: reader.read()?,
             response_required: reader.read()?,

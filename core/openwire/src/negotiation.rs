@@ -1,6 +1,6 @@
 //! The first command of a connection, in which each side states its version and options.
 
-use crate::wire::{Field, Reader, write_sized};
+use crate::wire::{Field, PRESENT, Reader, write_sized};
 use crate::{Error, Map, MapWriter, Primitive, Text};
 
 /// The newest version that this codec implements.
@@ -9,7 +9,7 @@ pub const VERSION: i32 = 12;
 pub const MIN_VERSION: i32 = 10;
 
 const MAGIC: &[u8] = b"ActiveMQ";
-/// An option takes effect only if both sides enable it.
+/// The options that this codec does not implement. An option takes effect only if both sides enable it.
 const DISABLED_OPTIONS: [&str; 4] = [
     "TightEncodingEnabled",
     "CacheEnabled",
@@ -39,8 +39,11 @@ impl<'a> WireFormatInfo<'a> {
         if reader.take(MAGIC.len())? != MAGIC {
             return Err(Error::WrongMagic);
         }
+
         let version = reader.read()?;
-        let options = Map::decode(reader.read::<Option<&[u8]>>()?.unwrap_or_default())?;
+        let options: Option<&[u8]> = reader.read()?;
+        let options = Map::decode(options.unwrap_or_default())?;
+
         let number = |name| {
             options
                 .get(name)
@@ -48,6 +51,7 @@ impl<'a> WireFormatInfo<'a> {
                 .unwrap_or(0)
         };
         let text = |name| options.get(name).and_then(Primitive::as_text);
+
         Ok(WireFormatInfo {
             version,
             max_inactivity_duration: number("MaxInactivityDuration"),
@@ -62,7 +66,9 @@ impl<'a> WireFormatInfo<'a> {
     pub(crate) fn write_fields(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(MAGIC);
         self.version.write(out);
-        true.write(out);
+
+        // The options are a byte array that holds a map.
+        out.push(PRESENT);
         write_sized(out, |out| {
             let mut options = MapWriter::new(out);
             for name in DISABLED_OPTIONS {

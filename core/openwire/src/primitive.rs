@@ -67,10 +67,9 @@ impl<'a> Primitive<'a> {
     /// Why the value is malformed or incomplete.
     pub fn decode_first(bytes: &'a [u8]) -> Result<(Self, usize), Error> {
         let mut reader = Reader::new(bytes);
-        Ok((
-            Primitive::decode(&mut reader)?,
-            bytes.len() - reader.rest().len(),
-        ))
+        let value = Primitive::decode(&mut reader)?;
+        let length = bytes.len() - reader.rest().len();
+        Ok((value, length))
     }
 
     /// Appends a string value in standard UTF-8, which is how the Java client reads the values of an outermost map.
@@ -113,6 +112,7 @@ impl<'a> Primitive<'a> {
         })
     }
 
+    /// Validates one value and moves past it.
     fn skip(reader: &mut Reader<'a>) -> Result<(), Error> {
         Primitive::decode(reader).map(drop)
     }
@@ -163,14 +163,17 @@ impl ValueStart {
     /// [`Error::Truncated`] also for a value of another type, which is never long.
     pub fn decode(input: &mut &[u8]) -> Result<Self, Error> {
         let mut reader = Reader::new(input);
-        let (code, number): (u8, i32) = (reader.read()?, reader.read()?);
-        let length = || u32::try_from(number).map_err(|_| Error::NegativeLength(number));
+        let code: u8 = reader.read()?;
+        let number: i32 = reader.read()?;
         *input = reader.rest();
+
+        let length = u32::try_from(number).map_err(|_| Error::NegativeLength(number));
         match code {
-            LONG_STRING => length().map(ValueStart::String),
-            BYTES => length().map(ValueStart::Bytes),
-            MAP => Ok(ValueStart::Map(length().unwrap_or(0))),
-            LIST => length().map(ValueStart::List),
+            LONG_STRING => length.map(ValueStart::String),
+            BYTES => length.map(ValueStart::Bytes),
+            // A negative count is a null map, which reads as an empty one.
+            MAP => Ok(ValueStart::Map(length.unwrap_or(0))),
+            LIST => length.map(ValueStart::List),
             _ => Err(Error::Truncated),
         }
     }
@@ -186,6 +189,7 @@ impl ValueStart {
     }
 }
 
+/// Appends a type code, and returns `out` for the value that follows it.
 fn tagged(out: &mut Vec<u8>, code: u8) -> &mut Vec<u8> {
     out.push(code);
     out
@@ -213,9 +217,11 @@ impl<'a> Map<'a> {
     }
 
     fn read(reader: &mut Reader<'a>) -> Result<Self, Error> {
+        // A negative count is a null map.
         let count = reader.read::<i32>()?.max(0);
         let bytes = reader.items(count, |reader| {
-            Text::read_value(reader).and_then(|_| Primitive::skip(reader))
+            let _key = Text::read_value(reader)?;
+            Primitive::skip(reader)
         })?;
         Ok(Map { count, bytes })
     }
@@ -229,9 +235,9 @@ impl<'a> Map<'a> {
     pub fn iter(&self) -> impl Iterator<Item = (Text<'a>, Primitive<'a>)> + use<'a> {
         let mut reader = Reader::new(self.bytes);
         (0..self.count).map_while(move |_| {
-            Text::read_value(&mut reader)
-                .ok()
-                .zip(Primitive::decode(&mut reader).ok())
+            let key = Text::read_value(&mut reader).ok()?;
+            let value = Primitive::decode(&mut reader).ok()?;
+            Some((key, value))
         })
     }
 
@@ -248,6 +254,7 @@ impl<'a> Map<'a> {
 #[derive(Debug)]
 pub struct MapWriter<'o> {
     out: &'o mut Vec<u8>,
+    /// The offset in `out` of the map's count.
     start: usize,
     count: i32,
 }
@@ -277,16 +284,16 @@ impl<'o> MapWriter<'o> {
     /// Adds the entries of `map` whose keys pass `filter`. Their values keep their encoding.
     pub fn copy_from(&mut self, map: Map<'_>, filter: impl Fn(Text<'_>) -> bool) {
         let mut reader = Reader::new(map.bytes);
-        while let (Ok(key), Ok(value)) = (
-            Text::read_value(&mut reader),
-            reader.items(1, Primitive::skip),
-        ) {
+        while let Ok(key) = Text::read_value(&mut reader)
+            && let Ok(value) = reader.items(1, Primitive::skip)
+        {
             if filter(key) {
                 self.entry(key).extend_from_slice(value);
             }
         }
     }
 
+    /// Counts a new entry and writes its key. Returns the buffer to which its value must be appended.
     fn entry(&mut self, key: Text<'_>) -> &mut Vec<u8> {
         self.count += 1;
         self.out[self.start..][..4].copy_from_slice(&self.count.to_be_bytes());
@@ -308,7 +315,8 @@ impl<'a> List<'a> {
     /// # Errors
     /// Why a value is malformed.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, Error> {
-        let (mut reader, mut count) = (Reader::new(bytes), 0);
+        let mut reader = Reader::new(bytes);
+        let mut count = 0;
         while !reader.rest().is_empty() {
             reader.items(1, Primitive::skip)?;
             count += 1;

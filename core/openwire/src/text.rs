@@ -35,15 +35,21 @@ impl<'a> Text<'a> {
 
     /// Returns the string. An unpaired surrogate becomes U+FFFD.
     pub fn to_str(self) -> Cow<'a, str> {
-        let decoded = char::decode_utf16(units(self.0).flatten())
-            .map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER));
-        str::from_utf8(self.0).map_or_else(|_| decoded.collect(), Cow::Borrowed)
+        match str::from_utf8(self.0) {
+            Ok(text) => Cow::Borrowed(text),
+            Err(_) => char::decode_utf16(units(self.0).flatten())
+                .map(|decoded| decoded.unwrap_or(char::REPLACEMENT_CHARACTER))
+                .collect(),
+        }
     }
 
     /// Returns whether a string field or a map key can hold all of the text.
     pub fn fits_field(self) -> bool {
-        let growth = |&byte: &u8| usize::from(byte == 0) + 2 * usize::from(byte >= 0xf0);
-        self.0.len() + self.0.iter().map(growth).sum::<usize>() <= u16::MAX.into()
+        // In modified UTF-8, NUL grows from one byte to two, and a character of four bytes to six.
+        let growth_at = |&byte: &u8| usize::from(byte == 0) + 2 * usize::from(byte >= 0xf0);
+        let growth: usize = self.0.iter().map(growth_at).sum();
+
+        self.0.len() + growth <= u16::MAX.into()
     }
 
     /// Appends the text behind a 32-bit length, which is the content of a text message.
@@ -59,20 +65,27 @@ impl<'a> Text<'a> {
     /// Appends the text in modified UTF-8, without a length.
     #[inline]
     pub fn encode_modified(self, out: &mut Vec<u8>) {
+        // Only NUL and characters of four bytes differ between the two encodings.
         // Without an early exit, the compiler vectorizes the scan.
-        if self
+        let is_unchanged = self
             .0
             .iter()
-            .fold(true, |same, byte| same & matches!(byte, 1..0xf0))
-        {
-            return out.extend_from_slice(self.0);
+            .fold(true, |same, byte| same & matches!(byte, 1..0xf0));
+        if is_unchanged {
+            out.extend_from_slice(self.0);
+            return;
         }
-        let tail = |bits: u16| 0x80 | (bits & 0x3f) as u8;
+
+        let continuation = |bits: u16| 0x80 | (bits & 0x3f) as u8;
         for unit in self.to_str().encode_utf16() {
             match unit {
                 1..0x80 => out.push(unit as u8),
-                0 | 0x80..0x800 => out.extend([0xc0 | (unit >> 6) as u8, tail(unit)]),
-                _ => out.extend([0xe0 | (unit >> 12) as u8, tail(unit >> 6), tail(unit)]),
+                0 | 0x80..0x800 => out.extend([0xc0 | (unit >> 6) as u8, continuation(unit)]),
+                _ => out.extend([
+                    0xe0 | (unit >> 12) as u8,
+                    continuation(unit >> 6),
+                    continuation(unit),
+                ]),
             }
         }
     }
@@ -85,11 +98,14 @@ fn units(mut bytes: &[u8]) -> impl Iterator<Item = Option<u16>> {
         let (unit, length) = match *bytes {
             [] => return None,
             [a @ ..0x80, ..] => (Some(a.into()), 1),
-            [a @ 0xc0..0xe0, b @ 0x80..0xc0, ..] => (Some((bits(a, 0x1f) << 6) | bits(b, 0x3f)), 2),
-            [a @ 0xe0..0xf0, b @ 0x80..0xc0, c @ 0x80..0xc0, ..] => (
-                Some((bits(a, 0x0f) << 12) | (bits(b, 0x3f) << 6) | bits(c, 0x3f)),
-                3,
-            ),
+            [a @ 0xc0..0xe0, b @ 0x80..0xc0, ..] => {
+                let unit = (bits(a, 0x1f) << 6) | bits(b, 0x3f);
+                (Some(unit), 2)
+            }
+            [a @ 0xe0..0xf0, b @ 0x80..0xc0, c @ 0x80..0xc0, ..] => {
+                let unit = (bits(a, 0x0f) << 12) | (bits(b, 0x3f) << 6) | bits(c, 0x3f);
+                (Some(unit), 3)
+            }
             _ => (None, 1),
         };
         bytes = &bytes[length..];
@@ -104,7 +120,8 @@ impl<'a> Nullable<'a> for Text<'a> {
     fn read_value(reader: &mut Reader<'a>) -> Result<Self, Error> {
         let length: u16 = reader.read()?;
         let text = Text::from_bytes(reader.take(length.into())?)?;
-        // Standard UTF-8 can double in length when it is passed on.
+
+        // Standard UTF-8 can double in length when it is encoded again, and must still fit in a field then.
         if length <= u16::MAX / 2 || text.fits_field() {
             Ok(text)
         } else {
@@ -117,12 +134,16 @@ impl<'a> Nullable<'a> for Text<'a> {
         0u16.write(out);
         let start = out.len();
         self.encode_modified(out);
+
+        // Truncate to what the length can state, but not before a continuation byte.
         let mut end = out.len().min(start + usize::from(u16::MAX));
         while matches!(out.get(end), Some(0x80..0xc0)) {
             end -= 1;
         }
         out.truncate(end);
-        out[start - 2..start].copy_from_slice(&((end - start) as u16).to_be_bytes());
+
+        let length = (end - start) as u16;
+        out[start - 2..start].copy_from_slice(&length.to_be_bytes());
     }
 }
 
@@ -135,8 +156,13 @@ impl<'a> From<&'a str> for Text<'a> {
 impl PartialEq for Text<'_> {
     #[inline]
     fn eq(&self, other: &Self) -> bool {
-        self.0 == other.0
-            || (!(self.0.is_ascii() && other.0.is_ascii()) && self.to_str() == other.to_str())
+        if self.0 == other.0 {
+            return true;
+        }
+
+        // Different bytes can be the same text in the two encodings, unless both are ASCII.
+        let are_ascii = self.0.is_ascii() && other.0.is_ascii();
+        !are_ascii && self.to_str() == other.to_str()
     }
 }
 

@@ -6,9 +6,11 @@ use std::marker::PhantomData;
 /// The deepest nesting of arrays, maps and lists. No other type can contain itself.
 pub const MAX_DEPTH: u8 = 16;
 
+/// A cursor over encoded bytes.
 #[derive(Debug)]
 pub struct Reader<'a> {
     rest: &'a [u8],
+    /// How many arrays, maps and lists enclose the cursor.
     depth: u8,
 }
 
@@ -37,27 +39,35 @@ impl<'a> Reader<'a> {
     /// Reads a 32-bit length and that many bytes.
     #[inline]
     pub(crate) fn sized(&mut self) -> Result<&'a [u8], Error> {
-        let length = length(self.read()?)?;
+        let length = checked_length(self.read()?)?;
         self.take(length)
     }
 
-    /// Reads `count` items one level deeper, and returns their bytes. Each item must consume input.
+    /// Validates `count` items one level deeper, and returns their bytes.
+    ///
+    /// `skip_item` must consume input, so that a false count ends in an error and not in a long loop.
     pub(crate) fn items(
         &mut self,
         count: i32,
-        item: fn(&mut Self) -> Result<(), Error>,
+        skip_item: fn(&mut Self) -> Result<(), Error>,
     ) -> Result<&'a [u8], Error> {
         if self.depth == MAX_DEPTH {
             return Err(Error::TooDeep);
         }
+
         let mut inner = Reader {
             rest: self.rest,
             depth: self.depth + 1,
         };
-        (0..length(count)?).try_for_each(|_| item(&mut inner))?;
-        self.take(self.rest.len() - inner.rest.len())
+        for _ in 0..checked_length(count)? {
+            skip_item(&mut inner)?;
+        }
+
+        let consumed = self.rest.len() - inner.rest.len();
+        self.take(consumed)
     }
 
+    /// Fails if any input is left.
     pub(crate) fn finish(&self) -> Result<(), Error> {
         if self.rest.is_empty() {
             Ok(())
@@ -67,16 +77,18 @@ impl<'a> Reader<'a> {
     }
 }
 
-pub(crate) fn length(value: i32) -> Result<usize, Error> {
+/// Converts a length or count from the wire, where it is signed.
+pub(crate) fn checked_length(value: i32) -> Result<usize, Error> {
     usize::try_from(value).map_err(|_| Error::NegativeLength(value))
 }
 
-/// Appends what `write` writes, behind its 32-bit length.
+/// Appends a 32-bit length and then the output of `write`.
 #[inline]
 pub(crate) fn write_sized(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     0i32.write(out);
     let start = out.len();
     write(out);
+
     let length = i32::try_from(out.len() - start).expect("callers limit sizes to less than 2 GiB");
     out[start - 4..start].copy_from_slice(&length.to_be_bytes());
 }
@@ -87,8 +99,13 @@ pub trait Field<'a>: Sized {
     fn write(&self, out: &mut Vec<u8>);
 }
 
+/// The values of the byte that precedes a [`Nullable`].
+pub(crate) const PRESENT: u8 = 1;
+const ABSENT: u8 = 0;
+
 /// A value that follows a presence byte. As a field it is required, unless it is in an `Option`.
 pub trait Nullable<'a>: Sized {
+    /// The type's name in errors.
     const NAME: &'static str;
     fn read_value(reader: &mut Reader<'a>) -> Result<Self, Error>;
     fn write_value(&self, out: &mut Vec<u8>);
@@ -97,7 +114,8 @@ pub trait Nullable<'a>: Sized {
 impl<'a, T: Nullable<'a>> Field<'a> for T {
     #[inline]
     fn read(reader: &mut Reader<'a>) -> Result<T, Error> {
-        if reader.read()? {
+        let is_present: bool = reader.read()?;
+        if is_present {
             T::read_value(reader)
         } else {
             Err(Error::Missing(T::NAME))
@@ -106,7 +124,7 @@ impl<'a, T: Nullable<'a>> Field<'a> for T {
 
     #[inline]
     fn write(&self, out: &mut Vec<u8>) {
-        out.push(1);
+        out.push(PRESENT);
         self.write_value(out);
     }
 }
@@ -114,7 +132,8 @@ impl<'a, T: Nullable<'a>> Field<'a> for T {
 impl<'a, T: Nullable<'a>> Field<'a> for Option<T> {
     #[inline]
     fn read(reader: &mut Reader<'a>) -> Result<Self, Error> {
-        if reader.read()? {
+        let is_present: bool = reader.read()?;
+        if is_present {
             T::read_value(reader).map(Some)
         } else {
             Ok(None)
@@ -125,7 +144,7 @@ impl<'a, T: Nullable<'a>> Field<'a> for Option<T> {
     fn write(&self, out: &mut Vec<u8>) {
         match self {
             Some(value) => value.write(out),
-            None => out.push(0),
+            None => out.push(ABSENT),
         }
     }
 }
@@ -261,7 +280,10 @@ macro_rules! structures {
             #[inline]
             fn read_value(reader: &mut Reader<'a>) -> Result<Self, Error> {
                 match reader.read()? {
-                    $code => reader.take($header.len()).and_then(|_| Self::read_fields(reader)),
+                    $code => {
+                        reader.take($header.len())?;
+                        Self::read_fields(reader)
+                    }
                     code => Err(Error::UnknownCode(Self::NAME, code)),
                 }
             }

@@ -12,16 +12,20 @@ fn encoded<'a>(command: impl Into<Command<'a>>) -> Vec<u8> {
     out
 }
 
+/// Puts a 32-bit length before `bytes`.
 fn framed(bytes: &[u8]) -> Vec<u8> {
     [&(bytes.len() as u32).to_be_bytes(), bytes].concat()
 }
 
+/// Encodes `depth` maps, each of which is the only value of the one before.
 fn nested_maps(depth: usize) -> Vec<u8> {
     [b"\0\0\0\x01\0\x01k\x0b".repeat(depth - 1), vec![0; 4]].concat()
 }
 
+/// Returns frames that together use every kind of field.
 fn samples() -> Vec<Vec<u8>> {
-    let (map, mut buffer) = (nested_maps(3), Vec::new());
+    let map = nested_maps(3);
+    let mut buffer = Vec::new();
     let xid = XaTransactionId {
         format_id: 1,
         global_transaction_id: b"global",
@@ -84,6 +88,7 @@ fn a_frame_must_have_exactly_its_fields() {
             Err(Error::TrailingBytes(1))
         );
     }
+
     assert_eq!(frame_length(&[0; 3]), Ok(None));
     assert_eq!(frame_length(&[0xff; 4]), Err(Error::NegativeLength(-1)));
     assert_eq!(
@@ -111,6 +116,7 @@ fn nesting_and_counts_are_bounded() {
         List::decode(&b"\x0c\0\0\0\x01".repeat(100_000)),
         Err(Error::TooDeep)
     );
+
     let broker_with_one_peer = b"\x02\0\0\0\0\0\0\0\x01\0\x01\x01";
     assert_eq!(
         Frame::decode(&framed(&broker_with_one_peer.repeat(100_000))),
@@ -139,6 +145,7 @@ fn inflation_is_bounded() {
             other => panic!("{other:?}"),
         }
     };
+
     let zlib = compress_to_vec_zlib(&[0; 5000], 6);
     assert_eq!(length(MessageKind::Object, &zlib, 5000), Ok(5000));
     assert_eq!(
@@ -149,6 +156,7 @@ fn inflation_is_bounded() {
         length(MessageKind::Object, &zlib[..zlib.len() - 2], 9999),
         Err(Error::InvalidCompression)
     );
+
     let stating = |stated: i32| {
         length(
             MessageKind::Bytes,
@@ -171,6 +179,8 @@ fn a_message_cannot_carry_a_class_name_to_consumers() {
         data_structure: Some(DestinationInfo::default()),
         ..Message::default()
     });
+
+    // Replace the type code of the data structure, which is 8 and follows its presence byte.
     let at = frame.windows(2).position(|bytes| bytes == [1, 8]).unwrap();
     frame[at + 1] = Command::from(ExceptionResponse::default()).code();
     assert_eq!(
@@ -217,15 +227,20 @@ proptest! {
 
     #[test]
     fn a_message_survives_the_wire_and_the_store(chars: Vec<char>, number: i64, content: Option<Vec<u8>>) {
-        let (string, mut properties) = (String::from_iter(chars), Vec::new());
+        let string = String::from_iter(chars);
         let text = Text::from(&*string);
         let values = [Primitive::String(text), Primitive::Long(number), Primitive::Bytes(string.as_bytes())];
+
+        let mut properties = Vec::new();
         let mut writer = MapWriter::new(&mut properties);
         for value in values {
             writer.put(text, value);
         }
-        let (content, marshalled_properties) = (content.as_deref(), Some(&properties[..]));
+
+        let content = content.as_deref();
+        let marshalled_properties = Some(&properties[..]);
         let message = Message { group_id: Some(text), expiration: number, content, marshalled_properties, ..Message::default() };
+
         let frame = encoded(message);
         prop_assert_eq!(Frame::decode(&frame), Ok(Frame::request(7, message)));
         prop_assert_eq!(Vec::from_iter(message.properties()?.iter()), values.map(|value| (text, value)));
