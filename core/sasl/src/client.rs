@@ -45,14 +45,41 @@ impl Credentials {
     }
 
     fn can_use(&self, mechanism: Mechanism) -> bool {
+        if self.mechanism.is_some_and(|only| only != mechanism) {
+            return false;
+        }
+
+        // A client with a password logs in as another identity only if it names the mechanism.
         let may_skip_password = self.password.is_none() || self.mechanism.is_some();
-        self.mechanism.is_none_or(|only| only == mechanism)
-            && match mechanism {
-                Mechanism::ScramSha256 => self.password.is_some(),
-                Mechanism::Plain => self.password.is_some() && self.allow_plain,
-                Mechanism::External => self.certificate && may_skip_password,
-                Mechanism::Anonymous => may_skip_password,
+        match mechanism {
+            Mechanism::ScramSha256 => self.password.is_some(),
+            Mechanism::Plain => self.password.is_some() && self.allow_plain,
+            Mechanism::External => self.certificate && may_skip_password,
+            Mechanism::Anonymous => may_skip_password,
+        }
+    }
+
+    /// Returns the strongest of the `offered` mechanisms that these credentials can use.
+    fn strongest_mechanism(&self, offered: &[&str]) -> Option<Mechanism> {
+        Mechanism::SUPPORTED
+            .iter()
+            .copied()
+            .find(|mechanism| offered.contains(&mechanism.name()) && self.can_use(*mechanism))
+    }
+
+    /// Explains why these credentials can use none of the `offered` mechanisms.
+    fn no_mechanism_error(&self, offered: &[&str]) -> ClientError {
+        let with_plain = Credentials {
+            allow_plain: true,
+            ..self.clone()
+        };
+        if with_plain.strongest_mechanism(offered).is_some() {
+            ClientError::PlainNotAllowed
+        } else {
+            ClientError::NoMechanism {
+                offered: offered.join(", "),
             }
+        }
     }
 }
 
@@ -98,8 +125,11 @@ pub enum ClientError {
 }
 
 enum State {
+    /// SCRAM: the first message is sent.
     AwaitsChallenge { prover: Prover, max_iterations: u32 },
+    /// SCRAM: the proof is sent, and the server must answer with this signature.
     AwaitsSignature(Key),
+    /// The client has nothing more to send or to verify.
     Complete,
 }
 
@@ -117,35 +147,18 @@ impl Negotiator {
         nonce: [u8; 16],
     ) -> Result<(Negotiator, Vec<u8>), ClientError> {
         let offered: Vec<_> = offered.into_iter().collect();
-        let choose = |credentials: &Credentials| {
-            Mechanism::SUPPORTED
-                .iter()
-                .copied()
-                .find(|m| offered.contains(&m.name()) && credentials.can_use(*m))
+        let Some(mechanism) = credentials.strongest_mechanism(&offered) else {
+            return Err(credentials.no_mechanism_error(&offered));
         };
-        let Some(mechanism) = choose(credentials) else {
-            return Err(
-                match choose(&Credentials {
-                    allow_plain: true,
-                    ..credentials.clone()
-                }) {
-                    Some(_) => ClientError::PlainNotAllowed,
-                    None => ClientError::NoMechanism {
-                        offered: offered.join(", "),
-                    },
-                },
-            );
-        };
+
         let (state, response) = match (mechanism, &credentials.password) {
             (Mechanism::ScramSha256, Some((user, password))) => {
                 let (prover, first) = Prover::new(user, password, &nonce);
-                (
-                    State::AwaitsChallenge {
-                        prover,
-                        max_iterations: credentials.max_iterations,
-                    },
-                    first,
-                )
+                let state = State::AwaitsChallenge {
+                    prover,
+                    max_iterations: credentials.max_iterations,
+                };
+                (state, first)
             }
             (Mechanism::Plain, Some((user, password))) => {
                 (State::Complete, format!("\0{user}\0{password}").into())

@@ -1,8 +1,11 @@
 //! SASL mechanisms without I/O: ANONYMOUS, PLAIN, SCRAM-SHA-256 and EXTERNAL.
-//! A server starts with [`parse`], a client with [`Negotiator`].
 //!
-//! Must not know: the broker's model, sockets, any protocol's frames. Whether a mechanism may be offered on a connection is
-//! the caller's decision.
+//! A server starts with [`parse`], which turns a client's first message into a [`Claim`] that the server must then verify.
+//! A client starts with [`Negotiator`], which chooses a [`Mechanism`] for its [`Credentials`]. [`scram`] has both sides of
+//! SCRAM.
+//!
+//! This crate knows nothing of the broker's model, of sockets or of any protocol's frames. The caller decides which
+//! mechanisms a connection is offered.
 #![no_std]
 
 extern crate alloc;
@@ -15,7 +18,7 @@ pub use client::{ClientError, Credentials, Negotiator};
 use alloc::string::String;
 use core::fmt;
 
-/// A mechanism by its registered name.
+/// A SASL mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mechanism {
     /// RFC 4505: no credentials, an optional trace.
@@ -29,7 +32,7 @@ pub enum Mechanism {
 }
 
 impl Mechanism {
-    /// Every mechanism, strongest first, as AMQP 1.0 part 5, 5.3.3.1 wants them offered.
+    /// Every mechanism, strongest first. AMQP 1.0 (5.3.3.1) asks a server to offer them in order of preference.
     pub const SUPPORTED: &[Mechanism] = &[
         Mechanism::External,
         Mechanism::ScramSha256,
@@ -40,7 +43,7 @@ impl Mechanism {
     /// All mechanisms that work without stored credentials, strongest first.
     pub const ALL: [Mechanism; 2] = [Mechanism::Plain, Mechanism::Anonymous];
 
-    /// The registered name.
+    /// Returns the name that is registered with IANA.
     pub fn name(self) -> &'static str {
         match self {
             Mechanism::Anonymous => "ANONYMOUS",
@@ -50,19 +53,19 @@ impl Mechanism {
         }
     }
 
-    /// The mechanism of that name.
+    /// Returns the mechanism with exactly this name.
     pub fn by_name(name: &str) -> Option<Mechanism> {
         Mechanism::SUPPORTED
             .iter()
             .copied()
-            .find(|m| m.name() == name)
+            .find(|mechanism| mechanism.name() == name)
     }
 }
 
-/// What a peer claimed in its login. Whether it is true is for the caller to say.
+/// The identity that a peer claims in its login. The caller must verify it.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Claim {
-    /// Nobody in particular.
+    /// No identity.
     Anonymous,
     /// A name with a password.
     Password {
@@ -92,7 +95,7 @@ impl fmt::Debug for Claim {
     }
 }
 
-/// A login that is not of its mechanism's form.
+/// Why a client's first message is not valid for its mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     /// PLAIN is `authorization NUL user NUL password`.
@@ -123,55 +126,76 @@ pub enum Malformed {
 
 /// Longest user name or password, in bytes (RFC 4616 says 255 characters at least for each).
 pub const PART_LIMIT_BYTES: usize = 1024;
-/// The limit for a password that is a JSON Web Token. The encoding of its header begins with `ey`.
+/// Longest password that is a JSON Web Token, in bytes.
 pub const TOKEN_LIMIT_BYTES: usize = 32 << 10;
+
+/// How a JSON Web Token starts: its header is a JSON object in Base64.
+const TOKEN_PREFIX: &str = "ey";
 
 /// Parses the first message of a client. An absent initial response of ANONYMOUS is an empty trace.
 pub fn parse(mechanism: Mechanism, response: &[u8]) -> Result<Claim, Malformed> {
     match mechanism {
         Mechanism::Anonymous => Ok(Claim::Anonymous),
-        Mechanism::Plain => plain(response),
+        Mechanism::Plain => parse_plain(response),
         Mechanism::ScramSha256 => scram::ClientFirst::parse(response).map(Claim::Scram),
-        Mechanism::External if response.len() > PART_LIMIT_BYTES => Err(Malformed::TooLong {
-            bytes: response.len(),
-        }),
-        Mechanism::External => Ok(Claim::External {
-            user: (!response.is_empty()).then(|| String::from_utf8_lossy(response).into()),
-        }),
+        Mechanism::External => parse_external(response),
     }
 }
 
-fn plain(response: &[u8]) -> Result<Claim, Malformed> {
-    let nuls = response.iter().filter(|b| **b == 0).count();
-    if nuls != 2 {
-        return Err(Malformed::Parts { nuls });
+/// Parses the optional authorization identity of EXTERNAL.
+fn parse_external(response: &[u8]) -> Result<Claim, Malformed> {
+    if response.len() > PART_LIMIT_BYTES {
+        return Err(Malformed::TooLong {
+            bytes: response.len(),
+        });
     }
-    let mut parts = response.split(|b| *b == 0).enumerate().map(|(at, part)| {
-        let is_token = at == 2 && part.starts_with(b"ey");
-        if part.len()
-            > if is_token {
-                TOKEN_LIMIT_BYTES
-            } else {
-                PART_LIMIT_BYTES
-            }
-        {
-            return Err(Malformed::TooLong { bytes: part.len() });
-        }
-        core::str::from_utf8(part).map_err(|_| Malformed::NotUtf8)
-    });
-    let mut part = || parts.next().unwrap_or(Err(Malformed::Parts { nuls }));
-    let (acting, user, password) = (part()?, part()?, part()?);
-    // A token names its user.
-    if user.is_empty() && !password.starts_with("ey") {
+    if response.is_empty() {
+        return Ok(Claim::External { user: None });
+    }
+
+    let user = String::from_utf8_lossy(response).into();
+    Ok(Claim::External { user: Some(user) })
+}
+
+/// Parses `authorization NUL user NUL password`.
+fn parse_plain(response: &[u8]) -> Result<Claim, Malformed> {
+    let mut parts = response.split(|byte| *byte == 0);
+    let (Some(authorization), Some(user), Some(password), None) =
+        (parts.next(), parts.next(), parts.next(), parts.next())
+    else {
+        let nuls = response.iter().filter(|byte| **byte == 0).count();
+        return Err(Malformed::Parts { nuls });
+    };
+
+    let is_token = password.starts_with(TOKEN_PREFIX.as_bytes());
+    let password_limit = if is_token {
+        TOKEN_LIMIT_BYTES
+    } else {
+        PART_LIMIT_BYTES
+    };
+    let authorization = decode_part(authorization, PART_LIMIT_BYTES)?;
+    let user = decode_part(user, PART_LIMIT_BYTES)?;
+    let password = decode_part(password, password_limit)?;
+
+    // A token names its own user.
+    if user.is_empty() && !is_token {
         return Err(Malformed::NoUser);
     }
-    if !acting.is_empty() && acting != user {
+    if !authorization.is_empty() && authorization != user {
         return Err(Malformed::ActingForAnother);
     }
+
     Ok(Claim::Password {
         user: user.into(),
         password: password.into(),
     })
+}
+
+fn decode_part(part: &[u8], limit_bytes: usize) -> Result<&str, Malformed> {
+    if part.len() > limit_bytes {
+        return Err(Malformed::TooLong { bytes: part.len() });
+    }
+    core::str::from_utf8(part).map_err(|_| Malformed::NotUtf8)
 }
 
 #[cfg(test)]

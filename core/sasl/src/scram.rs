@@ -1,4 +1,9 @@
 //! SCRAM-SHA-256 (RFC 5802, RFC 7677) without channel binding. The caller supplies all randomness.
+//!
+//! 1. The client names its user and sends a nonce: [`ClientFirst`].
+//! 2. The server extends the nonce, and sends the salt and iteration count of the user's [`Verifier`].
+//! 3. The client proves that it knows the password. [`Server::finish`] checks the proof.
+//! 4. The server signs the exchange, which proves that it has the verifier.
 
 use crate::{ClientError, Malformed, PART_LIMIT_BYTES};
 use alloc::borrow::Cow;
@@ -16,6 +21,9 @@ use subtle::ConstantTimeEq;
 pub const MIN_ITERATIONS: u32 = 4096;
 /// The longest first message of a client, which the server keeps until the login ends.
 const FIRST_LIMIT_BYTES: usize = 2 * PART_LIMIT_BYTES;
+
+/// The GS2 header that our client sends: no channel binding and no authorization identity.
+const CLIENT_HEADER: &str = "n,,";
 
 /// A SHA-256 output.
 pub type Key = [u8; 32];
@@ -44,11 +52,26 @@ fn decode_key(text: &str) -> Option<Key> {
     STANDARD.decode(text).ok()?.try_into().ok()
 }
 
-/// Returns the client key and the server key.
-fn derive_keys(password: &str, salt: &[u8], iterations: u32) -> (Key, Key) {
-    let salted =
-        pbkdf2::pbkdf2_hmac_array::<Sha256, 32>(normalize(password).as_bytes(), salt, iterations);
-    (hmac(&salted, b"Client Key"), hmac(&salted, b"Server Key"))
+/// `ClientKey` and `ServerKey` of RFC 5802.
+struct DerivedKeys {
+    client_key: Key,
+    server_key: Key,
+}
+
+fn derive_keys(password: &str, salt: &[u8], iterations: u32) -> DerivedKeys {
+    let password = normalize(password);
+    let salted_password =
+        pbkdf2::pbkdf2_hmac_array::<Sha256, 32>(password.as_bytes(), salt, iterations);
+
+    DerivedKeys {
+        client_key: hmac(&salted_password, b"Client Key"),
+        server_key: hmac(&salted_password, b"Server Key"),
+    }
+}
+
+/// `StoredKey` of RFC 5802: the hash of the client key, which is all that a server keeps of that key.
+fn stored_key_of(client_key: Key) -> Key {
+    Sha256::digest(client_key).into()
 }
 
 /// What a server stores instead of a password.
@@ -63,13 +86,12 @@ pub struct Verifier {
 impl Verifier {
     /// Derives the verifier of a password, which takes milliseconds. `salt` must be random.
     pub fn new(password: &str, salt: [u8; 16]) -> Verifier {
-        let (client_key, server_key) = derive_keys(password, &salt, MIN_ITERATIONS);
-        let stored_key = Sha256::digest(client_key).into();
+        let keys = derive_keys(password, &salt, MIN_ITERATIONS);
         Verifier {
             iterations: MIN_ITERATIONS,
             salt: salt.into(),
-            stored_key,
-            server_key,
+            stored_key: stored_key_of(keys.client_key),
+            server_key: keys.server_key,
         }
     }
 
@@ -86,27 +108,31 @@ impl Verifier {
 
     /// Checks a password that was sent in clear, which takes milliseconds.
     pub fn matches(&self, password: &str) -> bool {
-        let (client_key, _) = derive_keys(password, &self.salt, self.iterations);
-        keys_equal(&Sha256::digest(client_key).into(), &self.stored_key)
+        let keys = derive_keys(password, &self.salt, self.iterations);
+        keys_equal(&stored_key_of(keys.client_key), &self.stored_key)
     }
 
     /// Returns the text form of RFC 5803.
     pub fn encode(&self) -> String {
-        let [salt, stored, server] =
-            [&self.salt[..], &self.stored_key, &self.server_key].map(|b| STANDARD.encode(b));
+        let salt = STANDARD.encode(&self.salt);
+        let stored = STANDARD.encode(self.stored_key);
+        let server = STANDARD.encode(self.server_key);
         format!("SCRAM-SHA-256${}:{salt}${stored}:{server}", self.iterations)
     }
 
     /// Parses the text form of RFC 5803.
     pub fn decode(text: &str) -> Option<Verifier> {
         let (parameters, keys) = text.strip_prefix("SCRAM-SHA-256$")?.split_once('$')?;
-        let ((iterations, salt), (stored, server)) =
-            (parameters.split_once(':')?, keys.split_once(':')?);
+        let (iterations, salt) = parameters.split_once(':')?;
+        let (stored, server) = keys.split_once(':')?;
+
+        let iterations = iterations.parse().ok()?;
+        if iterations < MIN_ITERATIONS {
+            return None;
+        }
+
         Some(Verifier {
-            iterations: iterations
-                .parse()
-                .ok()
-                .filter(|count| *count >= MIN_ITERATIONS)?,
+            iterations,
             salt: STANDARD.decode(salt).ok()?,
             stored_key: decode_key(stored)?,
             server_key: decode_key(server)?,
@@ -128,6 +154,7 @@ pub struct ClientFirst {
     header: String,
     /// The message without its header.
     bare: String,
+    /// The client's nonce. The challenge appends the server's.
     nonce: String,
 }
 
@@ -138,29 +165,30 @@ impl ClientFirst {
                 bytes: message.len(),
             });
         }
+
         let invalid = Malformed::Scram("the first message must have the form n,,n=USER,r=NONCE");
         let message = str::from_utf8(message).map_err(|_| invalid)?;
         let (binding, rest) = message.split_once(',').ok_or(invalid)?;
         if !matches!(binding, "n" | "y") {
             return Err(Malformed::Scram("channel binding is not supported"));
         }
-        let (acting, bare) = rest.split_once(',').ok_or(invalid)?;
+
+        let (authorization, bare) = rest.split_once(',').ok_or(invalid)?;
         let [user, nonce] = attributes(bare, ["n=", "r="]).ok_or(invalid)?;
-        if !acting.is_empty() && acting.strip_prefix("a=") != Some(user) {
+        if !authorization.is_empty() && authorization.strip_prefix("a=") != Some(user) {
             return Err(Malformed::ActingForAnother);
         }
-        if !user
-            .split('=')
-            .skip(1)
-            .all(|escape| escape.starts_with("2C") || escape.starts_with("3D"))
-        {
+
+        let mut escapes = user.split('=').skip(1);
+        if !escapes.all(|escape| escape.starts_with("2C") || escape.starts_with("3D")) {
             return Err(Malformed::Scram(
                 "an equals sign in a user name must be sent as =3D",
             ));
         }
+
         Ok(ClientFirst {
             user: user.replace("=2C", ",").replace("=3D", "="),
-            header: format!("{binding},{acting},"),
+            header: format!("{binding},{authorization},"),
             bare: bare.into(),
             nonce: nonce.into(),
         })
@@ -187,16 +215,17 @@ impl ClientFirst {
     }
 }
 
-/// Returns the values of the leading attributes, which must have these prefixes. Extensions may follow.
+/// Returns the values of the leading attributes, which must have these prefixes and not be empty. Extensions may follow.
 fn attributes<'a, const N: usize>(message: &'a str, prefixes: [&str; N]) -> Option<[&'a str; N]> {
     let mut parts = message.split(',');
-    let values = prefixes.map(|prefix| {
-        parts
-            .next()
-            .and_then(|part| part.strip_prefix(prefix))
-            .unwrap_or_default()
-    });
-    (!values.contains(&"")).then_some(values)
+    let mut values = [""; N];
+    for (value, prefix) in values.iter_mut().zip(prefixes) {
+        *value = parts.next()?.strip_prefix(prefix)?;
+        if value.is_empty() {
+            return None;
+        }
+    }
+    Some(values)
 }
 
 /// A server that waits for the client's proof.
@@ -223,25 +252,54 @@ impl Server {
         if binding != STANDARD.encode(&self.first.header) || nonce != self.first.nonce {
             return None;
         }
+
+        // The proof is the client key XOR the client's signature, so a second XOR recovers the key.
         let transcript = format!("{},{},{without_proof}", self.first.bare, self.challenge());
-        let Verifier {
-            stored_key,
-            server_key,
-            ..
-        } = &self.verifier;
-        let client_key = xor(decode_key(proof)?, hmac(stored_key, transcript.as_bytes()));
-        keys_equal(&Sha256::digest(client_key).into(), stored_key).then(|| {
-            format!(
-                "v={}",
-                STANDARD.encode(hmac(server_key, transcript.as_bytes()))
-            )
-            .into()
+        let proof = decode_key(proof)?;
+        let client_signature = hmac(&self.verifier.stored_key, transcript.as_bytes());
+        let client_key = xor(proof, client_signature);
+        if !keys_equal(&stored_key_of(client_key), &self.verifier.stored_key) {
+            return None;
+        }
+
+        let server_signature = hmac(&self.verifier.server_key, transcript.as_bytes());
+        Some(format!("v={}", STANDARD.encode(server_signature)).into())
+    }
+}
+
+/// The server's first message.
+struct Challenge<'a> {
+    /// The whole message, which the proof signs.
+    text: &'a str,
+    /// The client's nonce, followed by the server's.
+    nonce: &'a str,
+    salt: Vec<u8>,
+    iterations: u32,
+}
+
+impl<'a> Challenge<'a> {
+    /// Returns `None` if the message is malformed, or its nonce does not extend `client_nonce`.
+    fn parse(message: &'a [u8], client_nonce: &str) -> Option<Challenge<'a>> {
+        let text = str::from_utf8(message).ok()?;
+        let [nonce, salt, iterations] = attributes(text, ["r=", "s=", "i="])?;
+
+        let server_nonce = nonce.strip_prefix(client_nonce)?;
+        if server_nonce.is_empty() {
+            return None;
+        }
+
+        Some(Challenge {
+            text,
+            nonce,
+            salt: STANDARD.decode(salt).ok()?,
+            iterations: iterations.parse().ok()?,
         })
     }
 }
 
 /// A client that waits for the server's challenge.
 pub(crate) struct Prover {
+    /// The first message without its GS2 header.
     bare: String,
     nonce: String,
     password: String,
@@ -251,19 +309,16 @@ impl Prover {
     /// Returns the client's state and its first message.
     pub(crate) fn new(user: &str, password: &str, nonce: &[u8]) -> (Prover, Vec<u8>) {
         let nonce = STANDARD.encode(nonce);
-        let bare = format!(
-            "n={},r={nonce}",
-            normalize(user).replace('=', "=3D").replace(',', "=2C")
-        );
-        let first = format!("n,,{bare}").into();
-        (
-            Prover {
-                bare,
-                nonce,
-                password: password.into(),
-            },
-            first,
-        )
+        let escaped_user = normalize(user).replace('=', "=3D").replace(',', "=2C");
+        let bare = format!("n={escaped_user},r={nonce}");
+        let first = format!("{CLIENT_HEADER}{bare}").into();
+
+        let prover = Prover {
+            bare,
+            nonce,
+            password: password.into(),
+        };
+        (prover, first)
     }
 
     /// Returns the final message, and the signature that the server must answer with.
@@ -272,46 +327,42 @@ impl Prover {
         challenge: &[u8],
         max_iterations: u32,
     ) -> Result<(Vec<u8>, Key), ClientError> {
-        let parse = || {
-            let challenge = str::from_utf8(challenge).ok()?;
-            let [nonce, salt, iterations] = attributes(challenge, ["r=", "s=", "i="])?;
-            nonce
-                .strip_prefix(&self.nonce)
-                .filter(|of_server| !of_server.is_empty())?;
-            Some((
-                challenge,
-                nonce,
-                STANDARD.decode(salt).ok()?,
-                iterations.parse().ok()?,
-            ))
-        };
-        let (challenge, nonce, salt, iterations) = parse().ok_or(ClientError::InvalidChallenge)?;
+        let Challenge {
+            text,
+            nonce,
+            salt,
+            iterations,
+        } = Challenge::parse(challenge, &self.nonce).ok_or(ClientError::InvalidChallenge)?;
         if !(MIN_ITERATIONS..=max_iterations).contains(&iterations) {
             return Err(ClientError::Iterations {
                 asked: iterations,
                 max: max_iterations,
             });
         }
-        let (client_key, server_key) = derive_keys(&self.password, &salt, iterations);
-        let without_proof = format!("c={},r={nonce}", STANDARD.encode("n,,"));
-        let transcript = format!("{},{challenge},{without_proof}", self.bare);
-        let proof = STANDARD.encode(xor(
-            client_key,
-            hmac(&Sha256::digest(client_key), transcript.as_bytes()),
-        ));
-        Ok((
-            format!("{without_proof},p={proof}").into(),
-            hmac(&server_key, transcript.as_bytes()),
-        ))
+
+        let keys = derive_keys(&self.password, &salt, iterations);
+        let without_proof = format!("c={},r={nonce}", STANDARD.encode(CLIENT_HEADER));
+        let transcript = format!("{},{text},{without_proof}", self.bare);
+
+        let client_signature = hmac(&stored_key_of(keys.client_key), transcript.as_bytes());
+        let proof = STANDARD.encode(xor(keys.client_key, client_signature));
+        let message = format!("{without_proof},p={proof}").into();
+
+        let server_signature = hmac(&keys.server_key, transcript.as_bytes());
+        Ok((message, server_signature))
     }
 }
 
 /// Returns whether the server's final message carries the expected signature.
 pub(crate) fn is_signed(message: &[u8], expected: &Key) -> bool {
-    let signature = str::from_utf8(message)
-        .ok()
-        .and_then(|text| decode_key(attributes(text, ["v="])?[0]));
-    signature.is_some_and(|signature| keys_equal(&signature, expected))
+    if let Ok(text) = str::from_utf8(message)
+        && let Some([signature]) = attributes(text, ["v="])
+        && let Some(signature) = decode_key(signature)
+    {
+        keys_equal(&signature, expected)
+    } else {
+        false
+    }
 }
 
 #[cfg(test)]
