@@ -5,6 +5,9 @@
 //!
 //! Both ends return [`Action`]s, and their host must keep one rule: **a frame is sent only when every record that was
 //! written before it is durable.** `docs/formats/lanes.md` describes the protocol.
+//!
+//! Start with [`Source`], then [`Target`]. [`wire`] has all frames between brokers, including those of sessions, topics
+//! and clusters. A [`Route`] keeps a message from circling, and a [`Lineage`] exposes a copied data directory.
 #![no_std]
 
 extern crate alloc;

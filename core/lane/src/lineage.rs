@@ -3,8 +3,8 @@
 use crate::wire_struct;
 use alloc::vec::Vec;
 
-/// Incarnations that a broker remembers.
-const LENGTH: usize = 4096;
+/// Maximum incarnations that a broker remembers.
+const MAX_INCARNATIONS: usize = 4096;
 
 wire_struct! {
     /// The random *incarnations* of a broker, one for each run in which it talked to a peer.
@@ -20,8 +20,9 @@ impl Lineage {
     /// Adds the incarnation of this run. It must be durable before a peer hears of it.
     pub fn begin(&mut self, incarnation: u64) {
         self.oldest_first.push(incarnation);
-        self.oldest_first
-            .drain(..self.oldest_first.len().saturating_sub(LENGTH));
+
+        let excess = self.oldest_first.len().saturating_sub(MAX_INCARNATIONS);
+        self.oldest_first.drain(..excess);
     }
 
     /// Returns the latest incarnation, or 0 if there is none.

@@ -5,8 +5,8 @@ use alloc::vec;
 use alloc::vec::Vec;
 use packhorse_model::{BrokerId, QueueId};
 
-/// Brokers that a route remembers. That is more than any hop limit allows in a row.
-const LENGTH: usize = 24;
+/// Maximum brokers that a route remembers. That is more than any hop limit allows in a row.
+const MAX_VISITS: usize = 24;
 
 wire_struct! {
     /// A short form of a broker id. A collision can delay a message, but not lose it.
@@ -19,10 +19,22 @@ wire_struct! {
 
 impl From<BrokerId> for Tag {
     fn from(broker: BrokerId) -> Tag {
+        // Multiplying by an odd constant (2^64 divided by the golden ratio) keeps equal halves from canceling out.
         let id = u128::from_be_bytes(broker.0);
+        let high = (id >> 64) as u64;
+        let low = id as u64;
         Tag {
-            value: ((id >> 64) as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ id as u64,
+            value: high.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ low,
         }
+    }
+}
+
+wire_struct! {
+    /// A broker that a message has reached.
+    struct Visit {
+        broker: Tag,
+        /// The broker's distance from the message's home.
+        hops: u8,
     }
 }
 
@@ -32,14 +44,14 @@ wire_struct! {
         home_broker: BrokerId,
         home_queue: QueueId,
         transfers: u8,
-        /// The other brokers that it has reached, each with its distance from home in hops.
-        visited: Vec<(Tag, u8)>,
+        /// The brokers other than its home that the message has reached, oldest first.
+        visited: Vec<Visit>,
     }
 }
 
 impl Route {
     /// The largest encoding of a route that [`Route::extend`] builds.
-    pub const MAX_BYTES: usize = 29 + 9 * LENGTH;
+    pub const MAX_BYTES: usize = 29 + 9 * MAX_VISITS;
 
     /// Returns the route of a message that has never left.
     pub fn new(home_broker: BrokerId, home_queue: QueueId) -> Route {
@@ -53,7 +65,7 @@ impl Route {
 
     /// Returns whether the message was published to this queue.
     pub fn is_home(&self, broker: BrokerId, queue: QueueId) -> bool {
-        (self.home_broker, self.home_queue) == (broker, queue)
+        self.home_broker == broker && self.home_queue == queue
     }
 
     /// Returns how often the message has moved.
@@ -61,11 +73,12 @@ impl Route {
         self.transfers
     }
 
-    /// Makes another queue the one where the message regains its position. All distances stay as they are.
+    /// Makes another queue the home, where the message regains its position. All distances stay as they are.
     pub fn rebase(&mut self, broker: BrokerId, queue: QueueId) {
-        let former = core::mem::replace(&mut self.home_broker, broker);
+        let former_home = core::mem::replace(&mut self.home_broker, broker);
         self.home_queue = queue;
-        self.extend(former, 0);
+
+        self.extend(former_home, 0);
         self.forgive_transfers();
     }
 
@@ -78,25 +91,32 @@ impl Route {
     pub fn forget_other_nodes(&mut self, broker: BrokerId) {
         let own_hops = self.hops_to(broker);
         self.visited
-            .retain(|(tag, hops)| *tag == broker.into() || Some(*hops) != own_hops);
+            .retain(|visit| visit.broker == broker.into() || Some(visit.hops) != own_hops);
         self.forgive_transfers();
     }
 
     /// Returns the hops from home to `broker`, if the message has been there.
     pub fn hops_to(&self, broker: BrokerId) -> Option<u8> {
-        let visit = self.visited.iter().find(|(tag, _)| *tag == broker.into());
-        visit
-            .map(|(_, hops)| *hops)
-            .or((broker == self.home_broker).then_some(0))
+        let tag = Tag::from(broker);
+        match self.visited.iter().find(|visit| visit.broker == tag) {
+            Some(visit) => Some(visit.hops),
+            None if broker == self.home_broker => Some(0),
+            None => None,
+        }
     }
 
     /// Adds a transfer to `broker`, which is `hops` from home unless the message has been there before.
     pub fn extend(&mut self, broker: BrokerId, hops: u8) {
         self.transfers = self.transfers.saturating_add(1);
-        if self.hops_to(broker).is_none() {
-            self.visited.push((broker.into(), hops));
-            self.visited
-                .drain(..self.visited.len().saturating_sub(LENGTH));
+        if self.hops_to(broker).is_some() {
+            return;
         }
+
+        self.visited.push(Visit {
+            broker: broker.into(),
+            hops,
+        });
+        let excess = self.visited.len().saturating_sub(MAX_VISITS);
+        self.visited.drain(..excess);
     }
 }

@@ -11,11 +11,11 @@ use packhorse_model::{Planted, planted};
 /// message may have come home before its confirm arrives.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum SourceRecord {
-    /// This epoch is used up.
+    /// This epoch has begun, and must never be proposed again.
     Epoch(u64),
-    /// The target has these messages, so they are deleted.
+    /// The target has the messages with this epoch and these numbers, so they are deleted.
     Left(u64, Range<u64>),
-    /// The target will never store these messages, so they are available again.
+    /// The target will never store the messages with this epoch and these numbers, so they are available again.
     Reclaim(u64, Range<u64>),
 }
 
@@ -43,7 +43,7 @@ pub struct Source {
     epoch: u64,
     /// The latest epoch that issued numbers, or 0.
     used: u64,
-    /// The unresolved numbers of `used`. The end is the count of all that it issued.
+    /// The numbers of epoch `used` that are neither confirmed nor reclaimed. The end is the count of all its numbers.
     moving: Range<u64>,
 }
 
@@ -89,7 +89,9 @@ impl Source {
 
     /// Begins a new epoch. Its answer resolves all moving messages.
     pub fn attach(&mut self, out: &mut Vec<SourceAction>) {
-        (self.epoch, self.phase) = (self.epoch + 1, Phase::Proposed);
+        self.epoch += 1;
+        self.phase = Phase::Proposed;
+
         out.push(Write(SourceRecord::Epoch(self.epoch)));
         out.push(Send(Request::Propose {
             epoch: self.epoch,
@@ -111,11 +113,16 @@ impl Source {
             self.phase == Phase::Active && count > 0,
             "messages leave on an active lane"
         );
+
+        // Each epoch numbers its messages from 0.
         if self.used != self.epoch {
-            (self.used, self.moving) = (self.epoch, 0..0);
+            self.used = self.epoch;
+            self.moving = 0..0;
         }
+
+        let first = self.moving.end;
         self.moving.end += count;
-        self.moving.end - count..self.moving.end
+        first..self.moving.end
     }
 
     /// Takes back numbers of the current epoch that were refused or never sent, and lets the target skip them.
@@ -136,16 +143,20 @@ impl Source {
                 self.phase = Phase::Closed;
                 out.push(Send(Request::Close { epoch: self.epoch }));
             }
+            // The answer to a new epoch resolves the moving messages.
             Phase::Proposed => {}
             Phase::Detached | Phase::Active => self.attach(out),
         }
     }
 
-    /// Handles a frame from the target. One of another epoch is ignored.
+    /// Handles a frame from the target. A frame of another epoch is ignored.
     pub fn handle(&mut self, response: Response, out: &mut Vec<SourceAction>) {
+        if response.epoch() != self.epoch {
+            return;
+        }
+
         let is_sending = self.phase == Phase::Active && self.used == self.epoch;
         match response {
-            _ if response.epoch() != self.epoch => {}
             Response::Answer { floor, .. } if self.phase == Phase::Proposed => {
                 self.reconcile(floor, out)
             }
@@ -163,22 +174,25 @@ impl Source {
         }
     }
 
+    /// Resolves all moving messages with the target's final `floor` of their epoch, and activates the lane.
     fn reconcile(&mut self, floor: u64, out: &mut Vec<SourceAction>) {
         if !self.moving.is_empty() && !planted(Planted::ForwardTwice) {
             self.delete_below(floor, out);
         }
+
+        // The new epoch has fenced the old one, so the target will never store the rest.
         if !self.moving.is_empty() {
-            out.push(Write(SourceRecord::Reclaim(
-                self.used,
-                self.take_below(u64::MAX),
-            )));
+            let not_stored = self.take_below(u64::MAX);
+            out.push(Write(SourceRecord::Reclaim(self.used, not_stored)));
         }
+
         self.phase = Phase::Active;
         out.push(Send(Request::Close {
             epoch: self.epoch - 1,
         }));
     }
 
+    /// Deletes the moving messages below `floor`, which the target has stored.
     fn delete_below(&mut self, floor: u64, out: &mut Vec<SourceAction>) {
         let stored = self.take_below(floor);
         if !stored.is_empty() {
@@ -186,8 +200,11 @@ impl Source {
         }
     }
 
+    /// Removes the numbers below `number` from the moving ones, and returns them.
     fn take_below(&mut self, number: u64) -> Range<u64> {
-        let end = number.clamp(self.moving.start, self.moving.end);
-        core::mem::replace(&mut self.moving.start, end)..end
+        let start = self.moving.start;
+        let end = number.clamp(start, self.moving.end);
+        self.moving.start = end;
+        start..end
     }
 }

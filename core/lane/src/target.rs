@@ -4,6 +4,7 @@ use crate::Action::{Send, Write};
 use crate::TargetAction;
 use crate::wire::{Conflict, MessageRefusal, Request, Response};
 use alloc::vec::Vec;
+use core::ops::Range;
 
 /// A durable change at the target, other than the arrival of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -14,10 +15,21 @@ pub enum TargetRecord {
     Close(u64),
 }
 
+/// An epoch that the source may still ask about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct OpenEpoch {
+    epoch: u64,
+    /// Every number below the floor is stored or void.
+    floor: u64,
+}
+
+/// Whether a target takes messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 enum Intake {
+    /// No source has attached since the target was restored, or the source has closed the lane.
     #[default]
     Detached,
+    /// The message at the floor may be stored.
     Open,
     /// The message at the floor was refused, and the source has not voided it yet.
     Refused,
@@ -28,8 +40,8 @@ enum Intake {
 pub struct Target {
     intake: Intake,
     epoch: u64,
-    /// The floor of each open epoch, in ascending order. Every number below a floor is stored or void.
-    floors: Vec<(u64, u64)>,
+    /// In ascending order.
+    open_epochs: Vec<OpenEpoch>,
     /// The floor that the source was last told.
     confirmed: u64,
 }
@@ -37,9 +49,13 @@ pub struct Target {
 impl Target {
     /// Restores a target from its log: its highest epoch, and the floors of the open ones in ascending order.
     pub fn recover(epoch: u64, floors: Vec<(u64, u64)>) -> Target {
+        let open_epochs = floors
+            .into_iter()
+            .map(|(epoch, floor)| OpenEpoch { epoch, floor })
+            .collect();
         Target {
             epoch,
-            floors,
+            open_epochs,
             ..Target::default()
         }
     }
@@ -56,12 +72,16 @@ impl Target {
 
     /// Returns whether the source may still ask which messages were stored.
     pub fn is_open(&self) -> bool {
-        !self.floors.is_empty()
+        !self.open_epochs.is_empty()
     }
 
     /// Returns whether this is the one message that may be stored or refused now. Any other must be dropped.
     pub fn expects(&self, epoch: u64, number: u64) -> bool {
-        self.intake == Intake::Open && self.floors.last() == Some(&(epoch, number))
+        let expected = OpenEpoch {
+            epoch,
+            floor: number,
+        };
+        self.intake == Intake::Open && self.open_epochs.last() == Some(&expected)
     }
 
     /// Notes that the host has written the expected message, in one record with its epoch and number.
@@ -97,28 +117,22 @@ impl Target {
                 epoch,
                 used,
                 issued,
-            } => match self.check(epoch, used, issued) {
+            } => match self.check_proposal(epoch, used, issued) {
                 Ok(()) => self.fence(epoch, used, out),
                 Err(conflict) => out.push(Send(Response::Conflict { epoch, conflict })),
             },
-            // No record is needed: the source has reclaimed these numbers durably, so an answer may count them or not.
-            Request::Void { epoch, from, to } => {
-                if self.intake != Intake::Detached
-                    && epoch == self.epoch
-                    && (from..to).contains(&self.floor())
-                {
-                    self.intake = Intake::Open;
-                    self.raise_floor(to);
-                }
-            }
+            Request::Void { epoch, from, to } => self.skip_void(epoch, from..to),
             Request::Close { epoch } => self.close(epoch.min(self.epoch), out),
         }
     }
 
-    fn check(&self, epoch: u64, used: u64, issued: u64) -> Result<(), Conflict> {
-        let never_issued =
-            |&(open, floor): &(u64, u64)| floor > 0 && (open, floor) > (used, issued);
-        if epoch <= self.epoch || self.floors.iter().any(never_issued) {
+    /// Detects from a proposal that either end has lost part of its log.
+    fn check_proposal(&self, epoch: u64, used: u64, issued: u64) -> Result<(), Conflict> {
+        // A floor beyond the source's last number counts messages that the source has forgotten.
+        let is_beyond_source =
+            |open: &OpenEpoch| open.floor > 0 && (open.epoch, open.floor) > (used, issued);
+
+        if epoch <= self.epoch || self.open_epochs.iter().any(is_beyond_source) {
             Err(Conflict::SourceOlder)
         } else if self.epoch < used {
             Err(Conflict::TargetOlder)
@@ -127,12 +141,28 @@ impl Target {
         }
     }
 
+    /// Raises the floor past numbers that the source has taken back, and takes messages again.
+    ///
+    /// No record is needed: the source has reclaimed these numbers durably, so an answer may count them or not.
+    fn skip_void(&mut self, epoch: u64, numbers: Range<u64>) {
+        if self.intake != Intake::Detached && epoch == self.epoch && numbers.contains(&self.floor())
+        {
+            self.intake = Intake::Open;
+            self.raise_floor(numbers.end);
+        }
+    }
+
+    /// Opens `epoch`, which makes the floor of `used` final, and answers with that floor.
     fn fence(&mut self, epoch: u64, used: u64, out: &mut Vec<TargetAction>) {
         // Only `used` can be in doubt, so the list stays short even if no `Close` ever arrives.
         self.close(used.saturating_sub(1), out);
-        self.floors.retain(|&(open, _)| open == used);
-        self.floors.push((epoch, 0));
-        (self.epoch, self.intake, self.confirmed) = (epoch, Intake::Open, 0);
+        self.open_epochs.retain(|open| open.epoch == used);
+        self.open_epochs.push(OpenEpoch { epoch, floor: 0 });
+
+        self.epoch = epoch;
+        self.intake = Intake::Open;
+        self.confirmed = 0;
+
         out.push(Write(TargetRecord::Fence(epoch)));
         out.push(Send(Response::Answer {
             epoch,
@@ -140,27 +170,35 @@ impl Target {
         }));
     }
 
+    /// Forgets the floors of `epoch` and of all earlier epochs.
     fn close(&mut self, epoch: u64, out: &mut Vec<TargetAction>) {
-        if self.floors.first().is_some_and(|&(open, _)| open <= epoch) {
-            self.floors.retain(|&(open, _)| open > epoch);
+        if self
+            .open_epochs
+            .first()
+            .is_some_and(|oldest| oldest.epoch <= epoch)
+        {
+            self.open_epochs.retain(|open| open.epoch > epoch);
             out.push(Write(TargetRecord::Close(epoch)));
         }
+
         if !self.is_open() {
             self.intake = Intake::Detached;
         }
     }
 
+    /// Returns the floor of an open epoch, or 0 for any other.
     fn floor_of(&self, epoch: u64) -> u64 {
-        self.floors
+        self.open_epochs
             .iter()
-            .find(|(open, _)| *open == epoch)
-            .map_or(0, |(_, floor)| *floor)
+            .find(|open| open.epoch == epoch)
+            .map_or(0, |open| open.floor)
     }
 
     fn raise_floor(&mut self, to: u64) {
-        self.floors
+        let current = self
+            .open_epochs
             .last_mut()
-            .expect("an attached target has an open epoch")
-            .1 = to;
+            .expect("an attached target has an open epoch");
+        current.floor = to;
     }
 }

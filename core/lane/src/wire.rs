@@ -30,17 +30,17 @@ pub const VERSION: u16 = 6;
 pub const COMPARISON_VERSION: u16 = 6;
 /// The first version with [`ClusterFrame`].
 pub const CATALOG_VERSION: u16 = 5;
-
 /// The first version in which the nodes of a cluster tell each other their [`Standing`].
 pub const STANDING_VERSION: u16 = 4;
-
 /// The first version that carries messages in the OpenWire format.
 pub const OPENWIRE_VERSION: u16 = 3;
-
 /// The first version with [`Frame::Topic`].
 pub const TOPICS_VERSION: u16 = 2;
+
 /// The largest frame, without its length. It has room for a `Hello` with the most patterns.
 pub const MAX_FRAME_BYTES: usize = 8 << 20;
+/// The size of the length that precedes each frame.
+const LENGTH_BYTES: usize = size_of::<u32>();
 
 wire_enum! {
     /// One frame of the stream.
@@ -81,8 +81,9 @@ impl<'a> Frame<'a> {
         if let Some(stamp_ms) = stamp_ms {
             stamp_ms.put(out);
         }
-        let length = (out.len() - start - 4) as u32;
-        out[start..start + 4].copy_from_slice(&length.to_be_bytes());
+
+        let length = (out.len() - start - LENGTH_BYTES) as u32;
+        out[start..start + LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
     }
 
     /// Takes the next frame off a stream, and returns it with its bytes. `None` means that it is incomplete.
@@ -93,26 +94,32 @@ impl<'a> Frame<'a> {
         if length as usize > MAX_FRAME_BYTES {
             return Err(Malformed("frame length"));
         }
-        let Some(bytes) = stream.split_off(..4 + length as usize) else {
+
+        let Some(bytes) = stream.split_off(..LENGTH_BYTES + length as usize) else {
             return Ok(None);
         };
-        Ok(Some((Frame::decode(&bytes[4..])?, bytes)))
+        let frame = Frame::decode(&bytes[LENGTH_BYTES..])?;
+        Ok(Some((frame, bytes)))
     }
 
     /// Returns the stamp in the bytes that [`Frame::read`] returned for a `Ready` or a `Transfer`.
     pub fn stamp_ms(bytes: &[u8]) -> Option<u64> {
-        let mut rest = bytes.get(4..)?;
-        Frame::get(&mut rest).and_then(|_| u64::get(&mut rest)).ok()
+        let mut rest = bytes.get(LENGTH_BYTES..)?;
+        let _frame = Frame::get(&mut rest).ok()?;
+        u64::get(&mut rest).ok()
     }
 }
 
 /// Fuzz target: every frame that decodes must survive a round trip, and must not panic either end of a lane.
 #[doc(hidden)]
 pub fn fuzz(mut stream: &[u8]) {
-    let (mut source, mut target) = (crate::Source::recover(1, 1, 0..9), crate::Target::default());
+    let mut source = crate::Source::recover(1, 1, 0..9);
     source.attach(&mut Vec::new());
+    let mut target = crate::Target::default();
+
     while let Ok(Some((frame, _))) = Frame::read(&mut stream) {
         assert_eq!(Frame::decode(&frame.encode()).as_ref(), Ok(&frame));
+
         match frame {
             Frame::ToSource {
                 body: ToSource::Response(response),

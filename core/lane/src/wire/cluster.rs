@@ -15,7 +15,7 @@ wire_enum! {
         2 => Call(call: Envelope),
         /// The response to a `Call`.
         3 => Response(response: Envelope),
-        /// Asks for the definitions behind this position of the receiver's catalog, and for all later changes.
+        /// Asks for the definitions after this position of the receiver's catalog, and for all later changes.
         4 => Subscribe { after: u64 },
         /// The definitions up to a position. The next page follows the receiver's `Stored`.
         5 => Page { definitions: Vec<Definition>, through: u64, is_last: bool },
@@ -39,7 +39,7 @@ wire_enum! {
         1 => Open,
         /// The next bytes of its stream of frames.
         2 => Data(bytes: Bytes),
-        /// Ends it, with a stall code and an explanation.
+        /// Ends the session, with a stall code and an explanation.
         3 => Close { code: String, text: String },
     }
 }
@@ -51,7 +51,7 @@ wire_struct! {
         pub broker: BrokerId,
         /// Its current run.
         pub incarnation: u64,
-        /// Changes when the sender's connection to it is replaced.
+        /// The number of the sender's connection to this node. It changes when that connection is replaced.
         pub connection: u64,
     }
 }

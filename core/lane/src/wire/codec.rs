@@ -92,7 +92,9 @@ macro_rules! wire_enum {
     };
 }
 
-/// Encodes a type as another one.
+/// Encodes a type as another one. A row is `TYPE as ENCODED: |value| encode, decode;`.
+///
+/// In `encode`, `value` is a `&TYPE`. In `decode` it is an `ENCODED`, and `None` means that it is invalid.
 macro_rules! wire_as {
     ($($type:ty as $inner:ty: |$value:ident| $to:expr, $from:expr;)*) => {$(
         impl<'a> Wire<'a> for $type {
@@ -112,18 +114,27 @@ macro_rules! wire_as {
 }
 
 wire_as! {
-    u8 as [u8; 1]: |v| [*v], Some(v[0]);
-    u16 as [u8; 2]: |v| v.to_be_bytes(), Some(u16::from_be_bytes(v));
-    u32 as [u8; 4]: |v| v.to_be_bytes(), Some(u32::from_be_bytes(v));
-    u64 as [u8; 8]: |v| v.to_be_bytes(), Some(u64::from_be_bytes(v));
-    bool as u8: |v| u8::from(*v), (v < 2).then_some(v == 1);
-    &'a str as &[u8]: |v| v.as_bytes(), core::str::from_utf8(v).ok();
-    String as &str: |v| v.as_str(), Some(v.into());
-    Bytes as &[u8]: |v| &v[..], Some(Bytes::copy_from_slice(v));
-    BrokerId as [u8; 16]: |v| v.0, Some(BrokerId(v));
-    QueueId as u64: |v| v.0, Some(QueueId(v));
-    QueueName as &str: |v| v.as_str(), QueueName::new(v).ok();
-    Pattern as &str: |v| v.as_str(), Pattern::new(v).ok();
+    u8 as [u8; 1]: |value| [*value], Some(value[0]);
+    u16 as [u8; 2]: |value| value.to_be_bytes(), Some(u16::from_be_bytes(value));
+    u32 as [u8; 4]: |value| value.to_be_bytes(), Some(u32::from_be_bytes(value));
+    u64 as [u8; 8]: |value| value.to_be_bytes(), Some(u64::from_be_bytes(value));
+    bool as u8: |value| u8::from(*value), decode_bool(value);
+    &'a str as &[u8]: |value| value.as_bytes(), core::str::from_utf8(value).ok();
+    String as &str: |value| value.as_str(), Some(value.into());
+    Bytes as &[u8]: |value| &value[..], Some(Bytes::copy_from_slice(value));
+    BrokerId as [u8; 16]: |value| value.0, Some(BrokerId(value));
+    QueueId as u64: |value| value.0, Some(QueueId(value));
+    QueueName as &str: |value| value.as_str(), QueueName::new(value).ok();
+    Pattern as &str: |value| value.as_str(), Pattern::new(value).ok();
+}
+
+#[inline]
+fn decode_bool(byte: u8) -> Option<bool> {
+    match byte {
+        0 => Some(false),
+        1 => Some(true),
+        _ => None,
+    }
 }
 
 impl<const N: usize> Wire<'_> for [u8; N] {
@@ -157,25 +168,36 @@ impl<'a> Wire<'a> for &'a [u8] {
 impl<'a, T: Wire<'a>> Wire<'a> for Option<T> {
     fn put(&self, out: &mut Vec<u8>) {
         self.is_some().put(out);
-        self.iter().for_each(|value| value.put(out));
+        if let Some(value) = self {
+            value.put(out);
+        }
     }
 
     fn get(input: &mut &'a [u8]) -> Result<Self, Malformed> {
-        bool::get(input)?.then(|| T::get(input)).transpose()
+        let is_present = bool::get(input)?;
+        if is_present {
+            T::get(input).map(Some)
+        } else {
+            Ok(None)
+        }
     }
 }
 
 impl<'a, T: Wire<'a>> Wire<'a> for Vec<T> {
     fn put(&self, out: &mut Vec<u8>) {
         (self.len() as u32).put(out);
-        self.iter().for_each(|value| value.put(out));
+        for value in self {
+            value.put(out);
+        }
     }
 
     fn get(input: &mut &'a [u8]) -> Result<Self, Malformed> {
-        match u32::get(input)? {
-            count @ ..=MAX_ELEMENTS => (0..count).map(|_| T::get(input)).collect(),
-            _ => Err(Malformed("list")),
+        let count = u32::get(input)?;
+        if count > MAX_ELEMENTS {
+            return Err(Malformed("list"));
         }
+
+        (0..count).map(|_| T::get(input)).collect()
     }
 }
 

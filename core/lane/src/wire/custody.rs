@@ -10,29 +10,29 @@ wire_struct! {
     pub struct CustodyReport {
         /// The sender is the queue's home.
         pub is_home: bool,
-        /// Its settings or consumers need a home.
+        /// The sender's settings or consumers need a home.
         pub wants_home: bool,
-        /// Its settings name it as the home.
+        /// The sender's settings name it as the home.
         pub is_preferred: bool,
-        /// The priority of its exclusive consumer, in two's complement.
+        /// The priority of the sender's exclusive consumer, in two's complement.
         pub exclusive: Option<u32>,
-        /// Its messages may have passed the home before, so their duplicate ids prove nothing.
+        /// The sender's messages may have passed the home before, so their duplicate ids prove nothing.
         pub may_repeat: bool,
-        /// It has a record of a loan to the receiver.
+        /// The sender has a record of a loan to the receiver.
         pub lends: bool,
         /// Only an exclusive consumer may get the lent messages.
         pub is_exclusive: bool,
-        /// It wants back the lent messages that no consumer holds.
+        /// The sender wants back the lent messages that no consumer holds.
         pub recalls: bool,
-        /// It knows of consumers other than the receiver's.
+        /// The sender knows of consumers other than the receiver's.
         pub has_takers: bool,
-        /// It is passing the queue on to the receiver, which is to keep the lent messages.
+        /// The sender is passing the queue on to the receiver, which is to keep the lent messages.
         pub hands_over: bool,
-        /// It has messages that the receiver has lent it.
+        /// The sender has messages that the receiver has lent it.
         pub holds: bool,
-        /// It is sending those back, and delivers none of them meanwhile.
+        /// The sender is sending the lent messages back, and delivers none of them meanwhile.
         pub returns: bool,
-        /// It has seen `hands_over`, and will send nothing back.
+        /// The sender has seen `hands_over`, and will send nothing back.
         pub takes_over: bool,
     }
 }

@@ -25,7 +25,7 @@ wire_enum! {
         1 => Response(response: Response),
         /// Flow control for messages.
         2 => Credit(credit: Credit),
-        /// Flow control for a large message: so many of its bytes are written.
+        /// Flow control for a large message: the target has written `bytes` of it.
         3 => Written { epoch: u64, number: u64, bytes: u64 },
         /// Asks the source to close the lane, whose latest epoch is `epoch`.
         4 => Release { epoch: u64, reason: LaneRefusal },
@@ -33,10 +33,10 @@ wire_enum! {
 }
 
 wire_enum! {
-    /// What a [`crate::Source`] says.
+    /// A step of the protocol that a [`crate::Source`] sends.
     #[derive(Copy, Hash, PartialOrd, Ord)]
     pub enum Request {
-        /// Begins `epoch`. The latest epoch with messages was `used`, and it has `issued` so many numbers.
+        /// Begins `epoch`. The latest epoch with messages was `used`, and `issued` is the count of its numbers.
         1 => Propose { epoch: u64, used: u64, issued: u64 },
         /// The numbers `from..to` are reclaimed, and the floor may pass them.
         2 => Void { epoch: u64, from: u64, to: u64 },
@@ -46,7 +46,7 @@ wire_enum! {
 }
 
 wire_enum! {
-    /// What a [`crate::Target`] says.
+    /// A step of the protocol that a [`crate::Target`] sends.
     #[derive(Copy, Hash, PartialOrd, Ord)]
     pub enum Response {
         /// Accepts `epoch`. `floor` is the final one of the epoch that the proposal named as used.

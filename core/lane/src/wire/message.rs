@@ -6,6 +6,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use packhorse_model::{ContentFormat, DeadLetter, Head, HeadFlags, Overlay, Reason};
 
+/// The flags that may come from a peer. Any other is cleared.
 const KNOWN_FLAGS: u8 = HeadFlags::PERSISTENT.0
     | HeadFlags::DURABLE_SAID.0
     | HeadFlags::PRIORITY_SAID.0
@@ -61,9 +62,11 @@ impl Wire<'_> for Head {
     }
 
     fn get(input: &mut &[u8]) -> Result<Head, Malformed> {
-        let (arrived_ms, ttl_ms, message_format) =
-            (Wire::get(input)?, Wire::get(input)?, Wire::get(input)?);
+        let arrived_ms = Wire::get(input)?;
+        let ttl_ms = Wire::get(input)?;
+        let message_format = Wire::get(input)?;
         let [priority, flags, format]: [u8; 3] = Wire::get(input)?;
+
         let format = ContentFormat::from_code(format).ok_or(Malformed("content format"))?;
         let flags = HeadFlags(flags & KNOWN_FLAGS);
         Ok(Head {
@@ -102,11 +105,13 @@ impl Wire<'_> for DeadLetter {
 
     fn get(input: &mut &[u8]) -> Result<DeadLetter, Malformed> {
         let code = u8::get(input)?;
+        let reason = REASONS
+            .into_iter()
+            .find(|reason| *reason as u8 == code)
+            .ok_or(Malformed("dead-letter reason"))?;
+
         Ok(DeadLetter {
-            reason: REASONS
-                .into_iter()
-                .find(|reason| *reason as u8 == code)
-                .ok_or(Malformed("dead-letter reason"))?,
+            reason,
             detail: Wire::get(input)?,
             address: Wire::get(input)?,
             sequence: Wire::get(input)?,

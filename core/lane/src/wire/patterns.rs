@@ -7,7 +7,7 @@ use packhorse_model::Pattern;
 /// A set of queue patterns, encoded as a list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Patterns {
-    /// Sorted.
+    /// The patterns without wildcards, sorted for binary search.
     names: Vec<Pattern>,
     wildcards: Vec<Pattern>,
 }
@@ -51,8 +51,9 @@ impl Wire<'_> for Patterns {
 
     fn get(input: &mut &[u8]) -> Result<Patterns, Malformed> {
         let patterns = Patterns::from_iter(Vec::<Pattern>::get(input)?);
-        (patterns.wildcards.len() <= Patterns::MAX_WILDCARDS)
-            .then_some(patterns)
-            .ok_or(Malformed("pattern list"))
+        if patterns.wildcards.len() > Patterns::MAX_WILDCARDS {
+            return Err(Malformed("pattern list"));
+        }
+        Ok(patterns)
     }
 }

@@ -26,7 +26,7 @@ wire_enum! {
         /// Between nodes of a cluster, from version 5 on.
         7 => Cluster(frame: Box<ClusterFrame>),
         /// From a broker that joins a cluster, before its `Welcome` and from version 6 on: asks for the definitions
-        /// behind this position of the receiver's catalog, which the sender does not merge.
+        /// after this position of the receiver's catalog, which the sender does not merge.
         8 => Compare { after: u64 },
         /// Answers `Compare` with the definitions up to a position.
         9 => Definitions { definitions: Vec<Definition>, through: u64, is_last: bool },
@@ -50,7 +50,7 @@ wire_struct! {
         pub serial: u64,
         /// In a cluster, its host and port. An empty host means the one that it connects from.
         pub address: Option<(String, u16)>,
-        /// From the side that dials a bridge.
+        /// What the session carries. Only the side that dials a bridge states it.
         pub terms: Option<Terms>,
     }
 }
@@ -82,12 +82,17 @@ wire_struct! {
 impl Terms {
     /// Returns whether the named queue is carried. In a cluster, `#` includes all virtual hosts.
     pub fn covers(&self, queue: &QueueName) -> bool {
-        (self.include.matches(queue.as_str())
-            || self.bridge.is_none()
-                && !packhorse_model::split_host(queue.as_str()).0.is_empty()
-                && self.include.matches(""))
-            && !self.exclude.matches(queue.as_str())
-            && (self.bridge.is_none() || !packhorse_model::is_system_queue(queue.as_str()))
+        let name = queue.as_str();
+        let is_cluster = self.bridge.is_none();
+
+        // A pattern matches only within its own virtual host. `#` is recognized by matching the empty name.
+        let is_included = self.include.matches(name)
+            || (is_cluster && has_host_prefix(name) && self.include.matches(""));
+        if !is_included || self.exclude.matches(name) {
+            return false;
+        }
+
+        is_cluster || !packhorse_model::is_system_queue(name)
     }
 
     /// Returns the same terms, seen from the other side.
@@ -99,6 +104,12 @@ impl Terms {
             ..self
         }
     }
+}
+
+/// Returns whether a queue belongs to a virtual host other than the default one.
+fn has_host_prefix(queue: &str) -> bool {
+    let (prefix, _) = packhorse_model::split_host(queue);
+    !prefix.is_empty()
 }
 
 wire_struct! {
@@ -133,13 +144,13 @@ wire_struct! {
     /// The supply and demand of a queue.
     #[derive(Default)]
     pub struct QueueState {
-        /// Messages that it would send, or has sent without a confirm. Apart from zero, this is an estimate.
+        /// Messages that the queue would send, or has sent without a confirm. Apart from zero, this is an estimate.
         pub supply: u64,
-        /// Its node is being emptied, and the peer should take the messages even without demand.
+        /// The queue's node is being emptied, and the peer should take the messages even without demand.
         pub evacuates: bool,
-        /// It sends nothing because the bridge's user lacks a permission.
+        /// The queue sends nothing because the bridge's user lacks a permission.
         pub withholds: bool,
-        /// Why it takes no messages.
+        /// Why the queue takes no messages.
         pub refusal: Option<LaneRefusal>,
         /// The brokers from the nearest consumer's to the sender. Empty if there is no consumer.
         pub demand: Vec<Tag>,

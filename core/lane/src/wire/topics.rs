@@ -39,11 +39,11 @@ wire_enum! {
     /// How much a node knows about the subscriptions of its cluster.
     #[derive(Copy, Default)]
     pub enum Standing {
-        /// It waits for other nodes.
+        /// The node waits for other nodes.
         1 => Searching,
-        /// All its seeds have answered, but none of them has joined.
+        /// All of the node's seeds have answered, but none of them has joined.
         2 => SeedsAnswered,
-        /// It knows the subscriptions, and routes topic messages.
+        /// The node knows the subscriptions, and routes topic messages.
         #[default]
         3 => Joined,
     }
@@ -54,7 +54,7 @@ wire_struct! {
     pub struct NamedSubscription {
         /// The hash of its name and client id.
         pub key: u64,
-        /// The hash of those, its topic and its filters.
+        /// The hash of its name, its client id, its topic and its filters.
         pub definition: u64,
         /// The name of its topic, or a pattern.
         pub topic: QueueName,
@@ -96,7 +96,7 @@ wire_struct! {
         pub path: Vec<u64>,
         /// The number of bridges on the way.
         pub hops: u8,
-        /// Their lowest hop limit.
+        /// The lowest hop limit of those bridges.
         pub max_hops: u8,
     }
 }

@@ -13,7 +13,8 @@ fn a_restored_end_is_refused_and_changes_nothing() {
         (7, 6, 1, Conflict::TargetOlder),
     ] {
         let before = Target::recover(5, vec![(5, 10)]);
-        let (mut target, mut out) = (before.clone(), Vec::new());
+        let mut target = before.clone();
+        let mut out = Vec::new();
         target.handle(
             Request::Propose {
                 epoch,
@@ -42,13 +43,12 @@ fn copies_of_a_lineage_do_not_descend_from_each_other() {
 fn a_route_stays_bounded_and_remembers_home() {
     let broker = |n| BrokerId([n; 16]);
     let mut route = Route::new(broker(0), QueueId(7));
-    (1..=255)
-        .chain([0, 255])
-        .for_each(|n| route.extend(broker(n), 3));
-    assert_eq!(
-        (route.encode().len(), route.transfers()),
-        (Route::MAX_BYTES, u8::MAX)
-    );
+    for n in (1..=255).chain([0, 255]) {
+        route.extend(broker(n), 3);
+    }
+
+    assert_eq!(route.encode().len(), Route::MAX_BYTES);
+    assert_eq!(route.transfers(), u8::MAX);
     assert_eq!(
         [0, 1, 255].map(|n| route.hops_to(broker(n))),
         [Some(0), None, Some(3)]

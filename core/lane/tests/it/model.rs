@@ -14,6 +14,7 @@ const MESSAGES: usize = 2;
 const EXACTLY_ONCE: &str = "no message is lost or doubled";
 const NOT_STUCK: &str = "the source can resolve every moving message";
 
+/// A rule of the protocol, which the model can drop to show that it is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rule {
     LeaveDurableBeforeSending,
@@ -41,10 +42,12 @@ enum Frame {
     Response(Response),
 }
 
+/// The state of one message at the source.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 enum Entry {
     #[default]
     Available,
+    /// Sent under this epoch and number, and not resolved yet.
     Moving(u64, u64),
     /// Available again, and last sent under this epoch and number.
     Home(u64, u64),
@@ -67,6 +70,7 @@ struct TargetLog {
     floors: Vec<(u64, u64)>,
 }
 
+/// One broker: its end of the lane, and its log both as written and as flushed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Side<End, Log> {
     end: End,
@@ -77,8 +81,10 @@ struct Side<End, Log> {
 }
 
 impl<End, Log: Clone + PartialEq> Side<End, Log> {
+    /// Sends a frame, or holds it until the log is durable. With `early`, it does not wait.
     fn send(&mut self, frame: Frame, early: bool, network: &mut BTreeSet<Frame>) {
-        if early || self.written == self.durable && self.held.is_empty() {
+        let is_flushed = self.written == self.durable && self.held.is_empty();
+        if early || is_flushed {
             network.insert(frame);
         } else {
             self.held.push(frame);
@@ -91,8 +97,9 @@ impl<End, Log: Clone + PartialEq> Side<End, Log> {
     }
 
     fn crash(&mut self, recover: impl FnOnce(&Log) -> End) {
-        (self.end, self.written, self.held) =
-            (recover(&self.durable), self.durable.clone(), Vec::new());
+        self.end = recover(&self.durable);
+        self.written = self.durable.clone();
+        self.held = Vec::new();
     }
 }
 
@@ -129,6 +136,7 @@ enum Fault {
     ReturnHome(usize),
 }
 
+/// The model: the rule that it drops, if any, and its bounds.
 #[derive(Clone, Copy)]
 struct Lane {
     dropped: Option<Rule>,
@@ -145,6 +153,7 @@ impl Lane {
     fn at_source(&self, state: &mut State, act: impl FnOnce(&mut Source, &mut Vec<SourceAction>)) {
         let mut actions = Vec::new();
         act(&mut state.source.end, &mut actions);
+
         for action in actions {
             match action {
                 Action::Write(record) => self.write_source(&mut state.source.written, record),
@@ -164,15 +173,19 @@ impl Lane {
 
     fn write_source(&self, log: &mut SourceLog, record: SourceRecord) {
         let (epoch, numbers, result) = match record {
-            SourceRecord::Epoch(epoch) => return log.epoch = epoch,
+            SourceRecord::Epoch(epoch) => {
+                log.epoch = epoch;
+                return;
+            }
             SourceRecord::Left(epoch, numbers) => (epoch, numbers, Entry::Gone),
             SourceRecord::Reclaim(epoch, numbers) => (epoch, numbers, Entry::Available),
         };
+
         for entry in &mut log.entries {
             let is_named = match *entry {
                 Entry::Home(..) if !self.drops(Rule::LeftByNumber) => false,
-                Entry::Moving(of, number) | Entry::Home(of, number) => {
-                    of == epoch && numbers.contains(&number)
+                Entry::Moving(sent_in, number) | Entry::Home(sent_in, number) => {
+                    sent_in == epoch && numbers.contains(&number)
                 }
                 Entry::Available | Entry::Gone => false,
             };
@@ -183,9 +196,11 @@ impl Lane {
     }
 
     fn at_target(&self, state: &mut State, act: impl FnOnce(&mut Target, &mut Vec<TargetAction>)) {
-        let (side, mut actions) = (&mut state.target, Vec::new());
+        let side = &mut state.target;
+        let mut actions = Vec::new();
         act(&mut side.end, &mut actions);
         side.end.confirm(&mut actions);
+
         for action in actions {
             match action {
                 Action::Write(TargetRecord::Fence(epoch)) => {
@@ -197,14 +212,8 @@ impl Lane {
                 }
                 Action::Send(Response::Answer { epoch, mut floor }) => {
                     if self.drops(Rule::AnswerCountsEveryArrive) {
-                        floor = floor.min(
-                            side.durable
-                                .floors
-                                .iter()
-                                .map(|(_, floor)| *floor)
-                                .max()
-                                .unwrap_or(0),
-                        );
+                        let durable_floors = side.durable.floors.iter().map(|(_, floor)| *floor);
+                        floor = floor.min(durable_floors.max().unwrap_or(0));
                     }
                     let early = self.drops(Rule::FenceDurableBeforeAnswering);
                     side.send(
@@ -224,9 +233,12 @@ impl Lane {
     /// Gives a message the next number, and returns its epoch and number.
     fn leave(state: &mut State, message: usize) -> (u64, u64) {
         let Side { end, written, .. } = &mut state.source;
-        let (epoch, number) = (end.epoch(), end.leave(1).start);
-        (written.entries[message], written.used, written.issued) =
-            (Entry::Moving(epoch, number), epoch, number + 1);
+        let epoch = end.epoch();
+        let number = end.leave(1).start;
+
+        written.entries[message] = Entry::Moving(epoch, number);
+        written.used = epoch;
+        written.issued = number + 1;
         (epoch, number)
     }
 
@@ -268,18 +280,12 @@ impl Lane {
         let epoch = state.target.end.epoch();
         match fault {
             Fault::CrashSource => state.source.crash(|log| {
-                let moving = log.entries.iter().filter_map(|e| {
-                    if let Entry::Moving(_, n) = e {
-                        Some(*n)
-                    } else {
-                        None
-                    }
+                let moving = log.entries.iter().filter_map(|entry| match entry {
+                    Entry::Moving(_, number) => Some(*number),
+                    _ => None,
                 });
-                Source::recover(
-                    log.epoch,
-                    log.used,
-                    moving.min().unwrap_or(log.issued)..log.issued,
-                )
+                let first_moving = moving.min().unwrap_or(log.issued);
+                Source::recover(log.epoch, log.used, first_moving..log.issued)
             }),
             Fault::CrashTarget => state
                 .target
@@ -321,10 +327,9 @@ impl Lane {
                 state.target.written.copies[message] -= 1;
                 state.target.durable.copies[message] -= 1;
                 let entry = &mut state.source.written.entries[message];
-                *entry = if let Entry::Moving(epoch, n) = *entry {
-                    Entry::Home(epoch, n)
-                } else {
-                    Entry::Available
+                *entry = match *entry {
+                    Entry::Moving(epoch, number) => Entry::Home(epoch, number),
+                    _ => Entry::Available,
                 };
                 state.source.flush(&mut state.network);
             }
@@ -348,39 +353,50 @@ impl Model for Lane {
             ..
         } = state;
         let is_active = source.end.phase() == Phase::Active;
-        let is_available = |m: &usize| {
+        let is_available = |message: &usize| {
             matches!(
-                source.written.entries[*m],
+                source.written.entries[*message],
                 Entry::Available | Entry::Home(..)
             )
         };
-        let next = (0..self.messages).find(is_available).filter(|_| is_active);
+        let next_to_leave = if is_active {
+            (0..self.messages).find(is_available)
+        } else {
+            None
+        };
+
         steps.extend([Step::FlushSource, Step::FlushTarget]);
-        steps.extend((source.end.epoch() < self.epochs).then_some(Step::Attach));
-        steps.extend(
-            (source.written.used > 0 && source.end.moving().is_empty()).then_some(Step::Close),
-        );
-        steps.extend(next.map(Step::Leave));
-        steps.extend(network.iter().copied().map(Step::Deliver));
-        if state.faults < self.faults {
-            let is_expected = |f: &Frame| matches!(*f, Frame::Transfer { epoch, number, .. } if target.end.expects(epoch, number));
-            let mut faults = vec![Fault::CrashSource, Fault::CrashTarget, Fault::DeleteQueue];
-            faults.extend(is_active.then_some(Fault::RepeatProposal));
-            faults.extend(next.map(Fault::Withdraw));
-            faults.extend(
-                network
-                    .iter()
-                    .copied()
-                    .filter(is_expected)
-                    .map(Fault::Refuse),
-            );
-            faults.extend(
-                (0..self.messages)
-                    .filter(|m| target.durable.copies[*m] > 0)
-                    .map(Fault::ReturnHome),
-            );
-            steps.extend(faults.into_iter().map(Step::Fault));
+        if source.end.epoch() < self.epochs {
+            steps.push(Step::Attach);
         }
+        if source.written.used > 0 && source.end.moving().is_empty() {
+            steps.push(Step::Close);
+        }
+        steps.extend(next_to_leave.map(Step::Leave));
+        steps.extend(network.iter().copied().map(Step::Deliver));
+
+        if state.faults >= self.faults {
+            return;
+        }
+
+        let mut faults = vec![Fault::CrashSource, Fault::CrashTarget, Fault::DeleteQueue];
+        if is_active {
+            faults.push(Fault::RepeatProposal);
+        }
+        faults.extend(next_to_leave.map(Fault::Withdraw));
+        for &frame in network {
+            if let Frame::Transfer { epoch, number, .. } = frame
+                && target.end.expects(epoch, number)
+            {
+                faults.push(Fault::Refuse(frame));
+            }
+        }
+        for message in 0..self.messages {
+            if target.durable.copies[message] > 0 {
+                faults.push(Fault::ReturnHome(message));
+            }
+        }
+        steps.extend(faults.into_iter().map(Step::Fault));
     }
 
     fn next_state(&self, before: &State, step: Step) -> Option<State> {
@@ -406,10 +422,12 @@ impl Model for Lane {
             Step::Deliver(frame) => self.deliver(&mut state, frame),
             Step::Fault(fault) => self.inject(&mut state, fault),
         }
+
         // A frame without effect is the same as one that stays in the network forever.
         if state == *before {
             return None;
         }
+
         if let Step::Deliver(frame) = step {
             state.network.remove(&frame);
         }
@@ -423,14 +441,19 @@ impl Model for Lane {
     fn properties(&self) -> Vec<Property<Lane>> {
         vec![
             Property::always(EXACTLY_ONCE, |_, State { source, target, .. }: &State| {
-                (0..MESSAGES).all(|m| match source.written.entries[m] {
-                    Entry::Available | Entry::Home(..) => target.written.copies[m] == 0,
-                    Entry::Moving(..) => target.written.copies[m] <= 1,
-                    Entry::Gone => (target.written.copies[m], target.durable.copies[m]) == (1, 1),
+                (0..MESSAGES).all(|message| match source.written.entries[message] {
+                    Entry::Available | Entry::Home(..) => target.written.copies[message] == 0,
+                    Entry::Moving(..) => target.written.copies[message] <= 1,
+                    Entry::Gone => {
+                        (
+                            target.written.copies[message],
+                            target.durable.copies[message],
+                        ) == (1, 1)
+                    }
                 })
             }),
             Property::always(NOT_STUCK, |_, State { source, .. }: &State| {
-                let is_forgotten = |entry| matches!(entry, Entry::Moving(_, n) if !source.end.moving().contains(&n));
+                let is_forgotten = |entry| matches!(entry, Entry::Moving(_, number) if !source.end.moving().contains(&number));
                 !matches!(source.end.phase(), Phase::Conflict(_))
                     && !source.written.entries.into_iter().any(is_forgotten)
             }),
@@ -450,15 +473,13 @@ impl Model for Lane {
 #[test]
 fn every_interleaving_moves_each_message_exactly_once() {
     for (messages, epochs, faults) in [(2, 2, 2), (1, 3, 1)] {
-        let checker = Lane {
+        let lane = Lane {
             dropped: None,
             messages,
             epochs,
             faults,
-        }
-        .checker()
-        .spawn_dfs()
-        .join();
+        };
+        let checker = lane.checker().spawn_dfs().join();
         checker.assert_properties();
         println!(
             "{messages} messages, {epochs} epochs, {faults} faults: {} states",
@@ -483,14 +504,14 @@ fn dropping_any_one_rule_breaks_the_lane() {
         (Rule::FloorOutlivesQueue, 1, 2, 1, EXACTLY_ONCE),
         (Rule::LeftByNumber, 1, 1, 1, EXACTLY_ONCE),
     ] {
-        let checker = Lane {
+        let lane = Lane {
             dropped: Some(rule),
             messages,
             epochs,
             faults,
-        }
-        .checker();
-        let checker = checker
+        };
+        let checker = lane
+            .checker()
             .finish_when(HasDiscoveries::AnyOf([broken].into()))
             .spawn_bfs()
             .join();

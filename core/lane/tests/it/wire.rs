@@ -42,13 +42,8 @@ fn hello() -> Hello {
 }
 
 fn transfer(route: &[u8]) -> Transfer<'_> {
-    let (flags, format, reason) = (
-        HeadFlags::PERSISTENT,
-        ContentFormat::Amqp10,
-        Reason::Rejected,
-    );
     let letter = DeadLetter {
-        reason,
+        reason: Reason::Rejected,
         detail: "no".into(),
         address: name(),
         sequence: 1,
@@ -63,8 +58,8 @@ fn transfer(route: &[u8]) -> Transfer<'_> {
             ttl_ms: 2,
             message_format: 0,
             priority: 4,
-            flags,
-            format,
+            flags: HeadFlags::PERSISTENT,
+            format: ContentFormat::Amqp10,
         },
         deliveries: 3,
         attempts: 1,
@@ -81,7 +76,9 @@ fn transfer(route: &[u8]) -> Transfer<'_> {
 }
 
 fn frames(route: &[u8]) -> Vec<Frame<'_>> {
-    let (source, target, epoch) = (QueueId(1), QueueId(2), 2);
+    let source = QueueId(1);
+    let target = QueueId(2);
+    let epoch = 2;
     let to_target = |body| Frame::ToTarget {
         source,
         target,
@@ -92,11 +89,10 @@ fn frames(route: &[u8]) -> Vec<Frame<'_>> {
         target,
         body,
     };
-    let (demand, selectors) = (vec![BROKER.into()], vec![("x = 1".into(), 5)]);
     let state = QueueState {
         supply: 3,
-        demand,
-        selectors,
+        demand: vec![BROKER.into()],
+        selectors: vec![("x = 1".into(), 5)],
         ..QueueState::default()
     };
     vec![
@@ -161,11 +157,14 @@ fn frames(route: &[u8]) -> Vec<Frame<'_>> {
 #[test]
 fn version_1_is_written_and_read_unchanged() {
     let route = Route::new(BROKER, QueueId(1)).encode();
-    let (mut written, mut stream) = (Vec::new(), VERSION_1);
-    frames(&route)
-        .iter()
-        .for_each(|frame| frame.write(&mut written));
+
+    let mut written = Vec::new();
+    for frame in frames(&route) {
+        frame.write(&mut written);
+    }
     assert_eq!(written, VERSION_1);
+
+    let mut stream = VERSION_1;
     let read: Vec<_> = std::iter::from_fn(|| Frame::read(&mut stream).unwrap())
         .map(|(frame, _)| frame)
         .collect();
@@ -198,12 +197,15 @@ fn version_4_is_written_and_read_unchanged() {
         Frame::Topic(TopicFrame::Sync { relay: true }),
         Frame::Topic(TopicFrame::Synced { relay: false }),
     ];
-    let (mut written, mut stream) = (Vec::new(), VERSION_4);
+
+    let mut written = Vec::new();
     frames[0].write_stamped(Some(1234), &mut written);
-    frames[1..]
-        .iter()
-        .for_each(|frame| frame.write(&mut written));
+    for frame in &frames[1..] {
+        frame.write(&mut written);
+    }
     assert_eq!(written, VERSION_4);
+
+    let mut stream = VERSION_4;
     let (read, bytes): (Vec<_>, Vec<_>) =
         std::iter::from_fn(|| Frame::read(&mut stream).unwrap()).unzip();
     assert_eq!(read, frames);
@@ -213,7 +215,9 @@ fn version_4_is_written_and_read_unchanged() {
 #[test]
 fn calls_and_catalog_records_keep_the_encoding_of_version_5() {
     use packhorse_lane::wire::{ClusterFrame, Definition, Envelope, Neighbor};
-    let (from, to) = (BrokerId([1; 16]), BrokerId([2; 16]));
+
+    let from = BrokerId([1; 16]);
+    let to = BrokerId([2; 16]);
     let envelope = Envelope {
         from,
         to,
@@ -247,7 +251,9 @@ fn calls_and_catalog_records_keep_the_encoding_of_version_5() {
         ClusterFrame::Relay,
         ClusterFrame::Relayed,
     ];
-    let (mut written, mut stream) = (Vec::new(), VERSION_5);
+
+    let mut written = Vec::new();
+    let mut stream = VERSION_5;
     for frame in frames.map(|frame| Frame::Control(Control::Cluster(Box::new(frame)))) {
         frame.write(&mut written);
         assert_eq!(Frame::read(&mut stream).unwrap().unwrap().0, frame);
@@ -284,11 +290,14 @@ fn circuits_and_duplicate_ids_keep_the_encoding_of_version_5() {
     let frames = frames
         .into_iter()
         .map(|frame| Frame::Control(Control::Cluster(Box::new(frame))));
-    let (mut written, mut stream) = (Vec::new(), fixture);
-    for frame in frames.chain([Frame::DuplicateIds {
+    let duplicate_ids = Frame::DuplicateIds {
         target: QueueId(4),
         ids: vec![([5; 16], 6)],
-    }]) {
+    };
+
+    let mut written = Vec::new();
+    let mut stream = fixture;
+    for frame in frames.chain([duplicate_ids]) {
         frame.write(&mut written);
         assert_eq!(Frame::read(&mut stream).unwrap().unwrap().0, frame);
     }
