@@ -1,10 +1,11 @@
 //! A snapshot of the users that decides what a principal may do.
 
+use crate::user::is_in_default_host;
 use crate::{
     Error, ErrorKind, PasswordHash, Policy, Principal, Provider, Right, Rights, Role, User, Users,
     shell_word,
 };
-use packhorse_model::{host_of, split_host};
+use packhorse_model::{Pattern, host_of, split_host};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -22,7 +23,7 @@ pub enum Resource {
 /// One user's count of each [`Resource`]. All shards and snapshots share it, which makes the limits exact.
 type Usage = Arc<[AtomicU32; 2]>;
 
-/// Counts against a user's limit until it is dropped.
+/// One resource of a user. It counts against the user's limit until it is dropped.
 #[derive(Debug)]
 pub struct Permit(Option<(Usage, Resource)>);
 
@@ -39,6 +40,7 @@ impl Drop for Permit {
 pub struct Access {
     users: Option<Users>,
     policy: Policy,
+    /// The resources in use, by user name.
     usage: BTreeMap<String, Usage>,
     /// Some login can only be checked with the password itself.
     pub(crate) needs_passwords: bool,
@@ -49,23 +51,22 @@ impl Access {
     #[must_use]
     pub fn updated(&self, users: Option<Users>, policy: Policy) -> Access {
         let users = users.or_else(|| self.users.clone());
-        let names = users.iter().flat_map(Users::iter).map(|(name, _)| name);
-        let usage = names
-            .map(|name| {
-                (
-                    name.into(),
-                    self.usage.get(name).cloned().unwrap_or_default(),
-                )
+        let all_users = || users.iter().flat_map(Users::iter);
+
+        // A user keeps its counters, so that the permits of earlier snapshots still count.
+        let usage = all_users()
+            .map(|(name, _)| {
+                let counters = self.usage.get(name).cloned().unwrap_or_default();
+                (name.into(), counters)
             })
             .collect();
-        let hashes = || {
-            users
-                .iter()
-                .flat_map(Users::iter)
-                .flat_map(|(_, user)| &user.password)
-        };
+
+        let is_imported = |hash: &PasswordHash| hash.argon2id.starts_with(PasswordHash::IMPORTED);
         let needs_passwords = !policy.providers.is_empty()
-            || hashes().any(|hash| hash.argon2id.starts_with(PasswordHash::IMPORTED));
+            || all_users()
+                .flat_map(|(_, user)| &user.password)
+                .any(is_imported);
+
         Access {
             users,
             policy,
@@ -107,7 +108,7 @@ impl Access {
         self.is_open() || self.policy.loopback_guests
     }
 
-    /// As [`Access::account`], and also for a user of an identity provider.
+    /// Like [`Access::account`], but returns the grants of its groups for a user of an identity provider.
     pub fn effective_account<'a>(
         &'a self,
         principal: &'a Principal,
@@ -143,22 +144,22 @@ impl Access {
         if self.is_open() || *principal == Principal::System {
             return Some(Role::Admin);
         }
-        Some(
-            self.effective_account(principal)
-                .ok()?
-                .map_or(Role::User, |user| user.role),
-        )
+
+        let account = self.effective_account(principal).ok()?;
+        Some(account.map_or(Role::User, |user| user.role))
     }
 
     /// Returns the principal's rights on an address. Beside configured users, a guest has the default permissions.
     pub fn rights(&self, principal: &Principal, address: &str) -> Rights {
         match (self.effective_account(principal), self.role(principal)) {
             (Ok(Some(user)), _) => user.rights(address),
-            (Ok(None), Some(role)) => User {
-                role,
-                ..User::default()
+            (Ok(None), Some(role)) => {
+                let without_account = User {
+                    role,
+                    ..User::default()
+                };
+                without_account.rights(address)
             }
-            .rights(address),
             _ => Rights::default(),
         }
     }
@@ -173,7 +174,9 @@ impl Access {
         if self.rights(principal, address).contains(right) {
             return Ok(());
         }
-        let (name, right) = (principal.name(), right.name());
+
+        let name = principal.name();
+        let right = right.name();
         let grant = format!(
             "an administrator can run: packhorse permission grant {}",
             shell_word(name)
@@ -185,11 +188,12 @@ impl Access {
                 "an administrator can add it to a [[group]]".into()
             }
             // A narrower grant would take the default permissions away.
-            Some(user) if user.has_default_permissions() && split_host(address).0.is_empty() => {
+            Some(user) if user.has_default_permissions() && is_in_default_host(address) => {
                 format!("{grant} '#' {},{right}", user.rights(address))
             }
             Some(_) => format!("{grant} {} {right}", shell_word(address)),
         };
+
         Err(ErrorKind::Denied.error(format!(
             "user {name:?} lacks the {right} permission on {address:?}; {advice}"
         )))
@@ -205,7 +209,9 @@ impl Access {
         self.authorize_send(principal, name, || true)
     }
 
-    /// Checks the right to send. A permission on `amq.default` does not suffice if the destination `is_no_queue`.
+    /// Checks the right to send. A permission on `amq.default` suffices only for a queue.
+    ///
+    /// `is_no_queue` is called only if that permission is all that the principal has.
     pub fn authorize_send(
         &self,
         principal: &Principal,
@@ -236,20 +242,23 @@ impl Access {
 
     /// Checks that the principal has any right in the virtual host with this prefix.
     pub fn authorize_host(&self, principal: &Principal, prefix: &str) -> Result<(), Error> {
-        let mut granted = self
-            .effective_account(principal)?
+        let account = self.effective_account(principal)?;
+        let mut permissions = account
             .into_iter()
             .flat_map(|user| user.permissions.iter().flatten());
+        let is_in_host = |pattern: &Pattern| {
+            let (pattern_prefix, _) = split_host(pattern.as_str());
+            pattern_prefix == prefix
+        };
         if !self.rights(principal, prefix).is_empty()
-            || granted.any(|(it, _)| split_host(it.as_str()).0 == prefix)
+            || permissions.any(|(pattern, _)| is_in_host(pattern))
         {
             return Ok(());
         }
-        let (name, host, pattern) = (
-            principal.name(),
-            host_of(prefix),
-            shell_word(&format!("{prefix}#")),
-        );
+
+        let name = principal.name();
+        let host = host_of(prefix);
+        let pattern = shell_word(&format!("{prefix}#"));
         let grant = format!(
             "packhorse permission grant {} {pattern} all",
             shell_word(name)
@@ -261,53 +270,63 @@ impl Access {
 
     /// Checks the sender that a message names: a user may name only itself, and a guest may name no user.
     pub fn check_user_id(&self, principal: &Principal, user_id: &[u8]) -> Result<(), Error> {
-        let has_prefix = |name: &str| {
-            let provider = name
-                .split_once(':')
-                .and_then(|(prefix, _)| Provider::by_name(prefix));
-            provider.is_some_and(|provider| self.policy.providers.contains(&provider))
+        // An external user may leave out its provider's prefix, unless the rest names somebody else.
+        if let Principal::External(user) = principal
+            && user_id == user.name_at_provider().as_bytes()
+            && !self.is_reserved_name(user_id)
+        {
+            return Ok(());
+        }
+
+        let rule = if let Some(name) = principal.user()
+            && !user_id.is_empty()
+            && user_id != name.as_bytes()
+        {
+            format!("must be absent or the authenticated user {name:?}")
+        } else if matches!(principal, Principal::Guest(_)) && self.is_reserved_name(user_id) {
+            "must not name a user without that user's login".into()
+        } else {
+            return Ok(());
         };
-        let is_reserved = || {
-            str::from_utf8(user_id).is_ok_and(|name| self.user(name).is_some() || has_prefix(name))
-        };
-        let rule = match principal {
-            Principal::External(user)
-                if user_id == user.name_at_provider().as_bytes() && !is_reserved() =>
-            {
-                return Ok(());
-            }
-            _ if let Some(name) = principal.user()
-                && !user_id.is_empty()
-                && user_id != name.as_bytes() =>
-            {
-                format!("must be absent or the authenticated user {name:?}")
-            }
-            Principal::Guest(_) if is_reserved() => {
-                "must not name a user without that user's login".into()
-            }
-            _ => return Ok(()),
-        };
+
         let shown = String::from_utf8_lossy(&user_id[..user_id.len().min(64)]);
         Err(ErrorKind::Denied.error(format!("the user-id of a message {rule}, got {shown:?}")))
     }
 
+    /// Returns whether `user_id` names an account, or has the prefix of a configured identity provider.
+    fn is_reserved_name(&self, user_id: &[u8]) -> bool {
+        let Ok(name) = str::from_utf8(user_id) else {
+            return false;
+        };
+        if self.user(name).is_some() {
+            return true;
+        }
+
+        let provider = name
+            .split_once(':')
+            .and_then(|(prefix, _)| Provider::by_name(prefix));
+        provider.is_some_and(|provider| self.policy.providers.contains(&provider))
+    }
+
     /// Counts one more resource for the principal. Fails at the user's limit.
     pub fn acquire(&self, principal: &Principal, resource: Resource) -> Result<Permit, Error> {
-        let Some((user, usage)) = self
-            .effective_account(principal)?
-            .zip(self.usage.get(principal.name()))
-        else {
+        // Only stored accounts have counters and limits.
+        let Some(user) = self.effective_account(principal)? else {
             return Ok(Permit(None));
         };
+        let Some(usage) = self.usage.get(principal.name()) else {
+            return Ok(Permit(None));
+        };
+
         let (what, limit) = match resource {
             Resource::Connection => ("connections", user.limits.connections),
             Resource::Link => ("links", user.limits.links),
         };
         let limit = limit.unwrap_or(u32::MAX);
+
+        let increment = |count: u32| if count < limit { Some(count + 1) } else { None };
         usage[resource as usize]
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
-                (count < limit).then(|| count + 1)
-            })
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment)
             .map_err(|count| limit_reached(principal.name(), what, count, limit))?;
         Ok(Permit(Some((usage.clone(), resource))))
     }

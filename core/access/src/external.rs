@@ -1,8 +1,8 @@
-//! Users who have no account here. An identity provider vouches for them, and their groups give them a role and rights.
+//! Users who have no account here. An identity provider authenticates them, and their groups give them a role and rights.
 
 use crate::user::check_name;
 use crate::{Access, Error, ErrorKind, Principal, Role, User};
-use packhorse_model::{NAME_LIMIT_BYTES, Pattern};
+use packhorse_model::NAME_LIMIT_BYTES;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
@@ -60,13 +60,18 @@ pub struct Group {
 }
 
 impl Group {
+    /// Returns whether a user of `provider` who is in `groups` there is a member of this group.
     fn includes(&self, provider: Provider, groups: &[String]) -> bool {
-        let is_named = |name: &String| {
+        if self.provider.is_some_and(|only| only != provider) {
+            return false;
+        }
+
+        // LDAP compares names without regard to case.
+        let is_this_group = |name: &String| {
             *name == self.name
-                || provider == Provider::Ldap && name.eq_ignore_ascii_case(&self.name)
+                || (provider == Provider::Ldap && name.eq_ignore_ascii_case(&self.name))
         };
-        self.provider.is_none_or(|only| only == provider)
-            && (self.name == "*" || groups.iter().any(is_named))
+        self.name == "*" || groups.iter().any(is_this_group)
     }
 }
 
@@ -76,7 +81,9 @@ pub struct ExternalUser {
     /// `PROVIDER:NAME`. The name of an account has no colon, so nobody can pose as one.
     pub(crate) name: Arc<str>,
     pub(crate) expires_ms: Option<i64>,
+    /// The configured groups that included the user, as they were at the login.
     groups: Vec<Group>,
+    /// The sum of those groups' grants.
     account: User,
 }
 
@@ -90,16 +97,19 @@ impl ExternalUser {
         }
     }
 
+    /// Returns the name without the provider's prefix.
     pub(crate) fn name_at_provider(&self) -> &str {
         self.name.split_once(':').map_or("", |(_, name)| name)
     }
 
+    /// Returns the name and the names of the groups, joined by [`SEPARATOR`].
     pub(crate) fn with_groups(&self) -> String {
-        self.groups
-            .iter()
-            .fold(self.name.to_string(), |text, group| {
-                text + SEPARATOR + &group.name
-            })
+        let mut text = self.name.to_string();
+        for group in &self.groups {
+            text.push_str(SEPARATOR);
+            text.push_str(&group.name);
+        }
+        text
     }
 }
 
@@ -126,12 +136,17 @@ impl Eq for ExternalUser {}
 impl Access {
     /// Returns the provider that must check a password. An account takes precedence over the directory.
     pub fn provider_for(&self, user: &str, password: &str) -> Option<Provider> {
+        // A JSON Web Token has three parts in Base64, of which the first starts with `{"`.
         let is_token =
             password.starts_with("ey") && password.len() > 32 && password.split('.').count() == 3;
+
         if is_token && self.has_provider(Provider::Oidc) {
-            return Some(Provider::Oidc);
+            Some(Provider::Oidc)
+        } else if self.has_provider(Provider::Ldap) && self.user(user).is_none() {
+            Some(Provider::Ldap)
+        } else {
+            None
         }
-        (self.has_provider(Provider::Ldap) && self.user(user).is_none()).then_some(Provider::Ldap)
     }
 
     fn has_provider(&self, provider: Provider) -> bool {
@@ -153,32 +168,37 @@ impl Access {
                 "a user name must have at most {NAME_LIMIT_BYTES} bytes, got {length}"
             )));
         }
+
         let applies = |group: &&Group| {
             self.has_provider(provider) && group.includes(provider, &identity.groups)
         };
-        let groups = Vec::from_iter(self.policy().groups.iter().filter(applies).cloned());
-        let is_given = |role: &Role| groups.iter().any(|group| group.grants.role == *role);
-        let Some(role) = [Role::Admin, Role::User, Role::Viewer]
-            .into_iter()
-            .find(is_given)
-        else {
+        let groups: Vec<Group> = self
+            .policy()
+            .groups
+            .iter()
+            .filter(applies)
+            .cloned()
+            .collect();
+        let Some(role) = combined_role(&groups) else {
             let groups = format!("{:?}", identity.groups);
             return Err(ErrorKind::Denied.error(format!(
                 "no [[group]] includes user {name:?}, whose groups are {groups:.500}"
             )));
         };
+
         let mut account = User {
             role,
             permissions: Some(Default::default()),
             ..User::default()
         };
         if role == Role::User {
-            let mut permissions = groups
-                .iter()
-                .flat_map(|group| group.grants.effective_permissions());
-            permissions
-                .try_for_each(|(pattern, rights): (Pattern, _)| account.grant(pattern, rights))?;
+            for group in &groups {
+                for (pattern, rights) in group.grants.effective_permissions() {
+                    account.grant(pattern, rights)?;
+                }
+            }
         }
+
         Ok(Principal::External(Arc::new(ExternalUser {
             name: name.into(),
             expires_ms: identity.expires_ms,
@@ -192,6 +212,7 @@ impl Access {
         let Some((provider, rest)) = text.split_once(':') else {
             return self.principal(text);
         };
+
         let mut parts = rest.split(SEPARATOR).map(String::from);
         let identity = Identity {
             name: parts.next()?,
@@ -203,10 +224,20 @@ impl Access {
     }
 }
 
+/// Returns the role of a member of all these groups, or `None` if there is no group.
+///
+/// `user` ranks above `viewer`, because only that role can add up the rights of several groups.
+fn combined_role(groups: &[Group]) -> Option<Role> {
+    [Role::Admin, Role::User, Role::Viewer]
+        .into_iter()
+        .find(|role| groups.iter().any(|group| group.grants.role == *role))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::{Policy, Users};
+    use packhorse_model::Pattern;
 
     fn access(rights: &str) -> Access {
         let mut shop = Group {

@@ -19,7 +19,7 @@ pub struct Policy {
     pub allowed_origins: Vec<String>,
     /// The identity providers that are configured.
     pub providers: Vec<Provider>,
-    /// What their users may do.
+    /// What the users of those providers may do.
     pub groups: Vec<Group>,
 }
 
@@ -117,23 +117,18 @@ impl Access {
     /// bound to fail is withheld: EXTERNAL for a certificate without a user, and SCRAM where any name is welcome
     /// or a provider or an imported hash may need the password.
     pub fn offers(&self, mechanism: Mechanism, channel: &Channel) -> bool {
-        let enabled = !self.is_open() && self.policy().mechanisms.contains(&mechanism);
+        let is_enabled = !self.is_open() && self.policy().mechanisms.contains(&mechanism);
         match mechanism {
             Mechanism::External => {
-                enabled
-                    && channel
-                        .identity
-                        .as_deref()
-                        .is_some_and(|name| self.user(name).is_some())
+                let names_user = |name| self.user(name).is_some();
+                is_enabled && channel.identity.as_deref().is_some_and(names_user)
             }
-            Mechanism::ScramSha256
-                if self.needs_passwords && self.offers(Mechanism::Plain, channel) =>
-            {
-                false
+            Mechanism::ScramSha256 => {
+                let prefers_plain = self.needs_passwords && self.offers(Mechanism::Plain, channel);
+                is_enabled && !prefers_plain && !self.admits_guest(channel)
             }
-            Mechanism::ScramSha256 => enabled && !self.admits_guest(channel),
             Mechanism::Plain => {
-                enabled && self.admits_secrets(channel) || self.admits_guest(channel)
+                (is_enabled && self.admits_secrets(channel)) || self.admits_guest(channel)
             }
             Mechanism::Anonymous => self.admits_guest(channel),
         }
@@ -142,21 +137,21 @@ impl Access {
     /// Begins an attempt, with the same steps for known and unknown users.
     pub fn attempt(&self, channel: &Channel, user: &str, proof: Proof) -> Attempt {
         let user = scram::normalize(user).into_owned();
+
+        // The decoy is computed for known users too, so that timing does not reveal which users exist.
         let secret = self.users().map_or(&[0; 32], |users| users.secret());
         let decoy = PasswordHash {
             argon2id: String::new(),
             scram: Verifier::decoy(secret, &user),
         };
-        let hash = self
-            .user(&user)
-            .and_then(|user| user.password.as_ref())
-            .unwrap_or(&decoy)
-            .clone();
-        let provider = if let Proof::Password(password) = &proof {
-            self.provider_for(&user, password)
-        } else {
-            None
+        let stored_hash = self.user(&user).and_then(|user| user.password.as_ref());
+        let hash = stored_hash.unwrap_or(&decoy).clone();
+
+        let provider = match &proof {
+            Proof::Password(password) => self.provider_for(&user, password),
+            Proof::Checked(_) => None,
         };
+
         Attempt {
             peer: channel.peer.clone(),
             user,
@@ -169,30 +164,36 @@ impl Access {
 
     /// Returns who has logged in. An attempt fails if the password was changed while it waited.
     pub fn conclude(&self, attempt: &Attempt, verdict: Verdict) -> Option<Principal> {
-        if attempt.provider.is_some() {
-            return self
-                .conclude_external(attempt)?
-                .ok()
-                .filter(|_| verdict == Verdict::Right);
+        let principal = if attempt.provider.is_some() {
+            self.conclude_external(attempt)?.ok()?
+        } else {
+            let current_hash = self.user(&attempt.user)?.password.as_ref();
+            if current_hash != Some(&attempt.hash) {
+                return None;
+            }
+            self.principal(&attempt.user)?
+        };
+
+        match verdict {
+            Verdict::Right => Some(principal),
+            Verdict::Wrong | Verdict::Busy => None,
         }
-        let is_current = self.user(&attempt.user)?.password.as_ref() == Some(&attempt.hash);
-        self.principal(&attempt.user)
-            .filter(|_| verdict == Verdict::Right && is_current)
     }
 
+    /// Applies the groups to the provider's answer. Returns `None` if no provider has answered.
     fn conclude_external(&self, attempt: &Attempt) -> Option<Result<Principal, Error>> {
-        let (provider, identity) = attempt.provider.zip(attempt.identity.get())?;
-        Some(
-            identity
-                .clone()
-                .and_then(|identity| self.admit_identity(provider, &identity)),
-        )
+        let provider = attempt.provider?;
+        let answer = attempt.identity.get()?.clone();
+        Some(answer.and_then(|identity| self.admit_identity(provider, &identity)))
     }
 
     /// Describes a failed attempt for the log. An unknown name is omitted, because it may be a misplaced password.
     pub fn describe_failure(&self, attempt: &Attempt) -> String {
+        if let Some(Err(error)) = self.conclude_external(attempt) {
+            return error.text;
+        }
+
         match self.user(&attempt.user) {
-            _ if let Some(Err(error)) = self.conclude_external(attempt) => error.text,
             Some(_) => format!("wrong password for user {:?}", attempt.user),
             None => "unknown user".into(),
         }
@@ -201,15 +202,17 @@ impl Access {
     /// Returns the owner of an unexpired bearer token.
     pub fn token_owner(&self, token: &str, wall_ms: i64) -> Option<Principal> {
         let digest = Token::digest(token);
-        let matches = |token: &Token| {
-            scram::keys_equal(&token.digest, &digest)
-                && token.expires_ms.is_none_or(|at| wall_ms < at)
+        let is_valid = |stored: &Token| {
+            scram::keys_equal(&stored.digest, &digest)
+                && stored
+                    .expires_ms
+                    .is_none_or(|expires_ms| wall_ms < expires_ms)
         };
-        self.principal(
-            self.users()?
-                .iter()
-                .find(|(_, user)| user.tokens.values().any(matches))?
-                .0,
-        )
+
+        let (owner, _) = self
+            .users()?
+            .iter()
+            .find(|(_, user)| user.tokens.values().any(is_valid))?;
+        self.principal(owner)
     }
 }

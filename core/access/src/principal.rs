@@ -47,7 +47,7 @@ impl Principal {
         }
     }
 
-    /// Returns the verified user name, with what [`crate::Access::principal_from_node`] needs besides.
+    /// Returns the verified user name, and the groups of an external user, for [`crate::Access::principal_from_node`].
     pub fn for_other_node(&self) -> Option<String> {
         if let Principal::External(user) = self {
             Some(user.with_groups())
@@ -76,24 +76,25 @@ impl Principal {
 
     /// Returns the client name of this principal's transactions. A prepare stores it, and so stores the owner.
     pub fn client_name(&self, client_id: &Arc<str>) -> Arc<str> {
-        match self.user() {
-            None if !client_id.starts_with(OWNER_MARK) => client_id.clone(),
-            owner => format!(
-                "{OWNER_MARK}{}{OWNER_MARK}{client_id}",
-                owner.map_or("", |name| name)
-            )
-            .into(),
-        }
+        let owner = match self.user() {
+            Some(user) => &**user,
+            // An empty owner keeps a client id that starts with the mark from naming an owner of its choice.
+            None if client_id.starts_with(OWNER_MARK) => "",
+            None => return client_id.clone(),
+        };
+
+        format!("{OWNER_MARK}{owner}{OWNER_MARK}{client_id}").into()
     }
 }
 
 /// Splits the result of [`Principal::client_name`] into the owner and the client id.
 pub fn split_client(client_name: &str) -> (Option<&str>, &str) {
-    match client_name
+    let owner_and_id = client_name
         .strip_prefix(OWNER_MARK)
-        .and_then(|rest| rest.split_once(OWNER_MARK))
-    {
-        Some((owner, client_id)) => (Some(owner).filter(|owner| !owner.is_empty()), client_id),
+        .and_then(|rest| rest.split_once(OWNER_MARK));
+    match owner_and_id {
+        Some(("", client_id)) => (None, client_id),
+        Some((owner, client_id)) => (Some(owner), client_id),
         None => (None, client_name),
     }
 }
@@ -104,19 +105,19 @@ mod tests {
 
     #[test]
     fn stored_forms_are_stable_and_a_client_id_cannot_forge_an_owner() {
-        let (ann, guest) = (
-            Principal::User {
-                name: "ann".into(),
-                id: 1,
-            },
-            Principal::Guest(Some("ann".into())),
-        );
+        let ann = Principal::User {
+            name: "ann".into(),
+            id: 1,
+        };
+        let guest = Principal::Guest(Some("ann".into()));
+
         assert_eq!(
             u128::from_be_bytes(ann.scope([7; 16])),
             0xbf50_24bb_8e45_a886_abc4_fb94_0521_f117
         );
         assert_eq!(guest.scope([7; 16]), [7; 16]);
         assert_eq!(&*ann.client_name(&"app".into()), "\0ann\0app");
+
         for client_id in ["app", "", "\0bob\0app"] {
             assert_eq!(
                 split_client(&ann.client_name(&client_id.into())),

@@ -4,7 +4,7 @@ use crate::{Error, ErrorKind};
 use std::fmt;
 use std::str::FromStr;
 
-/// What a user is.
+/// A user's role, which either fixes its rights or leaves them to its permissions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Role {
@@ -73,8 +73,14 @@ impl Right {
         Right::Manage,
     ];
 
+    /// Returns every right, including those that `all` leaves out.
     fn known() -> impl Iterator<Item = Right> {
         Right::ALL.iter().copied().chain([Right::Route])
+    }
+
+    /// Returns the bit that stands for this right in [`Rights`].
+    fn bit(self) -> u8 {
+        1 << self as u8
     }
 
     /// Returns the name that operators use.
@@ -98,12 +104,12 @@ pub struct Rights(u8);
 impl Rights {
     /// Returns the set of these rights.
     pub fn of(rights: &[Right]) -> Rights {
-        Rights(rights.iter().fold(0, |set, right| set | 1 << *right as u8))
+        Rights(rights.iter().fold(0, |set, right| set | right.bit()))
     }
 
     /// Returns whether the set has `right`.
     pub fn contains(self, right: Right) -> bool {
-        self.0 & 1 << right as u8 != 0
+        self.0 & right.bit() != 0
     }
 
     /// Returns whether the set has no right.
@@ -145,14 +151,17 @@ impl FromStr for Rights {
                 "rights must be among {all},route or all, got {word:?}"
             ))
         };
+
         let mut rights = Rights::default();
         for word in text.split(',').flat_map(str::split_whitespace) {
-            rights = match Right::known().find(|right| word.eq_ignore_ascii_case(right.name())) {
+            let named = Right::known().find(|right| word.eq_ignore_ascii_case(right.name()));
+            rights = match named {
                 Some(right) => rights.with(Rights::of(&[right])),
                 None if word.eq_ignore_ascii_case("all") => rights.with(all),
                 None => return Err(invalid(word)),
             };
         }
+
         if rights.is_empty() {
             Err(invalid(text))
         } else {

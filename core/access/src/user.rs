@@ -23,7 +23,7 @@ pub struct PasswordHash {
 }
 
 impl PasswordHash {
-    /// Begins a hash of RabbitMQ's, which follows in base64. Its SCRAM verifier matches nothing.
+    /// The prefix of a hash that was imported from RabbitMQ, which follows in base64. Its SCRAM verifier matches nothing.
     pub const IMPORTED: &str = "$rabbitmq$";
 }
 
@@ -81,7 +81,7 @@ pub struct User {
 
 impl User {
     /// Returns the rights that the role gives on every address, and the permissions that add to them.
-    fn sources(&self) -> (Rights, Option<&BTreeMap<Pattern, Rights>>) {
+    fn base_rights_and_permissions(&self) -> (Rights, Option<&BTreeMap<Pattern, Rights>>) {
         match (self.role, &self.permissions) {
             (Role::Admin, _) => (Rights::of(Right::ALL), None),
             (Role::Viewer, _) => (Rights::of(&[Right::Browse]), None),
@@ -101,11 +101,14 @@ impl User {
         granted
     }
 
+    /// Returns whether `send` on the default exchange of the address's virtual host lets the user send to the address.
     fn sends_by_default_exchange(&self, address: &str) -> bool {
         let (Role::User, Some(permissions)) = (self.role, &self.permissions) else {
             return false;
         };
-        let default_exchange = (split_host(address).0, DEFAULT_EXCHANGE);
+
+        let (host_prefix, _) = split_host(address);
+        let default_exchange = (host_prefix, DEFAULT_EXCHANGE);
         let is_granted = permissions.iter().any(|(pattern, rights)| {
             rights.contains(Right::Send) && split_host(pattern.as_str()) == default_exchange
         });
@@ -114,25 +117,29 @@ impl User {
 
     /// Returns the rights that the role and the matching patterns give.
     pub(crate) fn granted_rights(&self, address: &str) -> Rights {
-        // Whoever can write to such a queue can send anywhere.
-        let is_reserved = self.role == Role::User && packhorse_model::is_system_queue(address);
-        if is_reserved || self.has_default_permissions() && !split_host(address).0.is_empty() {
+        // Whoever can write to a system queue can send anywhere.
+        if self.role == Role::User && packhorse_model::is_system_queue(address) {
             return Rights::default();
         }
-        let (everywhere, permissions) = self.sources();
-        let matching = permissions
-            .into_iter()
-            .flatten()
-            .filter(|(pattern, _)| pattern.covers(address));
-        matching.fold(everywhere, |sum, (_, rights)| sum.with(*rights))
+        if self.has_default_permissions() && !is_in_default_host(address) {
+            return Rights::default();
+        }
+
+        let (mut granted, permissions) = self.base_rights_and_permissions();
+        for (pattern, rights) in permissions.into_iter().flatten() {
+            if pattern.covers(address) {
+                granted = granted.with(*rights);
+            }
+        }
+        granted
     }
 
     /// Returns the permissions in force, including those that come from the role.
     pub fn effective_permissions(&self) -> BTreeMap<Pattern, Rights> {
-        let (everywhere, permissions) = self.sources();
-        permissions
-            .cloned()
-            .unwrap_or_else(|| [(Pattern::any(), everywhere)].into())
+        match self.base_rights_and_permissions() {
+            (_, Some(permissions)) => permissions.clone(),
+            (base_rights, None) => [(Pattern::any(), base_rights)].into(),
+        }
     }
 
     /// Returns whether the default permissions are in force.
@@ -143,11 +150,9 @@ impl User {
     /// Adds rights. The first grant replaces the default permissions, which would otherwise make it meaningless.
     pub fn grant(&mut self, pattern: Pattern, rights: Rights) -> Result<(), Error> {
         self.check_takes_permissions()?;
-        let granted = self
-            .permissions
-            .get_or_insert_default()
-            .entry(pattern)
-            .or_default();
+
+        let permissions = self.permissions.get_or_insert_default();
+        let granted = permissions.entry(pattern).or_default();
         *granted = granted.with(rights);
         Ok(())
     }
@@ -155,22 +160,23 @@ impl User {
     /// Removes rights that were granted under exactly this pattern. Fails if that would change nothing.
     pub fn revoke(&mut self, pattern: &Pattern, rights: Rights) -> Result<(), Error> {
         self.check_takes_permissions()?;
+
         // `send` allows all that `route` does, so revoking it leaves neither.
         let revoked = if rights.contains(Right::Send) {
             rights.with(Rights::of(&[Right::Route]))
         } else {
             rights
         };
+
         let mut permissions = self.effective_permissions();
-        let Some(granted) = permissions
-            .get_mut(pattern)
-            .filter(|granted| granted.without(revoked) != **granted)
-        else {
+        let changes_anything = |granted: &&mut Rights| granted.without(revoked) != **granted;
+        let Some(granted) = permissions.get_mut(pattern).filter(changes_anything) else {
             return Err(ErrorKind::NotFound.error(format!(
                 "none of {rights} is granted under the pattern \"{pattern}\"; use a pattern that \
                  `packhorse permission list` shows"
             )));
         };
+
         *granted = granted.without(revoked);
         permissions.retain(|_, rights| !rights.is_empty());
         self.permissions = Some(permissions);
@@ -199,13 +205,22 @@ impl User {
                 "a user can have at most {MAX_TOKENS} tokens; revoke one"
             )));
         }
+
         self.tokens.insert(name.into(), token);
         Ok(())
     }
 }
 
-/// Checks that every mechanism can carry a name. The error omits the name, which may be `NAME:PASSWORD`.
-pub(crate) fn check_name(of: &str, name: &str) -> Result<(), Error> {
+/// Returns whether an address belongs to the virtual host `/`, whose names have no prefix.
+pub(crate) fn is_in_default_host(address: &str) -> bool {
+    let (host_prefix, _) = split_host(address);
+    host_prefix.is_empty()
+}
+
+/// Checks that every mechanism can carry the name of a user or token, as `kind` says.
+///
+/// The error omits the name, which may be `NAME:PASSWORD`.
+pub(crate) fn check_name(kind: &str, name: &str) -> Result<(), Error> {
     let rule = if !(1..=NAME_LIMIT_BYTES).contains(&name.len()) {
         format!("have 1 to {NAME_LIMIT_BYTES} bytes, got {}", name.len())
     } else if let Some(forbidden) = name.chars().find(|c| c.is_control() || *c == ':') {
@@ -217,7 +232,7 @@ pub(crate) fn check_name(of: &str, name: &str) -> Result<(), Error> {
     } else {
         return Ok(());
     };
-    Err(ErrorKind::Invalid.error(format!("a {of} name must {rule}")))
+    Err(ErrorKind::Invalid.error(format!("a {kind} name must {rule}")))
 }
 
 #[cfg(test)]
@@ -226,7 +241,8 @@ mod tests {
 
     #[test]
     fn the_first_grant_replaces_the_default_and_the_last_revocation_does_not_restore_it() {
-        let (mut user, orders) = (User::default(), Pattern::new("orders.#").unwrap());
+        let mut user = User::default();
+        let orders = Pattern::new("orders.#").unwrap();
         assert_eq!(
             user.rights("other").to_string(),
             "send,receive,browse,create"
@@ -237,10 +253,12 @@ mod tests {
                 .kind,
             ErrorKind::NotFound
         );
+
         user.grant(orders.clone(), "Send, create".parse().unwrap())
             .unwrap();
         assert_eq!(user.rights("orders.eu").to_string(), "send,create");
         assert!(user.rights("other").is_empty());
+
         user.revoke(&orders, "all".parse().unwrap()).unwrap();
         assert!(user.rights("orders.eu").is_empty());
     }

@@ -65,10 +65,12 @@ impl Users {
                 ErrorKind::Conflict.error(format!("user {name:?} already exists; {advice}"))
             );
         }
-        Ok(self.by_name.entry(name.into()).or_insert(User {
+
+        let user = User {
             id,
             ..User::default()
-        }))
+        };
+        Ok(self.by_name.entry(name.into()).or_insert(user))
     }
 
     /// Removes a user who must exist.
