@@ -47,6 +47,7 @@ impl Accounts {
     ) -> Result<Accounts, Error> {
         let access = Arc::new(Access::default().updated(store.load()?, policy));
         publish(access.clone());
+
         Ok(Accounts {
             store: Mutex::new(Box::new(store)),
             current: Mutex::new(access),
@@ -81,10 +82,14 @@ impl Accounts {
         let Some(replica) = self.replica() else {
             return self.edit_store(change);
         };
+
+        // The first reload merges the cluster's changes, and the second one passes this change on.
         self.reload(None)?;
         let result = self.edit_store(change)?;
         self.reload(None)?;
-        replica.await_others().map(|()| result)
+
+        replica.await_others()?;
+        Ok(result)
     }
 
     fn edit_store<T>(
@@ -93,13 +98,17 @@ impl Accounts {
     ) -> Result<T, Error> {
         let store = lock(&self.store);
         let _exclusive = store.lock()?;
+
+        // Another process may have changed the store.
         self.install(store.load()?, None);
+
         let mut users = self
             .access()
             .users()
             .cloned()
             .unwrap_or_else(|| Users::new(random()));
         let result = change(&mut users)?;
+
         store.save(&users)?;
         self.install(Some(users), None);
         Ok(result)
@@ -111,15 +120,19 @@ impl Accounts {
         let Some(replica) = self.replica() else {
             return Ok(self.install(store.load()?, policy));
         };
+
         let mut changed = self.install(None, policy);
         replica.merge(&mut |users| changed |= self.install(users, None))?;
         Ok(changed)
     }
 
+    /// Publishes a snapshot with these users and this policy, if it differs. `None` keeps the present value.
     fn install(&self, users: Option<Users>, policy: Option<Policy>) -> bool {
         let old = self.access();
-        let new = Arc::new(old.updated(users, policy.unwrap_or_else(|| old.policy().clone())));
-        let changed = (new.users(), new.policy()) != (old.users(), old.policy());
+        let policy = policy.unwrap_or_else(|| old.policy().clone());
+        let new = Arc::new(old.updated(users, policy));
+
+        let changed = new.users() != old.users() || new.policy() != old.policy();
         if changed {
             (self.publish)(new.clone());
             *lock(&self.current) = new;

@@ -6,7 +6,7 @@
 use crate::fair::FairQueue;
 use crate::providers::{BrowserLogin, IdentityProvider, Pool};
 use crate::secrets::{random, verify_password};
-use crate::throttle::Throttle;
+use crate::throttle::{Answer, Throttle};
 use packhorse_access::{Attempt, PasswordHash, Proof, Verdict};
 use packhorse_sasl::scram::{self, Key};
 use std::collections::BTreeMap;
@@ -18,25 +18,40 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-/// Maximum attempts that wait for a hash, in total and from one address.
+/// Maximum attempts that wait for a hash.
 const MAX_WAITING: usize = 1 << 16;
+/// Maximum attempts from one address that wait for a hash.
 const MAX_WAITING_PER_SOURCE: usize = 1 << 14;
 /// Maximum remembered passwords.
 const MAX_CACHED: usize = 1 << 16;
-/// With this many answers held back, the throttle hides what a failure cost, so a certain one needs no hash.
+/// From this many held answers on, an attempt that is known to be wrong is not hashed.
+///
+/// Below that it is hashed anyway, so that its timing does not show whether the user exists. In a flood, the throttle's
+/// pacing hides that difference.
 const FLOOD: usize = 16;
 /// Wrong passwords may keep the thread busy for this long, and from then on for half of the time.
 const BURST: Duration = Duration::from_secs(3);
+/// The least time between two log lines about abandoned failures.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 type Reply = Box<dyn FnOnce(Verdict) + Send>;
-/// An IPv4 address or an IPv6 /64 network.
+/// Where an attempt comes from: an IPv4 address or an IPv6 /64 network, or `None` if the peer has no IP address.
 pub(crate) type Source = Option<IpAddr>;
 
+/// A submitted attempt.
 pub(crate) struct Job {
+    /// The connection owns the attempt, so this is dead once the client has left.
     pub(crate) attempt: Weak<Attempt>,
     pub(crate) reply: Reply,
     pub(crate) arrived: Instant,
+}
+
+/// The attempts for one user name from one source. A failure delays the successes with the same key.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ThrottleKey {
+    source: Source,
+    /// A keyed hash of the user name.
+    user: Key,
 }
 
 /// A handle on the checking thread, which ends with its last handle.
@@ -57,6 +72,7 @@ impl Checker {
             has_backlog: Arc::clone(&has_backlog),
             providers: Vec::new(),
         };
+
         std::thread::Builder::new()
             .name("logins".into())
             .spawn(move || {
@@ -69,7 +85,9 @@ impl Checker {
 
     /// Adds a provider to this handle and its later clones.
     pub fn add_provider(&mut self, provider: Arc<dyn IdentityProvider>) -> io::Result<()> {
-        Pool::start(provider, &self.jobs).map(|pool| self.providers.push(pool))
+        let pool = Pool::start(provider, &self.jobs)?;
+        self.providers.push(pool);
+        Ok(())
     }
 
     /// Returns the login for browsers that a provider offers.
@@ -91,21 +109,30 @@ impl Checker {
             reply: Box::new(reply),
             arrived: Instant::now(),
         };
+
         if let Some(attempt) = job.attempt.upgrade()
-            && let Some(pool) = self
-                .providers
-                .iter()
-                .find(|pool| Some(pool.provider.kind()) == attempt.provider)
+            && let Some(pool) = self.pool_for(&attempt)
         {
-            return pool.submit(&attempt.peer, job);
+            pool.submit(&attempt.peer, job);
+            return;
         }
+
         // The thread outlives every handle.
         let _ = self.jobs.send(job);
     }
+
+    /// Returns the pool of the provider that must check an attempt, if any.
+    fn pool_for(&self, attempt: &Attempt) -> Option<&Arc<Pool>> {
+        let kind = attempt.provider?;
+        self.providers
+            .iter()
+            .find(|pool| pool.provider.kind() == kind)
+    }
 }
 
-/// Earlier successes.
+/// The passwords that were verified before, so that a repeated login needs no slow hash.
 struct Cache {
+    /// A random key for the fingerprints, which never leaves the process.
     key: Key,
     /// The fingerprint of each verified password, by its salted hash, so that a changed password is never found.
     passwords: BTreeMap<String, Key>,
@@ -113,20 +140,19 @@ struct Cache {
 
 impl Cache {
     fn fingerprint(&self, password: &str, hash: &PasswordHash) -> Key {
-        scram::hmac(
-            &scram::hmac(&self.key, hash.argon2id.as_bytes()),
-            scram::normalize(password).as_bytes(),
-        )
+        let key_for_hash = scram::hmac(&self.key, hash.argon2id.as_bytes());
+        scram::hmac(&key_for_hash, scram::normalize(password).as_bytes())
     }
 
     /// Returns whether a password is right, if that is known without hashing.
     fn get(&self, password: &str, hash: &PasswordHash) -> Option<bool> {
         let fingerprint = self.fingerprint(password, hash);
-        let known = self
-            .passwords
-            .get(&hash.argon2id)
-            .map(|known| scram::keys_equal(known, &fingerprint));
-        known.or(hash.argon2id.is_empty().then_some(false))
+        match self.passwords.get(&hash.argon2id) {
+            Some(known) => Some(scram::keys_equal(known, &fingerprint)),
+            // The decoy of an unknown user matches nothing.
+            None if hash.argon2id.is_empty() => Some(false),
+            None => None,
+        }
     }
 
     fn insert(&mut self, password: &str, hash: &PasswordHash) {
@@ -138,11 +164,13 @@ impl Cache {
     }
 }
 
+/// The state of the checking thread.
 struct Worker {
     cache: Cache,
     /// Each stored hash has a lane, so all invented names share one.
     waiting: FairQueue<Source, String, Job>,
-    throttle: Throttle<(Source, Key), Job>,
+    throttle: Throttle<ThrottleKey, Job>,
+    /// No password is hashed before this time. It lags the clock by up to [`BURST`], which is the budget for failures.
     paused_until: Instant,
     /// Unreported failures whose clients did not wait for the answer.
     abandoned: u64,
@@ -159,7 +187,7 @@ impl Worker {
             },
             waiting: FairQueue::new(),
             throttle: Throttle::new(failure_delay, now),
-            paused_until: now.checked_sub(BURST).unwrap_or(now),
+            paused_until: full_budget(now),
             abandoned: 0,
             next_report: now,
         }
@@ -171,12 +199,14 @@ impl Worker {
                 at.saturating_duration_since(Instant::now())
             });
             match jobs.recv_timeout(timeout) {
+                Ok(job) => self.admit(job),
+                Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
-                first => first
-                    .into_iter()
-                    .chain(jobs.try_iter().take(MAX_WAITING))
-                    .for_each(|job| self.admit(job)),
             }
+            for job in jobs.try_iter().take(MAX_WAITING) {
+                self.admit(job);
+            }
+
             has_backlog.store(self.waiting.len() > 0, Ordering::Relaxed);
             self.check_next(Instant::now(), verify_password);
             self.answer(Instant::now());
@@ -184,23 +214,34 @@ impl Worker {
         }
     }
 
+    /// Returns when the next hash may start or the next answer is due, whichever is first.
     fn deadline(&self) -> Option<Instant> {
-        let next_check = (self.waiting.len() > 0).then_some(self.paused_until);
-        next_check.into_iter().chain(self.throttle.deadline()).min()
+        let next_answer = self.throttle.deadline();
+        if self.waiting.len() == 0 {
+            return next_answer;
+        }
+
+        let next_check = self.paused_until;
+        Some(next_answer.map_or(next_check, |due| due.min(next_check)))
     }
 
+    /// Decides a new attempt at once if that needs no hash, and otherwise queues it.
     fn admit(&mut self, job: Job) {
         let Some(attempt) = job.attempt.upgrade() else {
             return;
         };
-        let source = source(&attempt.peer);
+        let source = source_of(&attempt.peer);
+
         // A guess that is certain to fail delays right answers from now on, even if it is abandoned before its hash.
         if attempt.provider.is_none()
-            && matches!(&attempt.proof, Proof::Password(password) if self.cache.get(password, &attempt.hash) == Some(false))
+            && let Proof::Password(password) = &attempt.proof
+            && self.cache.get(password, &attempt.hash) == Some(false)
         {
-            self.throttle.note_failure(self.key(&attempt), job.arrived);
+            self.throttle
+                .note_failure(self.throttle_key(&attempt), job.arrived);
         }
-        if let Some(is_right) = decide(&self.cache, self.throttle.len(), &attempt) {
+
+        if let Some(is_right) = decide_without_hash(&self.cache, self.throttle.len(), &attempt) {
             self.conclude(&attempt, is_right, job);
         } else if self.waiting.len() >= MAX_WAITING
             || self.waiting.len_of(source) >= MAX_WAITING_PER_SOURCE
@@ -212,15 +253,19 @@ impl Worker {
         }
     }
 
+    /// Checks the next waiting attempt, unless failures have used up their budget.
     fn check_next(&mut self, now: Instant, verify: impl FnOnce(&str, &PasswordHash) -> bool) {
         if now < self.paused_until {
             return;
         }
-        let decided = |attempt: &Attempt| decide(&self.cache, self.throttle.len(), attempt);
+
+        // An attempt may have been abandoned or become decidable while it waited.
+        let decide =
+            |attempt: &Attempt| decide_without_hash(&self.cache, self.throttle.len(), attempt);
         let is_free = |job: &Job| {
             job.attempt
                 .upgrade()
-                .is_none_or(|attempt| decided(&attempt).is_some())
+                .is_none_or(|attempt| decide(&attempt).is_some())
         };
         let Some(job) = self.waiting.pop(is_free) else {
             return;
@@ -228,50 +273,75 @@ impl Worker {
         let Some(attempt) = job.attempt.upgrade() else {
             return;
         };
-        let is_right = decided(&attempt).unwrap_or_else(|| match &attempt.proof {
-            Proof::Password(password) if verify(password, &attempt.hash) => {
-                self.cache.insert(password, &attempt.hash);
-                true
-            }
-            _ => {
-                self.paused_until = self.paused_until.max(now.checked_sub(BURST).unwrap_or(now))
-                    + 2 * now.elapsed();
-                false
-            }
-        });
+
+        let is_right = match decide(&attempt) {
+            Some(is_right) => is_right,
+            None => self.check_by_hash(&attempt, now, verify),
+        };
         self.conclude(&attempt, is_right, job);
     }
 
+    /// Hashes the attempt's password. A right one is cached, and a wrong one is charged to the budget for failures.
+    fn check_by_hash(
+        &mut self,
+        attempt: &Attempt,
+        started: Instant,
+        verify: impl FnOnce(&str, &PasswordHash) -> bool,
+    ) -> bool {
+        if let Proof::Password(password) = &attempt.proof
+            && verify(password, &attempt.hash)
+        {
+            self.cache.insert(password, &attempt.hash);
+            return true;
+        }
+
+        // Charging twice the time that the hash took limits failures to half of the thread's time.
+        self.paused_until = self.paused_until.max(full_budget(started)) + 2 * started.elapsed();
+        false
+    }
+
+    /// Passes a decided attempt to the throttle.
     fn conclude(&mut self, attempt: &Attempt, is_right: bool, job: Job) {
-        self.throttle
-            .push(self.key(attempt), job.arrived, is_right, job);
+        let key = self.throttle_key(attempt);
+        self.throttle.push(key, job.arrived, is_right, job);
     }
 
-    fn key(&self, attempt: &Attempt) -> (Source, Key) {
-        (
-            source(&attempt.peer),
-            scram::hmac(&self.cache.key, attempt.user.as_bytes()),
-        )
+    fn throttle_key(&self, attempt: &Attempt) -> ThrottleKey {
+        ThrottleKey {
+            source: source_of(&attempt.peer),
+            user: scram::hmac(&self.cache.key, attempt.user.as_bytes()),
+        }
     }
 
+    /// Sends the answers that are due.
     fn answer(&mut self, now: Instant) {
-        while let Some(((source, _), is_right, job)) = self.throttle.pop(now) {
-            if job.attempt.strong_count() > 0 {
-                (job.reply)(if is_right {
+        while let Some(Answer {
+            key,
+            is_right,
+            item: job,
+        }) = self.throttle.pop(now)
+        {
+            let is_awaited = job.attempt.strong_count() > 0;
+            if is_awaited {
+                let verdict = if is_right {
                     Verdict::Right
                 } else {
                     Verdict::Wrong
-                });
+                };
+                (job.reply)(verdict);
             } else if !is_right {
-                self.report_abandoned(source, now);
+                self.report_abandoned(key.source, now);
             }
         }
     }
 
-    /// A connection logs its own failure, unless it has ended before the answer.
+    /// Logs a failure whose connection has ended before the answer. Any other connection logs its own failure.
     fn report_abandoned(&mut self, source: Source, now: Instant) {
         self.abandoned += 1;
-        if let Some(source) = source.filter(|_| now >= self.next_report) {
+
+        if let Some(source) = source
+            && now >= self.next_report
+        {
             self.next_report = now + REPORT_INTERVAL;
             let count = std::mem::take(&mut self.abandoned);
             tracing::warn!(
@@ -282,22 +352,38 @@ impl Worker {
     }
 }
 
-/// Returns whether an attempt is right, unless it must be hashed. `held` counts the answers in the throttle.
-fn decide(cache: &Cache, held: usize, attempt: &Attempt) -> Option<bool> {
-    match &attempt.proof {
-        _ if attempt.provider.is_some() => Some(matches!(attempt.identity.get(), Some(Ok(_)))),
-        Proof::Password(password) => cache
-            .get(password, &attempt.hash)
-            .filter(|is_right| *is_right || held >= FLOOD),
-        proof => Some(matches!(proof, Proof::Checked(true))),
+/// Returns the value of [`Worker::paused_until`] at which the budget for failures is full.
+fn full_budget(now: Instant) -> Instant {
+    now.checked_sub(BURST).unwrap_or(now)
+}
+
+/// Returns whether an attempt is right, or `None` if it must be hashed. `held_answers` counts those in the throttle.
+fn decide_without_hash(cache: &Cache, held_answers: usize, attempt: &Attempt) -> Option<bool> {
+    if attempt.provider.is_some() {
+        return Some(matches!(attempt.identity.get(), Some(Ok(_))));
+    }
+    let Proof::Password(password) = &attempt.proof else {
+        return Some(matches!(attempt.proof, Proof::Checked(true)));
+    };
+
+    let is_right = cache.get(password, &attempt.hash)?;
+    if is_right || held_answers >= FLOOD {
+        Some(is_right)
+    } else {
+        None
     }
 }
 
-pub(crate) fn source(peer: &str) -> Source {
-    Some(match peer.parse::<SocketAddr>().ok()?.ip().to_canonical() {
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
-        address => address,
-    })
+/// Returns the source of a peer. One IPv6 host can use a whole /64 network, so that counts as one source.
+pub(crate) fn source_of(peer: &str) -> Source {
+    let peer: SocketAddr = peer.parse().ok()?;
+    match peer.ip().to_canonical() {
+        IpAddr::V6(address) => {
+            let network = address.to_bits() >> 64 << 64;
+            Some(Ipv6Addr::from_bits(network).into())
+        }
+        address => Some(address),
+    }
 }
 
 #[cfg(test)]
@@ -319,7 +405,9 @@ mod tests {
         let mut attempt =
             Access::default().attempt(&from, stored, Proof::Password(password.into()));
         attempt.hash.argon2id = stored.into();
-        let (attempt, (sender, verdict)) = (Arc::new(attempt), channel());
+        let attempt = Arc::new(attempt);
+
+        let (sender, verdict) = channel();
         let reply = Box::new(move |verdict| sender.send(verdict).unwrap());
         worker.admit(Job {
             attempt: Arc::downgrade(&attempt),
@@ -331,7 +419,9 @@ mod tests {
 
     /// Runs in virtual time until `pending` is answered. Returns the verdict, the number of hashes and the time.
     fn answer(worker: &mut Worker, pending: &Pending) -> (Verdict, usize, Duration) {
-        let (started, mut now, mut hashes) = (worker.paused_until, worker.paused_until, 0);
+        let started = worker.paused_until;
+        let mut now = started;
+        let mut hashes = 0;
         loop {
             if let Ok(verdict) = pending.1.try_recv() {
                 return (verdict, hashes, now - started);
@@ -346,7 +436,7 @@ mod tests {
     }
 
     /// Virtual time is far ahead of the clock, so that no hash has a cost.
-    fn worker() -> Worker {
+    fn new_worker() -> Worker {
         Worker {
             paused_until: Instant::now() + Duration::from_secs(86_400),
             ..Worker::new(DELAY)
@@ -355,11 +445,14 @@ mod tests {
 
     #[test]
     fn a_thousand_logins_of_one_user_cost_one_hash() {
-        let w = &mut worker();
+        let worker = &mut new_worker();
         let all: Vec<_> = (0..1000)
-            .map(|n| submit(w, &format!("[2001:db8:{n}::1]:1"), "pw", "pw"))
+            .map(|n| submit(worker, &format!("[2001:db8:{n}::1]:1"), "pw", "pw"))
             .collect();
-        assert_eq!(answer(w, &all[999]), (Verdict::Right, 1, Duration::ZERO));
+        assert_eq!(
+            answer(worker, &all[999]),
+            (Verdict::Right, 1, Duration::ZERO)
+        );
         assert!(
             all[..999]
                 .iter()
@@ -369,10 +462,11 @@ mod tests {
 
     #[test]
     fn a_cached_password_stops_working_when_it_is_changed() {
-        let w = &mut worker();
-        let [before, after] = ["old", "new"].map(|stored| submit(w, "192.0.2.1:1", stored, "old"));
-        assert_eq!(answer(w, &before).0, Verdict::Right);
-        assert_eq!(answer(w, &after), (Verdict::Wrong, 1, DELAY));
+        let worker = &mut new_worker();
+        let [before, after] =
+            ["old", "new"].map(|stored| submit(worker, "192.0.2.1:1", stored, "old"));
+        assert_eq!(answer(worker, &before).0, Verdict::Right);
+        assert_eq!(answer(worker, &after), (Verdict::Wrong, 1, DELAY));
     }
 
     #[test]
@@ -383,17 +477,17 @@ mod tests {
             ("", "192.0.2.1:2", 2, Duration::ZERO),
             ("pw", "192.0.2.1:2", 2001, DELAY),
         ] {
-            let w = &mut worker();
+            let worker = &mut new_worker();
             let guesses: Vec<_> = (0..2000)
-                .map(|_| submit(w, "192.0.2.1:1", guessed, "guess"))
+                .map(|_| submit(worker, "192.0.2.1:1", guessed, "guess"))
                 .collect();
-            let first_login = submit(w, peer, "pw", "pw");
+            let first_login = submit(worker, peer, "pw", "pw");
             assert_eq!(
-                answer(w, &first_login),
+                answer(worker, &first_login),
                 (Verdict::Right, hashes, wait),
                 "{guessed} {peer}"
             );
-            let (verdict, _, wait) = answer(w, &guesses[100]);
+            let (verdict, _, wait) = answer(worker, &guesses[100]);
             assert_eq!(
                 (verdict, wait),
                 (Verdict::Wrong, DELAY + Duration::from_secs(2))
@@ -404,14 +498,14 @@ mod tests {
     #[test]
     fn known_and_unknown_names_cost_the_same_and_a_flood_of_either_is_not_hashed() {
         for (stored, count) in [("pw", 1), ("", 1), ("pw", 1000), ("", 1000)] {
-            let w = &mut worker();
-            let login = submit(w, "192.0.2.1:1", "pw", "pw");
-            answer(w, &login);
+            let worker = &mut new_worker();
+            let login = submit(worker, "192.0.2.1:1", "pw", "pw");
+            answer(worker, &login);
             let guesses: Vec<_> = (0..count)
-                .map(|_| submit(w, "192.0.2.1:1", stored, "guess"))
+                .map(|_| submit(worker, "192.0.2.1:1", stored, "guess"))
                 .collect();
             assert_eq!(
-                answer(w, &guesses[0]),
+                answer(worker, &guesses[0]),
                 (Verdict::Wrong, count.min(FLOOD), DELAY)
             );
         }
@@ -419,22 +513,28 @@ mod tests {
 
     #[test]
     fn hanging_up_tells_a_guesser_nothing_sooner() {
-        let w = &mut worker();
-        let login = submit(w, "192.0.2.1:1", "pw", "pw");
-        answer(w, &login);
-        drop(submit(w, "192.0.2.1:2", "pw", "guess"));
-        let lucky = submit(w, "192.0.2.1:3", "pw", "pw");
-        assert_eq!(answer(w, &lucky), (Verdict::Right, 0, DELAY));
+        let worker = &mut new_worker();
+        let login = submit(worker, "192.0.2.1:1", "pw", "pw");
+        answer(worker, &login);
+        drop(submit(worker, "192.0.2.1:2", "pw", "guess"));
+        let lucky = submit(worker, "192.0.2.1:3", "pw", "pw");
+        assert_eq!(answer(worker, &lucky), (Verdict::Right, 0, DELAY));
     }
 
     #[test]
     fn abandoned_attempts_cost_nothing_and_one_network_cannot_fill_the_queue() {
-        let w = &mut worker();
-        (0..MAX_WAITING_PER_SOURCE)
-            .for_each(|n| drop(submit(w, &format!("[2001:db8::{n:x}]:1"), "pw", "guess")));
+        let worker = &mut new_worker();
+        for n in 0..MAX_WAITING_PER_SOURCE {
+            drop(submit(
+                worker,
+                &format!("[2001:db8::{n:x}]:1"),
+                "pw",
+                "guess",
+            ));
+        }
         let [same, other] =
-            ["[2001:db8::1:1]:1", "192.0.2.1:1"].map(|peer| submit(w, peer, "pw", "pw"));
+            ["[2001:db8::1:1]:1", "192.0.2.1:1"].map(|peer| submit(worker, peer, "pw", "pw"));
         assert_eq!(same.1.try_recv(), Ok(Verdict::Busy));
-        assert_eq!(answer(w, &other), (Verdict::Right, 1, Duration::ZERO));
+        assert_eq!(answer(worker, &other), (Verdict::Right, 1, Duration::ZERO));
     }
 }

@@ -1,13 +1,19 @@
-//! A queue in which sources take turns, and within each source its lanes.
+//! A round-robin queue with two levels: sources take turns, and so do the lanes within each source.
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// One source's nonempty lanes, in the order of their turns.
-type Lanes<L, T> = VecDeque<(L, VecDeque<T>)>;
+/// The items of one source that share a key, oldest first. A lane is never empty.
+struct Lane<L, T> {
+    key: L,
+    items: VecDeque<T>,
+}
 
+/// Holds items of type `T` by source `S` and lane key `L`.
 pub(crate) struct FairQueue<S, L, T> {
+    /// The sources that have items, in the order of their turns.
     turns: VecDeque<S>,
-    sources: BTreeMap<S, Lanes<L, T>>,
+    /// Each source's lanes, in the order of their turns.
+    sources: BTreeMap<S, VecDeque<Lane<L, T>>>,
     len: usize,
 }
 
@@ -25,43 +31,48 @@ impl<S: Copy + Ord, L: Eq, T> FairQueue<S, L, T> {
     }
 
     pub(crate) fn len_of(&self, source: S) -> usize {
-        self.sources
-            .get(&source)
-            .into_iter()
-            .flatten()
-            .map(|(_, items)| items.len())
-            .sum()
+        let Some(lanes) = self.sources.get(&source) else {
+            return 0;
+        };
+        lanes.iter().map(|lane| lane.items.len()).sum()
     }
 
-    pub(crate) fn push(&mut self, source: S, lane: L, item: T) {
+    pub(crate) fn push(&mut self, source: S, key: L, item: T) {
         let lanes = self.sources.entry(source).or_default();
         if lanes.is_empty() {
             self.turns.push_back(source);
         }
-        match lanes.iter_mut().find(|(other, _)| *other == lane) {
-            Some((_, items)) => items.push_back(item),
-            None => lanes.push_back((lane, [item].into())),
+
+        match lanes.iter_mut().find(|lane| lane.key == key) {
+            Some(lane) => lane.items.push_back(item),
+            None => lanes.push_back(Lane {
+                key,
+                items: [item].into(),
+            }),
         }
         self.len += 1;
     }
 
-    /// Takes the next item. Its lane keeps the turn if the item `is_free`.
+    /// Takes the next item. If that `is_free`, meaning that it costs no work, its source and its lane keep their turn.
     pub(crate) fn pop(&mut self, is_free: impl FnOnce(&T) -> bool) -> Option<T> {
         let source = *self.turns.front()?;
         let lanes = self.sources.get_mut(&source)?;
-        let item = lanes[0].1.pop_front()?;
-        let steps = usize::from(!is_free(&item));
-        if lanes[0].1.is_empty() {
+        let item = lanes[0].items.pop_front()?;
+        let ends_turn = !is_free(&item);
+
+        if lanes[0].items.is_empty() {
             lanes.pop_front();
-        } else {
-            lanes.rotate_left(steps);
+        } else if ends_turn {
+            lanes.rotate_left(1);
         }
+
         if lanes.is_empty() {
             self.sources.remove(&source);
             self.turns.pop_front();
-        } else {
-            self.turns.rotate_left(steps);
+        } else if ends_turn {
+            self.turns.rotate_left(1);
         }
+
         self.len -= 1;
         Some(item)
     }
@@ -74,12 +85,15 @@ mod tests {
     #[test]
     fn a_flood_delays_other_sources_and_lanes_by_one_item() {
         let mut queue = FairQueue::new();
-        (0..1000).for_each(|_| queue.push('a', 0, "flood"));
+        for _ in 0..1000 {
+            queue.push('a', 0, "flood");
+        }
         queue.push('a', 1, "other lane");
-        ["other source", "free", "free"]
-            .into_iter()
-            .for_each(|item| queue.push('b', 0, item));
+        for item in ["other source", "free", "free"] {
+            queue.push('b', 0, item);
+        }
         assert_eq!((queue.len(), queue.len_of('b')), (1004, 3));
+
         let order: Vec<_> = std::iter::from_fn(|| queue.pop(|item| *item == "free")).collect();
         assert_eq!(
             order[..6],

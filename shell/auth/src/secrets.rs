@@ -14,6 +14,11 @@ pub const TOKEN_PREFIX: &str = "pht_";
 /// The most memory that a stored hash may demand. New hashes use 19 MiB.
 const MAX_MEMORY_KIB: u32 = 256 << 10;
 
+/// The length of the salt in a hash that was imported from RabbitMQ.
+const IMPORTED_SALT_BYTES: usize = 4;
+const SHA256_BYTES: usize = 32;
+const SHA512_BYTES: usize = 64;
+
 pub(crate) fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).expect("the operating system provides random bytes");
@@ -36,6 +41,7 @@ pub fn read_password(source: impl Read) -> io::Result<String> {
     source
         .take(2 * packhorse_sasl::TOKEN_LIMIT_BYTES as u64)
         .read_to_end(&mut bytes)?;
+
     let text = String::from_utf8(bytes)
         .map_err(|_| io::Error::other("the password must be UTF-8 text"))?;
     Ok(text
@@ -62,35 +68,48 @@ pub fn hash_password_with_salt(password: &str, salt: [u8; 32]) -> Result<Passwor
     if password.contains(['\0', '\r', '\n']) {
         return invalid("be a single line without NUL characters");
     }
+
+    // Each stored form gets one half of the salt.
+    let scram_salt = std::array::from_fn(|at| salt[at]);
+    let argon2_salt = &salt[16..];
     let argon2id = Argon2::default()
-        .hash_password_with_salt(normalized.as_bytes(), &salt[16..])
+        .hash_password_with_salt(normalized.as_bytes(), argon2_salt)
         .map_err(|error| ErrorKind::Storage.error(format!("cannot hash the password: {error}")))?;
+
     Ok(PasswordHash {
         argon2id: argon2id.to_string(),
-        scram: Verifier::new(password, std::array::from_fn(|at| salt[at])),
+        scram: Verifier::new(password, scram_salt),
     })
 }
 
 /// Returns whether `text` is an Argon2id hash in PHC format that needs at most 256 MiB.
 pub fn is_argon2id(text: &str) -> bool {
-    argon2::PasswordHash::new(text).is_ok_and(|hash| {
-        let is_bounded =
-            argon2::Params::try_from(&hash).is_ok_and(|params| params.m_cost() <= MAX_MEMORY_KIB);
-        hash.algorithm == argon2::ARGON2ID_IDENT && hash.hash.is_some() && is_bounded
-    })
+    let Ok(hash) = argon2::PasswordHash::new(text) else {
+        return false;
+    };
+
+    let is_bounded =
+        argon2::Params::try_from(&hash).is_ok_and(|params| params.m_cost() <= MAX_MEMORY_KIB);
+    hash.algorithm == argon2::ARGON2ID_IDENT && hash.hash.is_some() && is_bounded
 }
 
-/// Returns the salt of 4 bytes, followed by the SHA-256 or SHA-512 of that salt and the password.
+/// Decodes an imported hash: a salt, followed by the SHA-256 or SHA-512 of that salt and the password.
 fn decode_imported(text: &str) -> Option<Vec<u8>> {
-    STANDARD
-        .decode(text.strip_prefix(PasswordHash::IMPORTED)?)
-        .ok()
-        .filter(|bytes| matches!(bytes.len(), 36 | 68))
+    let encoded = text.strip_prefix(PasswordHash::IMPORTED)?;
+    let bytes = STANDARD.decode(encoded).ok()?;
+
+    match bytes.len().checked_sub(IMPORTED_SALT_BYTES)? {
+        SHA256_BYTES | SHA512_BYTES => Some(bytes),
+        _ => None,
+    }
 }
 
 /// Returns the stored form of a hash that begins with [`PasswordHash::IMPORTED`], if that is valid.
 pub fn import_hash(text: &str) -> Option<PasswordHash> {
-    decode_imported(text).map(|_| PasswordHash {
+    decode_imported(text)?;
+
+    // SCRAM needs the password itself to derive a verifier.
+    Some(PasswordHash {
         argon2id: text.into(),
         scram: Verifier::decoy(&random::<32>(), ""),
     })
@@ -101,12 +120,16 @@ fn matches_imported(password: &str, text: &str) -> bool {
     let Some(stored) = decode_imported(text) else {
         return false;
     };
-    let (expected, salted) = (&stored[4..], [&stored[..4], password.as_bytes()].concat());
-    let actual = if expected.len() == 32 {
+
+    let (salt, expected) = stored.split_at(IMPORTED_SALT_BYTES);
+    let salted = [salt, password.as_bytes()].concat();
+    let actual = if expected.len() == SHA256_BYTES {
         Sha256::digest(salted).to_vec()
     } else {
         Sha512::digest(salted).to_vec()
     };
+
+    // Hashing both digests again gives them the fixed size that the constant-time comparison takes.
     !password.is_empty()
         && scram::keys_equal(
             &Sha256::digest(actual).into(),
@@ -114,15 +137,26 @@ fn matches_imported(password: &str, text: &str) -> bool {
         )
 }
 
-/// Checks a password against both stored forms. The cheaper one comes first, so a guess never costs Argon2's memory.
+/// Checks a password against both stored forms, or against an imported hash.
 pub(crate) fn verify_password(password: &str, hash: &PasswordHash) -> bool {
-    hash.scram.matches(password)
-        && argon2::PasswordHash::new(&hash.argon2id).is_ok_and(|hash| {
-            Argon2::default()
-                .verify_password(scram::normalize(password).as_bytes(), &hash)
-                .is_ok()
-        })
-        || matches_imported(password, &hash.argon2id)
+    // The cheaper form comes first, so a guess never costs Argon2's memory.
+    if hash.scram.matches(password) && matches_argon2id(password, &hash.argon2id) {
+        return true;
+    }
+
+    matches_imported(password, &hash.argon2id)
+}
+
+/// Returns whether `text` is a valid Argon2 hash of `password`.
+fn matches_argon2id(password: &str, text: &str) -> bool {
+    let Ok(hash) = argon2::PasswordHash::new(text) else {
+        return false;
+    };
+
+    let password = scram::normalize(password);
+    Argon2::default()
+        .verify_password(password.as_bytes(), &hash)
+        .is_ok()
 }
 
 #[cfg(test)]
@@ -155,7 +189,7 @@ mod tests {
         ] {
             let hash = import_hash(&format!("$rabbitmq${text}")).unwrap();
             assert_eq!(
-                ["secret", "other", "", text].map(|it| verify_password(it, &hash)),
+                ["secret", "other", "", text].map(|password| verify_password(password, &hash)),
                 [true, false, false, false]
             );
         }
