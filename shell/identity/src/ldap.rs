@@ -13,7 +13,10 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Instant;
 use url::Url;
 
+/// Maximum entries in the result of a search.
 const MAX_ENTRIES: i32 = 10_000;
+/// The result code `success`.
+const SUCCESS: u32 = 0;
 /// The result codes `busy` and `unavailable`.
 const TRANSIENT: [u32; 2] = [51, 52];
 
@@ -35,10 +38,68 @@ pub struct LdapOptions {
 /// A directory with one or more servers.
 pub struct Ldap {
     options: LdapOptions,
-    /// Each server, with the TLS configuration unless it is used without.
-    servers: Vec<(Url, Option<Arc<ClientConfig>>)>,
-    /// The server that has answered last.
+    servers: Vec<Server>,
+    /// The index of the server that has answered last, which is asked first.
     preferred: AtomicUsize,
+}
+
+/// One server of the directory.
+struct Server {
+    url: Url,
+    /// `None` if the connection is not encrypted.
+    tls: Option<Arc<ClientConfig>>,
+}
+
+impl Server {
+    /// Checks one URL of `ldap.url`, and loads the TLS configuration if that server needs it.
+    fn new(text: &str, options: &LdapOptions) -> Result<Server, (&'static str, String)> {
+        let is_server = |url: &Url| {
+            let is_bare = url.path().len() <= 1 && url.query().is_none() && !text.contains('@');
+            matches!(url.scheme(), "ldap" | "ldaps") && !crate::host(url).is_empty() && is_bare
+        };
+        let Some(url) = Url::parse(text).ok().filter(is_server) else {
+            let rule = "must be URLs such as ldaps://ldap.example.com, without a login or a DN";
+            return Err(("ldap.url", rule.into()));
+        };
+
+        let may_be_plain =
+            options.allow_plaintext || (is_loopback(&url) && options.tls.ca_file.is_none());
+        if may_be_plain && url.scheme() != "ldaps" {
+            return Ok(Server { url, tls: None });
+        }
+
+        let tls = options
+            .tls
+            .load()
+            .map_err(|error| ("ldap.ca_file", error.to_string()))?;
+        Ok(Server {
+            url,
+            tls: Some(tls),
+        })
+    }
+
+    /// Opens a connection, and spawns the task that drives it. With TLS, an `ldap://` URL uses StartTLS.
+    async fn connect(&self) -> Result<ldap3::Ldap, Error> {
+        let mut settings = LdapConnSettings::new();
+        if let Some(tls) = &self.tls {
+            settings = settings
+                .set_config(Arc::clone(tls))
+                .set_starttls(self.url.scheme() == "ldap");
+        }
+
+        let (connection, ldap) = LdapConnAsync::from_url_with_settings(settings, &self.url)
+            .await
+            .map_err(unavailable)?;
+        tokio::spawn(connection.drive());
+        Ok(ldap)
+    }
+}
+
+/// An entry that a search has found.
+struct Entry {
+    dn: String,
+    /// The values of the attribute that the search asked for.
+    names: Vec<String>,
 }
 
 impl Ldap {
@@ -46,47 +107,30 @@ impl Ldap {
     pub fn new(options: LdapOptions) -> Result<Ldap, (&'static str, String)> {
         let mut servers = Vec::new();
         for text in &options.urls {
-            let is_server = |url: &Url| {
-                let is_bare = url.path().len() <= 1 && url.query().is_none() && !text.contains('@');
-                matches!(url.scheme(), "ldap" | "ldaps") && !crate::host(url).is_empty() && is_bare
-            };
-            let rule = "must be URLs such as ldaps://ldap.example.com, without a login or a DN";
-            let url = Url::parse(text)
-                .ok()
-                .filter(is_server)
-                .ok_or(("ldap.url", rule.into()))?;
-            let may_be_plain =
-                options.allow_plaintext || is_loopback(&url) && options.tls.ca_file.is_none();
-            let tls = (url.scheme() == "ldaps" || !may_be_plain).then(|| options.tls.load());
-            servers.push((
-                url,
-                tls.transpose()
-                    .map_err(|error| ("ldap.ca_file", error.to_string()))?,
-            ));
+            servers.push(Server::new(text, &options)?);
         }
+
         if options.base_dn.is_empty() {
             return Err((
                 "ldap.base_dn",
                 "must name the subtree of the users, such as dc=example,dc=com".into(),
             ));
         }
-        for (setting, filter, dn, placeholders) in [
-            ("ldap.user_filter", &options.user_filter, "{dn}", "{user}"),
-            (
-                "ldap.group_filter",
-                &options.group_filter,
-                "x",
-                "{dn} or {user}",
-            ),
-        ] {
-            let filled = fill(filter, "x", dn);
-            if filled == *filter || parse_filter(filled).is_err() {
-                return Err((
-                    setting,
-                    format!("must be an LDAP filter that contains {placeholders}"),
-                ));
-            }
+
+        // The user's DN is not known yet when the user filter runs, so `{dn}` does not count as a placeholder there.
+        if !is_filter_template(&options.user_filter, "{dn}") {
+            return Err((
+                "ldap.user_filter",
+                "must be an LDAP filter that contains {user}".into(),
+            ));
         }
+        if !is_filter_template(&options.group_filter, "x") {
+            return Err((
+                "ldap.group_filter",
+                "must be an LDAP filter that contains {dn} or {user}".into(),
+            ));
+        }
+
         Ok(Ldap {
             options,
             servers,
@@ -94,67 +138,25 @@ impl Ldap {
         })
     }
 
-    async fn ask(&self, server: usize, user: &str, password: &str) -> Result<Identity, Error> {
-        let (options, (url, tls)) = (&self.options, &self.servers[server]);
-        let settings = tls.iter().fold(LdapConnSettings::new(), |settings, tls| {
-            settings
-                .set_config(Arc::clone(tls))
-                .set_starttls(url.scheme() == "ldap")
-        });
-        let (connection, mut ldap) = LdapConnAsync::from_url_with_settings(settings, url)
-            .await
-            .map_err(unavailable)?;
-        tokio::spawn(connection.drive());
-        if !options.bind_dn.is_empty() {
-            let bound = ldap
-                .simple_bind(
-                    &options.bind_dn,
-                    &(options.bind_password)().map_err(unavailable)?,
-                )
-                .await;
-            bound
-                .and_then(|result| result.success())
-                .map_err(|error| unavailable(format!("ldap.bind_dn: {error}")))?;
-        }
-        let found = search(
-            &mut ldap,
-            &options.base_dn,
-            &fill(&options.user_filter, user, ""),
-            &options.name_attribute,
-        )
-        .await?;
-        let (dn, names) = match &found[..] {
-            [(dn, names)] if !dn.is_empty() => (dn, names),
-            [] => return Err(denied("unknown user")),
-            _ => {
-                return Err(denied(format!(
-                    "ldap.user_filter matches {} entries",
-                    found.len()
-                )));
-            }
-        };
+    /// Runs one login against one server.
+    async fn ask(&self, server: &Server, user: &str, password: &str) -> Result<Identity, Error> {
+        let mut ldap = server.connect().await?;
+        self.bind_for_search(&mut ldap).await?;
+
         // The directory ignores case and spaces, so the name is the stored one, not the typed one.
+        let Entry { dn, names } = self.find_user(&mut ldap, user).await?;
         let name = names
             .iter()
             .min()
             .ok_or_else(|| denied(format!("{dn:?} lacks ldap.name_attribute")))?;
-        let base = if options.group_base_dn.is_empty() {
-            &options.base_dn
-        } else {
-            &options.group_base_dn
-        };
-        let groups = search(
-            &mut ldap,
-            base,
-            &fill(&options.group_filter, name, dn),
-            "cn",
-        )
-        .await?;
-        let result = ldap.simple_bind(dn, password).await.map_err(unavailable)?;
+        let groups = self.find_groups(&mut ldap, name, &dn).await?;
+
+        let result = ldap.simple_bind(&dn, password).await.map_err(unavailable)?;
         // The answer is complete, whether or not the server gets this.
         let _ = ldap.unbind().await;
+
         match result.rc {
-            0 => Ok(Identity {
+            SUCCESS => Ok(Identity {
                 name: name.clone(),
                 groups: groups.into_iter().flat_map(group_names).collect(),
                 expires_ms: None,
@@ -164,6 +166,54 @@ impl Ldap {
                 "the directory refused the password of {name:?}: {result}"
             ))),
         }
+    }
+
+    /// Logs in as `ldap.bind_dn`. Without that setting, the searches are anonymous.
+    async fn bind_for_search(&self, ldap: &mut ldap3::Ldap) -> Result<(), Error> {
+        let options = &self.options;
+        if options.bind_dn.is_empty() {
+            return Ok(());
+        }
+
+        let password = (options.bind_password)().map_err(unavailable)?;
+        ldap.simple_bind(&options.bind_dn, &password)
+            .await
+            .and_then(|result| result.success())
+            .map_err(|error| unavailable(format!("ldap.bind_dn: {error}")))?;
+        Ok(())
+    }
+
+    /// Returns the user's entry, which must be the only match.
+    async fn find_user(&self, ldap: &mut ldap3::Ldap, user: &str) -> Result<Entry, Error> {
+        let options = &self.options;
+        let filter = fill(&options.user_filter, user, "");
+        let mut found = search(ldap, &options.base_dn, &filter, &options.name_attribute).await?;
+
+        match &found[..] {
+            [entry] if !entry.dn.is_empty() => Ok(found.remove(0)),
+            [] => Err(denied("unknown user")),
+            _ => Err(denied(format!(
+                "ldap.user_filter matches {} entries",
+                found.len()
+            ))),
+        }
+    }
+
+    async fn find_groups(
+        &self,
+        ldap: &mut ldap3::Ldap,
+        name: &str,
+        dn: &str,
+    ) -> Result<Vec<Entry>, Error> {
+        let options = &self.options;
+        let base = if options.group_base_dn.is_empty() {
+            &options.base_dn
+        } else {
+            &options.group_base_dn
+        };
+
+        let filter = fill(&options.group_filter, name, dn);
+        search(ldap, base, &filter, "cn").await
     }
 }
 
@@ -183,12 +233,16 @@ impl IdentityProvider for Ldap {
                 "an LDAP user name must not be empty or contain filter or control characters",
             ));
         }
-        let mut failures = Vec::new();
-        for server in (0..self.servers.len())
+
+        // Try each server once, starting with the preferred one.
+        let count = self.servers.len();
+        let indexes = (0..count)
             .cycle()
             .skip(self.preferred.load(Relaxed))
-            .take(self.servers.len())
-        {
+            .take(count);
+        let mut failures = Vec::new();
+        for index in indexes {
+            let server = &self.servers[index];
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()
@@ -196,60 +250,69 @@ impl IdentityProvider for Ldap {
             let answer = runtime.block_on(async {
                 tokio::time::timeout(TIMEOUT, self.ask(server, user, password)).await
             });
-            // A name lookup may still be running.
+            // Dropping the runtime would wait for a name lookup that may still be running.
             runtime.shutdown_background();
-            match answer
-                .unwrap_or_else(|_| Err(unavailable(format!("no answer within {TIMEOUT:?}"))))
-            {
+
+            let answer = answer
+                .unwrap_or_else(|_| Err(unavailable(format!("no answer within {TIMEOUT:?}"))));
+            match answer {
                 Err(error) if error.kind == ErrorKind::Unavailable => {
-                    failures.push(format!("{}: {error}", self.servers[server].0))
+                    failures.push(format!("{}: {error}", server.url));
                 }
                 answer => {
-                    self.preferred.store(server, Relaxed);
+                    self.preferred.store(index, Relaxed);
                     return answer;
                 }
             }
         }
+
         Err(unavailable(failures.join("; ")))
     }
 }
 
-/// Returns the DN of each matching entry, and its values of `attribute`.
+/// Returns the entries below `base` that match `filter`, each with its values of `attribute`.
 async fn search(
     ldap: &mut ldap3::Ldap,
     base: &str,
     filter: &str,
     attribute: &str,
-) -> Result<Vec<(String, Vec<String>)>, Error> {
+) -> Result<Vec<Entry>, Error> {
     let limited = ldap.with_search_options(SearchOptions::new().sizelimit(MAX_ENTRIES));
-    let found = limited
+    let (entries, _) = limited
         .search(base, Scope::Subtree, filter, [attribute])
         .await
-        .and_then(|result| result.success());
-    let (entries, _) =
-        found.map_err(|error| unavailable(format!("cannot search {base}: {error}")))?;
-    let entries = entries.into_iter().map(SearchEntry::construct);
-    Ok(entries
-        .map(|entry| (entry.dn, entry.attrs.into_values().flatten().collect()))
-        .collect())
-}
+        .and_then(|result| result.success())
+        .map_err(|error| unavailable(format!("cannot search {base}: {error}")))?;
 
-/// A group goes by its DN and its common names, but a common name cannot stand for another group's DN.
-fn group_names((dn, names): (String, Vec<String>)) -> impl Iterator<Item = String> {
-    names
+    let entries = entries
         .into_iter()
-        .filter(|name| !name.contains('='))
-        .chain([dn])
+        .map(SearchEntry::construct)
+        .map(|entry| Entry {
+            dn: entry.dn,
+            names: entry.attrs.into_values().flatten().collect(),
+        });
+    Ok(entries.collect())
 }
 
-/// Replaces the placeholders in one pass, so that a value cannot introduce another.
+/// Returns a group's common names and its DN. A common name with `=` is left out, so that it cannot pose as another DN.
+fn group_names(group: Entry) -> impl Iterator<Item = String> {
+    let common_names = group.names.into_iter().filter(|name| !name.contains('='));
+    common_names.chain([group.dn])
+}
+
+/// Returns whether filling in a user and `sample_dn` changes `filter`, and gives a valid LDAP filter.
+fn is_filter_template(filter: &str, sample_dn: &str) -> bool {
+    let filled = fill(filter, "x", sample_dn);
+    filled != filter && parse_filter(filled).is_ok()
+}
+
+/// Replaces `{user}` and `{dn}` with escaped values. It takes one pass, so that a value cannot introduce a placeholder.
 fn fill(filter: &str, user: &str, dn: &str) -> String {
-    Vec::from_iter(
-        filter
-            .split("{dn}")
-            .map(|part| part.replace("{user}", &ldap_escape(user))),
-    )
-    .join(&ldap_escape(dn))
+    let parts: Vec<String> = filter
+        .split("{dn}")
+        .map(|part| part.replace("{user}", &ldap_escape(user)))
+        .collect();
+    parts.join(&ldap_escape(dn))
 }
 
 #[cfg(test)]

@@ -5,8 +5,8 @@ mod issuer;
 mod signatures;
 
 use crate::{SecretSource, denied};
-use issuer::Issuer;
-use jsonwebtoken::errors::ErrorKind as Flaw;
+use issuer::{Issuer, Published};
+use jsonwebtoken::errors::ErrorKind as TokenError;
 use jsonwebtoken::{Algorithm, AlgorithmFamily, Validation};
 use packhorse_access::{Error, Identity, Provider};
 use packhorse_auth::{BrowserLogin, IdentityProvider};
@@ -45,23 +45,19 @@ impl Oidc {
     /// Checks the options without connecting. An error has the setting and the rule that it breaks.
     pub fn new(options: OidcOptions) -> Result<Oidc, (&'static str, String)> {
         signatures::install();
-        let asymmetric = |name: &String| {
-            name.parse()
-                .ok()
-                .filter(|known| !AlgorithmFamily::Hmac.algorithms().contains(known))
+
+        let Some(algorithms) = parse_algorithms(&options.algorithms) else {
+            let rule =
+                "must be among RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384 and EdDSA";
+            return Err(("oidc.algorithms", rule.into()));
         };
-        let algorithms: Option<Vec<Algorithm>> =
-            options.algorithms.iter().map(asymmetric).collect();
-        let rule = "must be among RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384 and EdDSA";
-        let algorithms = algorithms
-            .filter(|all| !all.is_empty())
-            .ok_or(("oidc.algorithms", rule.into()))?;
         if options.audience.is_empty() {
             return Err((
                 "oidc.audience",
                 "must name the aud claim of tokens for this broker".into(),
             ));
         }
+
         Ok(Oidc {
             issuer: Issuer::new(&options)?,
             algorithms,
@@ -78,71 +74,102 @@ impl Oidc {
                 "the token's algorithm {:?} is not in oidc.algorithms",
                 header.alg
             )));
-        } else if header.crit.is_some() {
+        }
+        if header.crit.is_some() {
             return Err(denied(
                 "the token has critical extensions, which are not supported",
             ));
         }
-        let published = self.issuer.published(arrived, |published| {
-            published.keys_for(&header).next().is_some()
-        })?;
+
+        // An unknown key causes a download, because the issuer may have rotated its keys.
+        let has_key = |published: &Published| published.keys_for(&header).next().is_some();
+        let published = self.issuer.published(arrived, has_key)?;
+
         let mut rules = Validation::new(header.alg);
-        (rules.leeway, rules.validate_nbf) = (CLOCK_SKEW_S, true);
+        rules.leeway = CLOCK_SKEW_S;
+        rules.validate_nbf = true;
         rules.set_required_spec_claims(&["iss", "aud", "exp"]);
         rules.set_issuer(&[&published.metadata.issuer]);
         rules.set_audience(audience);
+
         for key in published.keys_for(&header) {
-            return Err(denied(
-                match jsonwebtoken::decode(token, key, &rules).map_err(|error| error.into_kind()) {
-                    Ok(token) => return Ok(token.claims),
-                    Err(Flaw::InvalidSignature) => continue,
-                    Err(Flaw::ExpiredSignature) => "the token has expired".into(),
-                    Err(Flaw::ImmatureSignature) => "the token is not valid yet".into(),
-                    Err(Flaw::InvalidIssuer) => "the token is not from oidc.issuer".into(),
-                    Err(Flaw::InvalidAudience) => {
-                        format!("the token's audience is not {}", audience.join(" or "))
-                    }
-                    Err(Flaw::MissingRequiredClaim(name)) => {
-                        format!("the token lacks the claim {name}")
-                    }
-                    Err(_) => String::from("the token is malformed"),
-                },
-            ));
+            match jsonwebtoken::decode(token, key, &rules).map_err(|error| error.into_kind()) {
+                Ok(token) => return Ok(token.claims),
+                // Another key may have signed the token.
+                Err(TokenError::InvalidSignature) => {}
+                Err(error) => return Err(denied(describe_token_error(error, audience))),
+            }
         }
         Err(denied("no key of the issuer has signed the token"))
     }
 
+    /// Reads the user's name and groups from verified claims.
     fn identity(&self, claims: &Value) -> Result<Identity, Error> {
         let OidcOptions {
             name_claim,
             group_claims,
             ..
         } = &self.options;
+
+        // The validation has allowed for clock skew, which must not apply to the expiry.
         let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
-        let expires_s = claims["exp"]
-            .as_f64()
-            .filter(|at| now_s < *at)
-            .ok_or_else(|| denied("the token has expired"))?;
-        let name = claim(claims, name_claim).as_str();
-        let name = name.ok_or_else(|| {
-            denied(format!(
+        let expires_s = match claims["exp"].as_f64() {
+            Some(expires_s) if now_s < expires_s => expires_s,
+            _ => return Err(denied("the token has expired")),
+        };
+
+        let Some(name) = claim(claims, name_claim).as_str() else {
+            return Err(denied(format!(
                 "the token lacks the claim {name_claim} (oidc.name_claim)"
-            ))
-        })?;
+            )));
+        };
         let groups = group_claims
             .iter()
-            .flat_map(|path| match claim(claims, path) {
-                Value::Array(names) => names.iter().filter_map(Value::as_str).collect(),
-                Value::String(scopes) if path == "scope" || path == "scp" => {
-                    scopes.split(' ').collect()
-                }
-                other => Vec::from_iter(other.as_str()),
-            });
+            .flat_map(|path| groups_in_claim(claims, path));
+
         Ok(Identity {
             name: name.into(),
             groups: groups.map(Into::into).collect(),
             expires_ms: Some((expires_s * 1e3) as i64),
         })
+    }
+}
+
+/// Parses `oidc.algorithms`. Returns `None` if the list is empty, or has an unknown or symmetric algorithm.
+///
+/// With a symmetric one, anybody could sign a token with the issuer's public key as the secret.
+fn parse_algorithms(names: &[String]) -> Option<Vec<Algorithm>> {
+    if names.is_empty() {
+        return None;
+    }
+
+    let is_asymmetric =
+        |algorithm: &Algorithm| !AlgorithmFamily::Hmac.algorithms().contains(algorithm);
+    names
+        .iter()
+        .map(|name| name.parse().ok().filter(is_asymmetric))
+        .collect()
+}
+
+fn describe_token_error(error: TokenError, audience: &[String]) -> String {
+    match error {
+        TokenError::ExpiredSignature => "the token has expired".into(),
+        TokenError::ImmatureSignature => "the token is not valid yet".into(),
+        TokenError::InvalidIssuer => "the token is not from oidc.issuer".into(),
+        TokenError::InvalidAudience => {
+            format!("the token's audience is not {}", audience.join(" or "))
+        }
+        TokenError::MissingRequiredClaim(name) => format!("the token lacks the claim {name}"),
+        _ => "the token is malformed".into(),
+    }
+}
+
+/// Returns the groups in one claim: an array of names, OAuth scopes separated by spaces, or a single name.
+fn groups_in_claim<'a>(claims: &'a Value, path: &str) -> Vec<&'a str> {
+    match claim(claims, path) {
+        Value::Array(names) => names.iter().filter_map(Value::as_str).collect(),
+        Value::String(scopes) if path == "scope" || path == "scp" => scopes.split(' ').collect(),
+        other => Vec::from_iter(other.as_str()),
     }
 }
 
@@ -159,10 +186,14 @@ impl IdentityProvider for Oidc {
     }
 
     fn verify(&self, _user: &str, token: &str, arrived: Instant) -> Result<Identity, Error> {
-        self.identity(&self.claims(token.trim(), &self.options.audience, arrived)?)
+        let claims = self.claims(token.trim(), &self.options.audience, arrived)?;
+        self.identity(&claims)
     }
 
     fn browser_login(self: Arc<Self>) -> Option<Arc<dyn BrowserLogin>> {
-        (!self.options.client_id.is_empty()).then(|| Arc::new(browser::CodeFlow(self)) as _)
+        if self.options.client_id.is_empty() {
+            return None;
+        }
+        Some(Arc::new(browser::CodeFlow { oidc: self }))
     }
 }

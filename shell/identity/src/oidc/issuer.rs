@@ -9,6 +9,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+use ureq::RequestBuilder;
 use url::Url;
 
 const DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
@@ -17,6 +18,7 @@ const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 /// Anybody can cause a download with an unknown key id, but no more often than this.
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The fields of the issuer's discovery document that the broker uses.
 #[derive(Deserialize)]
 pub(super) struct Metadata {
     pub(super) issuer: String,
@@ -28,10 +30,38 @@ pub(super) struct Metadata {
     pub(super) userinfo_endpoint: Option<String>,
 }
 
+/// One of the issuer's public keys.
+struct PublishedKey {
+    key: DecodingKey,
+    /// The JSON Web Key as published, which may restrict the key's use.
+    jwk: Value,
+}
+
+impl PublishedKey {
+    /// Returns `None` for a key that is malformed or of an unsupported type.
+    fn parse(jwk: &Value) -> Option<PublishedKey> {
+        let parsed = Deserialize::deserialize(jwk).ok()?;
+        let key = DecodingKey::from_jwk(&parsed).ok()?;
+        Some(PublishedKey {
+            key,
+            jwk: jwk.clone(),
+        })
+    }
+
+    /// Returns whether this key may have signed a token with this header.
+    fn fits(&self, header: &Header) -> bool {
+        let PublishedKey { key, jwk } = self;
+        key.family().algorithms().contains(&header.alg)
+            && header.kid.as_ref().is_none_or(|id| jwk["kid"] == *id)
+            && jwk.get("alg").is_none_or(|only| *only == json!(header.alg))
+            && jwk.get("use").is_none_or(|purpose| purpose == "sig")
+    }
+}
+
+/// The issuer's metadata and usable keys, from one download.
 pub(super) struct Published {
     pub(super) metadata: Metadata,
-    /// Each usable key with its JWK.
-    keys: Vec<(DecodingKey, Value)>,
+    keys: Vec<PublishedKey>,
 }
 
 impl Published {
@@ -40,13 +70,10 @@ impl Published {
         &'a self,
         header: &'a Header,
     ) -> impl Iterator<Item = &'a DecodingKey> {
-        let fits = |(key, jwk): &&(DecodingKey, Value)| {
-            key.family().algorithms().contains(&header.alg)
-                && header.kid.as_ref().is_none_or(|id| jwk["kid"] == *id)
-                && jwk.get("alg").is_none_or(|only| *only == json!(header.alg))
-                && jwk.get("use").is_none_or(|purpose| purpose == "sig")
-        };
-        self.keys.iter().filter(fits).map(|(key, _)| key)
+        self.keys
+            .iter()
+            .filter(|candidate| candidate.fits(header))
+            .map(|candidate| &candidate.key)
     }
 }
 
@@ -59,13 +86,16 @@ struct Download {
 
 #[derive(Clone, Default)]
 struct Cache {
+    /// The latest download, successful or not.
     latest: Option<Download>,
     /// The latest download that succeeded, with its end. A failure does not replace it.
     keys: Option<(Instant, Arc<Published>)>,
 }
 
+/// The provider's HTTP endpoints, with a cache of what they publish.
 pub(super) struct Issuer {
     url: String,
+    /// `None` if the issuer is reached by plain HTTP on loopback.
     tls: Option<Arc<ClientConfig>>,
     max_age: Duration,
     /// Held during a download, so that all who wait share its result.
@@ -78,10 +108,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Parses a URL that must be HTTPS, or HTTP on loopback.
 pub(super) fn secure_url(text: &str) -> Option<Url> {
-    Url::parse(text)
-        .ok()
-        .filter(|url| url.scheme() == "https" || url.scheme() == "http" && is_loopback(url))
+    let url = Url::parse(text).ok()?;
+    match url.scheme() {
+        "https" => Some(url),
+        "http" if is_loopback(&url) => Some(url),
+        _ => None,
+    }
 }
 
 impl Issuer {
@@ -91,14 +125,20 @@ impl Issuer {
             .trim()
             .trim_end_matches(DISCOVERY_PATH)
             .trim_end_matches('/');
-        let uses_tls = secure_url(url)
-            .ok_or(("oidc.issuer", URL_RULE.into()))?
-            .scheme()
-            == "https";
-        let tls = uses_tls
-            .then(|| options.tls.load())
-            .transpose()
-            .map_err(|error| ("oidc.ca_file", error.to_string()))?;
+        let Some(parsed) = secure_url(url) else {
+            return Err(("oidc.issuer", URL_RULE.into()));
+        };
+
+        let tls = if parsed.scheme() == "https" {
+            let config = options
+                .tls
+                .load()
+                .map_err(|error| ("oidc.ca_file", error.to_string()))?;
+            Some(config)
+        } else {
+            None
+        };
+
         Ok(Issuer {
             url: url.into(),
             tls,
@@ -114,7 +154,7 @@ impl Issuer {
         arrived: Instant,
         suffices: impl Fn(&Published) -> bool,
     ) -> Result<Arc<Published>, Error> {
-        let mut turn = None;
+        let mut download_lock = None;
         loop {
             let Cache { latest, keys } = lock(&self.cache).clone();
             if let Some((ended, published)) = keys
@@ -129,14 +169,16 @@ impl Issuer {
                 return download.result.clone();
             }
 
-            if turn.is_none() {
-                turn = Some(lock(&self.downloading));
+            // After taking the lock, look at the cache again: another thread may have downloaded in the meantime.
+            if download_lock.is_none() {
+                download_lock = Some(lock(&self.downloading));
             } else {
                 self.refresh(latest.map(|download| download.ended));
             }
         }
     }
 
+    /// Downloads into the cache, no sooner than [`MIN_INTERVAL`] after the previous download ended.
     fn refresh(&self, previous_end: Option<Instant>) {
         if let Some(ended) = previous_end {
             #[expect(
@@ -156,38 +198,35 @@ impl Issuer {
         cache.latest = Some(Download { ended, result });
     }
 
+    /// Fetches the discovery document, and then the key set that it names.
     fn download(&self) -> Result<Published, Error> {
         let url = format!("{}{DISCOVERY_PATH}", self.url);
-        let metadata = Metadata::deserialize(self.request(&url, None, &[])?);
-        let metadata = metadata.map_err(|error| unavailable(format!("{url}: {error}")))?;
+        let document = self.request(&url, None, &[])?;
+        let metadata = Metadata::deserialize(document)
+            .map_err(|error| unavailable(format!("{url}: {error}")))?;
         if metadata.issuer.trim_end_matches('/') != self.url {
             return Err(unavailable(format!(
                 "{url} names the issuer {:?}; correct oidc.issuer",
                 metadata.issuer
             )));
         }
-        let set = self.request(&metadata.jwks_uri, None, &[])?;
+
+        let key_set = self.request(&metadata.jwks_uri, None, &[])?;
         // An error document with the status 200 must not count as the withdrawal of every key.
-        let Some(listed) = set["keys"].as_array() else {
+        let Some(listed) = key_set["keys"].as_array() else {
             return Err(unavailable(format!(
                 "{}: the response has no list of keys",
                 metadata.jwks_uri
             )));
         };
 
-        let usable = |jwk: &Value| {
-            Some((
-                DecodingKey::from_jwk(&Deserialize::deserialize(jwk).ok()?).ok()?,
-                jwk.clone(),
-            ))
-        };
         Ok(Published {
             metadata,
-            keys: listed.iter().filter_map(usable).collect(),
+            keys: listed.iter().filter_map(PublishedKey::parse).collect(),
         })
     }
 
-    /// Gets a JSON document, or posts `form` for one unless that is empty.
+    /// Requests a JSON document: with a GET if `form` is empty, and otherwise by posting `form`.
     pub(super) fn request(
         &self,
         url: &str,
@@ -204,53 +243,58 @@ impl Issuer {
         authorization: Option<String>,
         form: &[(&str, &str)],
     ) -> Result<Value, Box<dyn std::error::Error>> {
-        let parsed = secure_url(url).filter(|url| (url.scheme() == "https") == self.tls.is_some());
-        let parsed = parsed.ok_or("an endpoint must be a URL with the scheme of oidc.issuer")?;
+        let has_issuer_scheme = |url: &Url| (url.scheme() == "https") == self.tls.is_some();
+        let url = secure_url(url)
+            .filter(has_issuer_scheme)
+            .ok_or("an endpoint must be a URL with the scheme of oidc.issuer")?;
+        let agent = self.agent(&url)?;
+
+        let mut response = if form.is_empty() {
+            with_authorization(agent.get(url.as_str()), authorization).call()?
+        } else {
+            with_authorization(agent.post(url.as_str()), authorization).send_form(form.to_vec())?
+        };
+
+        let bytes = response
+            .body_mut()
+            .with_config()
+            .limit(MAX_RESPONSE_BYTES)
+            .read_to_vec()?;
+        let body = serde_json::from_slice::<Value>(&bytes);
+
+        let status = response.status();
+        if !status.is_success() {
+            let body = body.unwrap_or_default();
+            let oauth_error = body["error"].as_str().unwrap_or_default();
+            return Err(format!("status {status} {oauth_error:.100}").into());
+        }
+        Ok(body?)
+    }
+
+    /// Returns an HTTP client for `url` that uses no proxy and follows no redirect.
+    fn agent(&self, url: &Url) -> Result<ureq::Agent, packhorse_tls::Error> {
         let config = ureq::Agent::config_builder()
             .proxy(None)
             .max_redirects(0)
-            .http_status_as_error(false);
-        let config = config
+            .http_status_as_error(false)
             .timeout_global(Some(TIMEOUT))
             .accept("application/json")
             .build();
-        let agent = match &self.tls {
-            Some(tls) => packhorse_https::agent(
-                config,
-                Arc::clone(tls),
-                packhorse_tls::server_name(host(&parsed))?,
-            ),
-            None => config.new_agent(),
+        let Some(tls) = &self.tls else {
+            return Ok(config.new_agent());
         };
-        let (url, login) = (parsed.as_str(), authorization.iter());
-        let mut response = match form {
-            [] => login
-                .fold(agent.get(url), |request, value| {
-                    request.header("authorization", value)
-                })
-                .call(),
-            _ => login
-                .fold(agent.post(url), |request, value| {
-                    request.header("authorization", value)
-                })
-                .send_form(form.to_vec()),
-        }?;
-        let body = serde_json::from_slice::<Value>(
-            &response
-                .body_mut()
-                .with_config()
-                .limit(MAX_RESPONSE_BYTES)
-                .read_to_vec()?,
-        );
-        if !response.status().is_success() {
-            let body = body.unwrap_or_default();
-            return Err(format!(
-                "status {} {:.100}",
-                response.status(),
-                body["error"].as_str().unwrap_or_default()
-            )
-            .into());
-        }
-        Ok(body?)
+
+        let server_name = packhorse_tls::server_name(host(url))?;
+        Ok(packhorse_https::agent(config, Arc::clone(tls), server_name))
+    }
+}
+
+fn with_authorization<Body>(
+    request: RequestBuilder<Body>,
+    authorization: Option<String>,
+) -> RequestBuilder<Body> {
+    match &authorization {
+        Some(value) => request.header("authorization", value),
+        None => request,
     }
 }

@@ -1,4 +1,4 @@
-//! Has `jsonwebtoken` verify with ring, which TLS already uses.
+//! Makes `jsonwebtoken` verify signatures with ring, which TLS already uses.
 
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::ErrorKind;
@@ -8,28 +8,36 @@ use ring::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey};
 
 static PROVIDER: CryptoProvider = CryptoProvider {
     signer_factory: |_, _| Err(ErrorKind::InvalidAlgorithm.into()),
-    verifier_factory: |algorithm, key| Ok(Box::new(PublicKey(*algorithm, key.clone()))),
+    verifier_factory: |algorithm, key| {
+        Ok(Box::new(PublicKey {
+            algorithm: *algorithm,
+            key: key.clone(),
+        }))
+    },
     key_utils: KeyUtils::new_unimplemented(),
 };
 
 pub(super) fn install() {
-    // It fails only when it is repeated.
+    // Installing fails only if it was done before.
     let _ = PROVIDER.install_default();
 }
 
-struct PublicKey(Algorithm, DecodingKey);
+struct PublicKey {
+    algorithm: Algorithm,
+    key: DecodingKey,
+}
 
 impl JwtVerifier for PublicKey {
     fn algorithm(&self) -> Algorithm {
-        self.0
+        self.algorithm
     }
 }
 
 impl Verifier<Vec<u8>> for PublicKey {
     fn verify(&self, message: &[u8], proof: &Vec<u8>) -> Result<(), Error> {
-        let result = match self.1.kind() {
+        let result = match self.key.kind() {
             DecodingKeyKind::RsaModulusExponent { n, e } => {
-                let parameters = match self.0 {
+                let parameters = match self.algorithm {
                     Algorithm::RS256 => &signature::RSA_PKCS1_2048_8192_SHA256,
                     Algorithm::RS384 => &signature::RSA_PKCS1_2048_8192_SHA384,
                     Algorithm::RS512 => &signature::RSA_PKCS1_2048_8192_SHA512,
@@ -38,15 +46,18 @@ impl Verifier<Vec<u8>> for PublicKey {
                     Algorithm::PS512 => &signature::RSA_PSS_2048_8192_SHA512,
                     _ => return Err(Error::new()),
                 };
+
                 // Some providers publish the modulus with a sign byte.
-                RsaPublicKeyComponents {
-                    n: n.strip_prefix(&[0]).unwrap_or(n),
+                let modulus = n.strip_prefix(&[0]).unwrap_or(n);
+                let key = RsaPublicKeyComponents {
+                    n: modulus,
                     e: &e[..],
-                }
-                .verify(parameters, message, proof)
+                };
+                key.verify(parameters, message, proof)
             }
             DecodingKeyKind::SecretOrDer(point) => {
-                let algorithm: &'static dyn signature::VerificationAlgorithm = match self.0 {
+                let algorithm: &'static dyn signature::VerificationAlgorithm = match self.algorithm
+                {
                     Algorithm::ES256 => &signature::ECDSA_P256_SHA256_FIXED,
                     Algorithm::ES384 => &signature::ECDSA_P384_SHA384_FIXED,
                     Algorithm::EdDSA => &signature::ED25519,
