@@ -53,26 +53,25 @@ impl ClientOptions {
             .expect("ring supports the default versions")
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(self.verifier()?));
-        Ok(Arc::new(
-            match (&self.cert_file, self.key_file.as_deref()) {
-                (Some(cert), key) => builder.with_client_cert_resolver(Arc::new(
-                    SingleCertAndKey::from(pem::identity(cert, key)?.0),
-                )),
-                (None, Some(_)) => {
-                    return Err(Error(
-                        "a client key needs a client certificate; give that too".into(),
-                    ));
-                }
-                (None, None) => builder.with_no_client_auth(),
-            },
-        ))
+
+        let config = match (&self.cert_file, self.key_file.as_deref()) {
+            (Some(cert_file), key_file) => {
+                let identity = pem::identity(cert_file, key_file)?;
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.key)))
+            }
+            (None, Some(_)) => {
+                return Err(Error(
+                    "a client key needs a client certificate; give that too".into(),
+                ));
+            }
+            (None, None) => builder.with_no_client_auth(),
+        };
+        Ok(Arc::new(config))
     }
 
     fn verifier(&self) -> Result<Verifier, Error> {
-        let (algorithms, checks_name) = (
-            provider().signature_verification_algorithms,
-            self.verification == Verification::Full,
-        );
+        let algorithms = provider().signature_verification_algorithms;
+        let checks_name = self.verification == Verification::Full;
         if self.verification == Verification::None {
             return Ok(Verifier {
                 webpki: None,
@@ -81,16 +80,18 @@ impl ClientOptions {
                 algorithms,
             });
         }
-        let (roots, pinned) = match &self.ca_file {
+
+        let roots = match &self.ca_file {
             Some(path) => pem::roots(path)?,
-            None => (system_roots(), Vec::new()),
+            None => system_roots(),
         };
         let lists = self
             .crl_files
             .iter()
             .map(|path| pem::revocation_lists(path))
             .collect::<Result<Vec<_>, _>>()?;
-        let webpki = WebPkiServerVerifier::builder_with_provider(roots.into(), provider())
+
+        let webpki = WebPkiServerVerifier::builder_with_provider(roots.store.into(), provider())
             .with_crls(lists.into_iter().flatten())
             .enforce_revocation_expiration()
             .build()
@@ -101,9 +102,10 @@ impl ClientOptions {
                 )),
                 _ => Error("this system has no trusted root certificates; give a CA file".into()),
             })?;
+
         Ok(Verifier {
             webpki: Some(webpki),
-            pinned,
+            pinned: roots.certificates,
             checks_name,
             algorithms,
         })
@@ -122,10 +124,14 @@ pub fn server_name(host: &str) -> Result<ServerName<'static>, Error> {
     })
 }
 
-fn system_roots() -> RootCertStore {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    roots
+/// Returns the operating system's roots. None of them counts as pinned.
+fn system_roots() -> pem::Roots {
+    let mut store = RootCertStore::empty();
+    store.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    pem::Roots {
+        store,
+        certificates: Vec::new(),
+    }
 }
 
 /// Standard verification, except that a certificate that is itself in the CA file needs no issuer.
@@ -137,6 +143,7 @@ struct Verifier {
     webpki: Option<Arc<WebPkiServerVerifier>>,
     checks_name: bool,
     algorithms: WebPkiSupportedAlgorithms,
+    /// The certificates in the CA file. A server that presents one of them needs no issuer.
     pinned: Vec<CertificateDer<'static>>,
 }
 
@@ -156,8 +163,9 @@ impl ServerCertVerifier for Verifier {
                 .map(drop),
             None => Ok(()),
         };
+
         match result {
-            // Both verifiers check the name last.
+            // Both verifiers check the name last, so a wrong name means that all other checks have passed.
             Err(rustls::Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) if !self.checks_name => {}
@@ -173,7 +181,7 @@ impl ServerCertVerifier for Verifier {
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         match version_1_key(cert) {
-            // rustls has no such function for TLS 1.2, where the same signature schemes are the preferred ones.
+            // rustls verifies with a raw key only for TLS 1.3. Its signature schemes are also the preferred ones of TLS 1.2.
             Some(key) => {
                 verify_tls13_signature_with_raw_key(message, &key, signature, &self.algorithms)
             }
@@ -207,11 +215,12 @@ impl ServerCertVerifier for Verifier {
 /// Returns the key of an X.509 version 1 certificate. WebPKI cannot read those, so only an unverified or pinned one gets
 /// as far as the handshake's signature.
 fn version_1_key(der: &CertificateDer<'_>) -> Option<SubjectPublicKeyInfoDer<'static>> {
-    Certificate::parse(der)
-        .ok()
-        .filter(Certificate::is_version_1)?
-        .public_key()
-        .map(Into::into)
+    let certificate = Certificate::parse(der).ok()?;
+    if !certificate.is_version_1() {
+        return None;
+    }
+
+    certificate.public_key().map(Into::into)
 }
 
 /// Checks the validity period and the name. As in OpenSSL, the common name counts only without alternative names.
@@ -227,19 +236,20 @@ fn verify_pinned(
     if now > certificate.not_after() {
         return Err(CertificateError::Expired.into());
     }
+
     if !certificate.alternative_names().is_empty() {
         return verify_server_name(&der.try_into()?, name);
     }
+
     let presented = Vec::from_iter(certificate.common_name());
-    if presented
-        .iter()
-        .any(|common_name| common_name.eq_ignore_ascii_case(&name.to_str()))
-    {
+    let is_expected = |common_name: &String| common_name.eq_ignore_ascii_case(&name.to_str());
+    if presented.iter().any(is_expected) {
         return Ok(());
     }
-    Err(CertificateError::NotValidForNameContext {
+
+    let error = CertificateError::NotValidForNameContext {
         expected: name.to_owned(),
         presented,
-    }
-    .into())
+    };
+    Err(error.into())
 }

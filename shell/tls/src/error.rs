@@ -17,11 +17,8 @@ impl Error {
 
 /// Describes an error of a TLS connection, with advice for the common causes. Other errors keep their text.
 pub fn explain(error: &io::Error) -> String {
-    match error
-        .get_ref()
-        .and_then(|inner| inner.downcast_ref())
-        .and_then(advice)
-    {
+    let tls_error = error.get_ref().and_then(|inner| inner.downcast_ref());
+    match tls_error.and_then(advice) {
         Some(advice) => format!("{advice} ({error})"),
         None => error.to_string(),
     }
@@ -32,6 +29,7 @@ fn advice(error: &rustls::Error) -> Option<&'static str> {
         AlertReceived, InvalidCertificate, InvalidMessage, NoCertificatesPresented,
         PeerIncompatible,
     };
+
     Some(match error {
         InvalidCertificate(error) => return certificate_advice(error),
         InvalidMessage(rustls::InvalidMessage::InvalidContentType) => {

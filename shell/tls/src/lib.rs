@@ -1,6 +1,9 @@
 //! TLS for the broker and its clients: PEM files become rustls configurations, and errors say what to do.
 //!
-//! Depends on no other crate of the workspace, so that clients can use it without the broker.
+//! Start at [`ServerOptions::load`] or [`ClientOptions::load`]. A [`Session`] then encrypts for a socket that its caller
+//! polls, and [`explain`] adds advice to a failure. [`Pending`] decides which unfinished handshake a busy server drops.
+//!
+//! This crate depends on no other crate of the workspace, so that clients can use it without the broker.
 
 mod certificate;
 mod client;
@@ -18,6 +21,7 @@ pub use rustls;
 pub use server::{ServerOptions, ServerTls, SharedServerTls};
 pub use session::Session;
 
+/// Returns the cryptography for rustls, with P-384 as the last choice for key exchange.
 #[expect(
     deprecated,
     reason = "ring lacks post-quantum key exchange, but builds quickly and without CMake"

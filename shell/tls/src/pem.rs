@@ -19,17 +19,33 @@ const MALFORMED: &str =
 const ENCRYPTED: &str =
     "the private key is encrypted; remove the passphrase with `openssl pkey -in FILE -out key.pem`";
 
-/// Loads a certificate chain and its key. Without `key`, the key must be in the certificate's file.
-pub(crate) fn identity(
-    cert: &Path,
-    key: Option<&Path>,
-) -> Result<(CertifiedKey, Certificate), Error> {
-    let all = certificates(cert)?;
-    let key_path = key.unwrap_or(cert);
-    let key = private_key(key_path)?;
-    let (mut own, mut chain) = (Vec::new(), Vec::new());
-    for (index, der) in all.into_iter().enumerate() {
-        let parsed = Certificate::parse(&der).map_err(|error| damaged(cert, index, error))?;
+/// What a client or server presents in a handshake.
+pub(crate) struct Identity {
+    /// The private key with its certificate chain.
+    pub(crate) key: CertifiedKey,
+    /// The first certificate of the chain, which is the key's own.
+    pub(crate) certificate: Certificate,
+}
+
+/// The contents of a CA file.
+pub(crate) struct Roots {
+    /// The certificates as trust anchors.
+    pub(crate) store: RootCertStore,
+    /// The same certificates as they are in the file.
+    pub(crate) certificates: Vec<CertificateDer<'static>>,
+}
+
+/// Loads a certificate chain and its key. Without `key_file`, the key must be in the certificate's file.
+pub(crate) fn identity(cert_file: &Path, key_file: Option<&Path>) -> Result<Identity, Error> {
+    let in_file = certificates(cert_file)?;
+    let key_file = key_file.unwrap_or(cert_file);
+    let key = private_key(key_file)?;
+
+    // Separate the certificates of this key from those of its issuers.
+    let mut own = Vec::new();
+    let mut chain = Vec::new();
+    for (index, der) in in_file.into_iter().enumerate() {
+        let parsed = Certificate::parse(&der).map_err(|error| damaged(cert_file, index, error))?;
         if key
             .public_key()
             .is_some_and(|spki| parsed.has_public_key(&spki))
@@ -39,43 +55,53 @@ pub(crate) fn identity(
             chain.push(der);
         }
     }
-    // A renewal may have been appended to the file.
+
+    // A renewal may have been appended to the file. Prefer a certificate that is already valid, then the last to expire.
     let now = UnixTime::now();
-    if let Some((der, parsed)) = own
+    let best = own
         .into_iter()
-        .max_by_key(|(_, own)| (own.not_before() <= now, own.not_after()))
-    {
-        // TLS sends the key's own certificate first, but some tools write the root first.
-        chain.insert(0, der);
-        return Ok((CertifiedKey::new(chain, key), parsed));
-    }
-    let advice = "use the key that the certificate was issued for";
-    Err(Error::file(
-        key_path,
-        format!(
+        .max_by_key(|(_, parsed)| (parsed.not_before() <= now, parsed.not_after()));
+    let Some((der, certificate)) = best else {
+        let advice = "use the key that the certificate was issued for";
+        let problem = format!(
             "the private key does not match the certificate in {}; {advice}",
-            cert.display()
-        ),
-    ))
+            cert_file.display()
+        );
+        return Err(Error::file(key_file, problem));
+    };
+
+    // TLS sends the key's own certificate first, but some tools write the root first.
+    chain.insert(0, der);
+    Ok(Identity {
+        key: CertifiedKey::new(chain, key),
+        certificate,
+    })
 }
 
-/// Loads a CA file, as trust anchors and as certificates.
-pub(crate) fn roots(path: &Path) -> Result<(RootCertStore, Vec<CertificateDer<'static>>), Error> {
-    let (mut roots, certificates) = (RootCertStore::empty(), certificates(path)?);
+/// Loads a CA file.
+pub(crate) fn roots(path: &Path) -> Result<Roots, Error> {
+    let certificates = certificates(path)?;
+
+    let mut store = RootCertStore::empty();
     for (index, certificate) in certificates.iter().enumerate() {
-        roots
+        store
             .add(certificate.clone())
             .map_err(|error| damaged(path, index, error))?;
     }
-    Ok((roots, certificates))
+    Ok(Roots {
+        store,
+        certificates,
+    })
 }
 
 pub(crate) fn revocation_lists(
     path: &Path,
 ) -> Result<Vec<CertificateRevocationListDer<'static>>, Error> {
-    match CertificateRevocationListDer::pem_slice_iter(read(path)?.as_bytes())
-        .collect::<Result<Vec<_>, _>>()
-    {
+    let text = read(path)?;
+    let lists: Result<Vec<_>, _> =
+        CertificateRevocationListDer::pem_slice_iter(text.as_bytes()).collect();
+
+    match lists {
         Ok(lists) if !lists.is_empty() => Ok(lists),
         Ok(_) => Err(Error::file(
             path,
@@ -95,35 +121,37 @@ fn damaged(path: &Path, index: usize, error: impl std::fmt::Display) -> Error {
     )
 }
 
+/// Loads all certificates of a file, which must have at least one.
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     let text = read(path)?;
-    let problem = match CertificateDer::pem_slice_iter(text.as_bytes())
-        .collect::<Result<Vec<_>, _>>()
-    {
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+
+    let problem = match chain {
         Ok(chain) if !chain.is_empty() => return Ok(chain),
+        Ok(_) => explain_missing_certificate(&text),
         Err(_) if text.contains("ENCRYPTED") => ENCRYPTED,
         Err(_) => MALFORMED,
-        _ if text.contains("CERTIFICATE REQUEST-") => {
-            "this is a signing request; use the certificate issued for it"
-        }
-        _ if text.contains("BEGIN PKCS7") => {
-            "this is a PKCS#7 bundle; convert it with `openssl pkcs7 -print_certs -in FILE -out cert.pem`"
-        }
-        _ if text.contains("BEGIN TRUSTED CERTIFICATE")
-            || text.contains("BEGIN X509 CERTIFICATE") =>
-        {
-            "this certificate is in an OpenSSL format; convert it with `openssl x509 -in FILE -out cert.pem`"
-        }
-        _ if text.contains("PRIVATE KEY-") => {
-            "found a private key but no certificate; are the two files swapped?"
-        }
-        _ => {
-            "no certificate found; the file must contain a PEM block that starts with BEGIN CERTIFICATE"
-        }
     };
     Err(Error::file(path, problem))
 }
 
+/// Says what a PEM file holds in place of a certificate.
+fn explain_missing_certificate(text: &str) -> &'static str {
+    if text.contains("CERTIFICATE REQUEST-") {
+        "this is a signing request; use the certificate issued for it"
+    } else if text.contains("BEGIN PKCS7") {
+        "this is a PKCS#7 bundle; convert it with `openssl pkcs7 -print_certs -in FILE -out cert.pem`"
+    } else if text.contains("BEGIN TRUSTED CERTIFICATE") || text.contains("BEGIN X509 CERTIFICATE")
+    {
+        "this certificate is in an OpenSSL format; convert it with `openssl x509 -in FILE -out cert.pem`"
+    } else if text.contains("PRIVATE KEY-") {
+        "found a private key but no certificate; are the two files swapped?"
+    } else {
+        "no certificate found; the file must contain a PEM block that starts with BEGIN CERTIFICATE"
+    }
+}
+
+/// Loads the first private key of a file.
 fn private_key(path: &Path) -> Result<Arc<dyn SigningKey>, Error> {
     let text = read(path)?;
     let problem = match PrivateKeyDer::pem_slice_iter(text.as_bytes()).next() {
@@ -144,12 +172,15 @@ fn private_key(path: &Path) -> Result<Arc<dyn SigningKey>, Error> {
     Err(Error::file(path, problem))
 }
 
+/// Reads a PEM file as normalized text. Refuses the binary formats that are mistaken for PEM.
 fn read(path: &Path) -> Result<String, Error> {
+    // The other errors quote the path, which in this case could contain a private key.
     if path.to_string_lossy().contains("-----BEGIN") {
         return Err(Error(
             "expected the path of a PEM file, got PEM data; save the data to a file".into(),
         ));
     }
+
     let mut bytes = Vec::new();
     File::open(path)
         .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes))
@@ -160,19 +191,22 @@ fn read(path: &Path) -> Result<String, Error> {
             format!("a PEM file must be at most {MAX_FILE_BYTES} bytes"),
         ));
     }
-    binary_format(&bytes).map_or_else(
-        || Ok(normalize(&bytes)),
-        |problem| Err(Error::file(path, problem)),
-    )
+
+    if let Some(problem) = binary_format(&bytes) {
+        return Err(Error::file(path, problem));
+    }
+    Ok(normalize(&bytes))
 }
 
 /// Undoes what editors and `cat` do to PEM: byte order marks, UTF-16, indentation and blocks joined on one line.
 fn normalize(bytes: &[u8]) -> String {
+    // Dropping NUL and all bytes beyond ASCII removes byte order marks, and turns UTF-16 into ASCII.
     let ascii: String = bytes
         .iter()
         .filter(|byte| (1..128).contains(*byte))
         .map(|&byte| char::from(byte))
         .collect();
+
     let text = ascii.replace("-----BEGIN", "\n-----BEGIN");
     let lines: Vec<_> = text
         .split(['\r', '\n'])
@@ -182,6 +216,7 @@ fn normalize(bytes: &[u8]) -> String {
     lines.join("\n")
 }
 
+/// Recognizes a binary format by its first bytes, and says how to convert it.
 fn binary_format(bytes: &[u8]) -> Option<&'static str> {
     Some(match bytes {
         [0xfe, 0xed, 0xfe, 0xed, ..] | [0xce, 0xce, 0xce, 0xce, ..] => {

@@ -4,11 +4,18 @@ use core::net::{IpAddr, Ipv6Addr};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+struct Entry<T> {
+    /// The peer's IPv4 address or IPv6 /64 network.
+    source: IpAddr,
+    value: T,
+}
+
 /// Connections that a server has not admitted yet. The caller's ids must ascend with the time of arrival.
 ///
 /// Refusing new connections at a limit would let stalled ones lock everybody out, so a server evicts instead.
 pub struct Pending<T> {
-    entries: BTreeMap<usize, (IpAddr, T)>,
+    entries: BTreeMap<usize, Entry<T>>,
+    /// The ids of each source's entries.
     by_source: HashMap<IpAddr, BTreeSet<usize>>,
 }
 
@@ -30,28 +37,32 @@ impl<T> Pending<T> {
     /// Adds an entry. An IPv6 /64 network counts as one source.
     pub fn insert(&mut self, id: usize, peer: IpAddr, value: T) {
         let source = match peer.to_canonical() {
-            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+            IpAddr::V6(address) => {
+                let network = address.to_bits() >> 64 << 64;
+                Ipv6Addr::from_bits(network).into()
+            }
             address => address,
         };
-        self.entries.insert(id, (source, value));
+
+        self.entries.insert(id, Entry { source, value });
         self.by_source.entry(source).or_default().insert(id);
     }
 
     /// Returns an entry.
     pub fn get_mut(&mut self, id: usize) -> Option<&mut T> {
-        self.entries.get_mut(&id).map(|(_, value)| value)
+        self.entries.get_mut(&id).map(|entry| &mut entry.value)
     }
 
     /// Returns the oldest entry and its id.
     pub fn oldest(&self) -> Option<(usize, &T)> {
-        self.entries
-            .first_key_value()
-            .map(|(id, (_, value))| (*id, value))
+        let (id, entry) = self.entries.first_key_value()?;
+        Some((*id, &entry.value))
     }
 
     /// Removes an entry.
     pub fn remove(&mut self, id: usize) -> Option<T> {
-        let (source, value) = self.entries.remove(&id)?;
+        let Entry { source, value } = self.entries.remove(&id)?;
+
         let ids = self
             .by_source
             .get_mut(&source)
@@ -65,6 +76,7 @@ impl<T> Pending<T> {
 
     /// Returns the id of the oldest entry of the source that has the most.
     pub fn next_to_evict(&self) -> Option<usize> {
+        // Among sources with equally many entries, the one with the oldest entry loses.
         let busiest = self
             .by_source
             .values()
@@ -85,18 +97,17 @@ mod tests {
     #[test]
     fn the_busiest_source_loses_its_oldest_entry() {
         let mut pending = Pending::default();
-        for (id, peer) in [
+        let peers = [
             "192.0.2.1",
             "2001:db8::1",
             "2001:db8::2",
             "2001:db8::3",
             "192.0.2.2",
-        ]
-        .iter()
-        .enumerate()
-        {
+        ];
+        for (id, peer) in peers.iter().enumerate() {
             pending.insert(id, peer.parse().unwrap(), id);
         }
+
         assert_eq!(
             Vec::from_iter(std::iter::from_fn(|| pending.evict())),
             [1, 2, 0, 3, 4]

@@ -2,6 +2,7 @@
 
 use crate::{Error, pem, provider};
 use rustls::ServerConfig;
+use rustls::pki_types::UnixTime;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::SingleCertAndKey;
@@ -29,24 +30,25 @@ impl ServerOptions {
     /// # Errors
     /// A file is unreadable or invalid, or the key does not match the certificate.
     pub fn load(&self) -> Result<ServerTls, Error> {
-        let (identity, certificate) = pem::identity(&self.cert_file, self.key_file.as_deref())?;
+        let identity = pem::identity(&self.cert_file, self.key_file.as_deref())?;
+
         // rustls chooses P-384 whenever both sides support it, in any order. Clients send an X25519 share, so that would
         // cost each of them a second round trip and the slowest key exchange.
         let mut provider = Arc::unwrap_or_clone(provider());
         provider
             .kx_groups
             .retain(|group| group.name() != rustls::NamedGroup::secp384r1);
+
         let config = ServerConfig::builder_with_provider(provider.into())
             .with_safe_default_protocol_versions()
             .expect("ring supports the default versions")
             .with_client_cert_verifier(self.client_verifier()?)
-            .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
-        let [valid_from, expires] = [certificate.not_before(), certificate.not_after()]
-            .map(|time| SystemTime::UNIX_EPOCH + Duration::from_secs(time.as_secs()));
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity.key)));
+
         Ok(ServerTls {
             config: Arc::new(config),
-            valid_from,
-            expires,
+            valid_from: system_time(identity.certificate.not_before()),
+            expires: system_time(identity.certificate.not_after()),
         })
     }
 
@@ -58,15 +60,19 @@ impl ServerOptions {
             }
             None => return Ok(WebPkiClientVerifier::no_client_auth()),
         };
-        let builder =
-            WebPkiClientVerifier::builder_with_provider(pem::roots(path)?.0.into(), provider());
-        let builder = if self.require_client_cert {
-            builder
-        } else {
-            builder.allow_unauthenticated()
-        };
+
+        let roots = pem::roots(path)?;
+        let mut builder =
+            WebPkiClientVerifier::builder_with_provider(roots.store.into(), provider());
+        if !self.require_client_cert {
+            builder = builder.allow_unauthenticated();
+        }
         builder.build().map_err(|error| Error::file(path, error))
     }
+}
+
+fn system_time(time: UnixTime) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_secs(time.as_secs())
 }
 
 /// A loaded server configuration.

@@ -41,8 +41,12 @@ impl Session {
                     "the peer closed the connection",
                 ));
             }
-            // After a failure, the output is the alert that tells the peer why.
-            self.process().and(self.flush(socket))?;
+
+            // Flush even after a failure, because the output is then the alert that tells the peer why.
+            let processed = self.process();
+            let flushed = self.flush(socket);
+            processed?;
+            flushed?;
         }
         Ok(())
     }
@@ -65,10 +69,12 @@ impl Session {
         if filled == 0 && self.connection.wants_read() {
             self.has_input = false;
             filled = CIPHERTEXT.with_borrow_mut(|ciphertext| {
-                let length = socket.read(&mut ciphertext[..buffer.len().min(READ_BYTES)])?;
+                let max_bytes = buffer.len().min(READ_BYTES);
+                let length = socket.read(&mut ciphertext[..max_bytes])?;
                 self.decrypt(&ciphertext[..length], buffer)
             })?;
         }
+
         // rustls wants no input while it holds plaintext, and after `close_notify`.
         self.has_input = filled > 0 && !self.connection.wants_read();
         Ok(filled)
@@ -80,23 +86,26 @@ impl Session {
             self.process()?;
         }
         self.has_input = true;
-        self.connection
-            .reader()
-            .fill_buf()
-            .unwrap_or_default()
-            .read(buffer)
+
+        let mut reader = self.connection.reader();
+        let mut plaintext = reader.fill_buf().unwrap_or_default();
+        plaintext.read(buffer)
     }
 
+    /// Decrypts into `buffer`, and returns the number of bytes there. Empty `ciphertext` is the end of the stream.
+    ///
     /// `ciphertext` must be no longer than `buffer`, so that the excess is at most the one record that rustls can hold.
     fn decrypt(&mut self, mut ciphertext: &[u8], buffer: &mut [u8]) -> io::Result<usize> {
         if ciphertext.is_empty() {
             return Ok(0);
         }
+
         let mut filled = 0;
         while !ciphertext.is_empty() && self.connection.read_tls(&mut ciphertext)? > 0 {
             self.process()?;
             filled += self.take_plaintext(&mut buffer[filled..]);
         }
+
         if filled == 0 && self.connection.wants_read() {
             Err(ErrorKind::WouldBlock.into())
         } else {
@@ -104,10 +113,12 @@ impl Session {
         }
     }
 
+    /// Moves what rustls has decrypted into `buffer`, and returns the number of bytes.
     fn take_plaintext(&mut self, buffer: &mut [u8]) -> usize {
         self.connection.reader().read(buffer).unwrap_or(0)
     }
 
+    /// Has rustls handle the records that it has read.
     fn process(&mut self) -> io::Result<()> {
         self.connection
             .process_new_packets()

@@ -82,7 +82,9 @@ fn a_combined_file_survives_editors() {
     let ca = Authority::new(&dir);
     let issued = ca.server(&["broker"]);
     let [cert, key] = [&issued.cert, &issued.key].map(|path| fs::read_to_string(path).unwrap());
-    let (both, mut server) = (format!("{cert}{key}"), serving(&issued));
+    let both = format!("{cert}{key}");
+
+    let mut server = serving(&issued);
     server.key_file = None;
     for bytes in [
         format!("Bag Attributes\n  friendlyName: é\n{key}\n\n{cert}").into_bytes(),
@@ -192,17 +194,20 @@ fn the_manual_issues_usable_client_certificates() {
         openssl x509 -req -in billing.csr -CA clients.pem -CAkey clients.key -text -out bare.pem"
     );
     let Some(dir) = openssl(&script) else { return };
-    let (ca, path) = (Authority::new(&dir), |name: &str| dir.path().join(name));
-    let (mut client, mut server) = (trusting(&ca.cert), serving(&ca.server(&["b"])));
+    let path = |name: &str| dir.path().join(name);
+
+    let ca = Authority::new(&dir);
+    let mut client = trusting(&ca.cert);
+    let mut server = serving(&ca.server(&["b"]));
     server.client_ca_file = Some(path("clients.pem"));
+
     for user in ["shop", "billing"] {
-        [client.cert_file, client.key_file] =
-            ["pem", "key"].map(|kind| Some(path(user).with_extension(kind)));
-        assert_eq!(
-            peer_identity(connect(&client, "b", &server).unwrap()[1].state()).unwrap(),
-            user
-        );
+        client.cert_file = Some(path(user).with_extension("pem"));
+        client.key_file = Some(path(user).with_extension("key"));
+        let [_, session] = connect(&client, "b", &server).unwrap();
+        assert_eq!(peer_identity(session.state()).unwrap(), user);
     }
+
     client.cert_file = Some(path("bare.pem"));
     // OpenSSL 3.2 and later always write version 3.
     if fs::read_to_string(path("bare.pem"))

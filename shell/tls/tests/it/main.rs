@@ -12,7 +12,8 @@ use std::path::Path;
 
 fn serving(files: &Issued) -> ServerOptions {
     let mut options = ServerOptions::default();
-    (options.cert_file, options.key_file) = (files.cert.clone(), Some(files.key.clone()));
+    options.cert_file = files.cert.clone();
+    options.key_file = Some(files.key.clone());
     options
 }
 

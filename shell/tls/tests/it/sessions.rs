@@ -9,10 +9,10 @@ use std::io::{ErrorKind, IoSlice};
 fn a_server_needs_a_trusted_current_certificate_for_its_name() {
     let dir = tempfile::tempdir().unwrap();
     let ca = Authority::new(&dir);
-    let (good, expired) = (
-        ca.server(&["broker", "::1"]),
-        ca.server_until(&["broker"], 2001),
-    );
+    let good = ca.server(&["broker", "::1"]);
+    let expired = ca.server_until(&["broker"], 2001);
+
+    // The client trusts first the issuer, and then each certificate itself.
     for (for_good, for_expired) in [(&ca.cert, &ca.cert), (&good.cert, &expired.cert)] {
         connect(&trusting(for_good), "BROKER", &serving(&good)).unwrap();
         connect(&trusting(for_good), "[::1]", &serving(&good)).unwrap();
@@ -43,13 +43,15 @@ fn only_a_verified_client_certificate_gives_an_identity() {
     server.client_ca_file = Some(ca.cert.clone());
     let mut identity = |issuer: Option<&Authority>, required| {
         let mut client = trusting(&ca.cert);
-        (client.cert_file, client.key_file) = issuer
-            .map(|ca| ca.client("zoë"))
-            .map(|f| (f.cert, f.key))
-            .unzip();
+        if let Some(issuer) = issuer {
+            let issued = issuer.client("zoë");
+            client.cert_file = Some(issued.cert);
+            client.key_file = Some(issued.key);
+        }
         server.require_client_cert = required;
         connect(&client, "broker", &server).map(|[_, server]| peer_identity(server.state()))
     };
+
     assert_eq!(identity(None, false), Ok(None));
     assert_fails(identity(None, true), "requires a client certificate");
     for required in [false, true] {
@@ -71,7 +73,9 @@ fn buffered_input_is_announced_for_every_buffer_size() {
     ] {
         let [mut client, mut server] =
             connect(&trusting(&ca.cert), "b", &serving(&ca.server(&["b"]))).unwrap();
-        let (mut wire, mut written) = (Vec::new(), 0);
+
+        let mut wire = Vec::new();
+        let mut written = 0;
         while written < sent.len() {
             written += client
                 .write(&mut wire, &[IoSlice::new(&sent[written..])])
@@ -79,7 +83,10 @@ fn buffered_input_is_announced_for_every_buffer_size() {
         }
         client.close();
         client.flush(&mut wire).unwrap();
-        let (mut wire, mut buffer, mut received) = (&wire[..], vec![0; size], Vec::new());
+
+        let mut wire = &wire[..];
+        let mut buffer = vec![0; size];
+        let mut received = Vec::new();
         loop {
             assert!(
                 server.has_input() || !wire.is_empty(),
