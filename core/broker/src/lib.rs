@@ -1,7 +1,7 @@
 //! The broker without an outside: shards that own queues and connections, routing, front ends, confirms, administration.
 //!
 //! Inputs and bytes in, effects and bytes out; no clock, no I/O, no threads. `shell/runtime` drives it in production,
-//! `testing/sim` under a seed; both call the same functions in the same order (`ARCHITECTURE.md`, "Shards").
+//! `testing/sim` under a seed; both call the same functions in the same order (`ARCHITECTURE.md`, "The parts").
 
 mod admin;
 mod catalog;
