@@ -135,6 +135,8 @@ pub(crate) struct Links {
     temporaries: Temporaries,
     browsers: browsing::Browsers,
     cursors: browsing::Cursors,
+    /// Those of all connections of all shards.
+    received_letters: received_letters::ReceivedLetters,
 }
 
 impl Links {
@@ -446,6 +448,7 @@ impl<'a> Broker<'a> {
             LinksMail::QueueChanged(queue) => self.links.tell_producers(self.cx, queue, || {
                 Answer::Producer(ProducerSignal::SettingsChanged)
             }),
+            LinksMail::LetterReceived(ids) => self.on_letter_received(ids),
             LinksMail::Probe(queue) => self.links.pass_probe(self.cx, queue),
             LinksMail::CloseOthers { session, but } => {
                 let all = self

@@ -31,7 +31,7 @@ pub(crate) use declarations::{
 };
 pub(crate) use definitions::{DefinitionsMail, UseCheck};
 pub(crate) use link::{
-    Answer, DecidedBy, Deliver, LinkName, LinkRef, LinkRole, OpenStep, Overdraft, Pause,
+    Answer, DecidedBy, Deliver, LetterIds, LinkName, LinkRef, LinkRole, OpenStep, Overdraft, Pause,
     ProducerSignal, TxnAnswer, TxnHandle,
 };
 pub(crate) use network::{
@@ -245,6 +245,8 @@ pub(crate) enum TransactionsMail {
 
 #[derive(Debug)]
 pub(crate) enum LinksMail {
+    /// A connection of another shard has received a dead letter.
+    LetterReceived(LetterIds),
     Declared(LinkRef, Box<Result<crate::mail::Census, Error>>),
     /// The agent has handled a producer's request, unless there is an error.
     Served(LinkRef, Option<Box<Error>>),

@@ -259,3 +259,10 @@ impl TxnAnswer {
         }
     }
 }
+
+/// The duplicate id of a dead letter, and the one under which it is sent back.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LetterIds {
+    pub(crate) stated: packhorse_model::DuplicateId,
+    pub(crate) replacement: packhorse_model::DuplicateId,
+}

@@ -91,7 +91,7 @@ impl Session {
             txn,
             pacing,
         } = message;
-        let identity = identity.map(|identity| self.identify(from, identity, txn));
+        let identity = identity.map(|identity| self.identify(broker, from, identity, txn));
         let payload = match body {
             Body::Small(payload) => payload,
             Body::Large(content) => {
@@ -129,13 +129,19 @@ impl Session {
     }
 
     /// Returns the identity under which the queues check a message for duplicates.
-    fn identify(&self, from: &Producer, identity: Identity, txn: Option<TxnHandle>) -> Identity {
+    fn identify(
+        &self,
+        broker: &Broker<'_>,
+        from: &Producer,
+        identity: Identity,
+        txn: Option<TxnHandle>,
+    ) -> Identity {
         let identity = from.scope(identity);
         // A failed commit leaves a dead letter where it is, so the letter needs no new id.
         if txn.is_some() && from.transacted_duplicates == OnDuplicate::FailTransaction {
             return identity;
         }
-        self.txns.received_letters.identify(identity)
+        broker.identify_letter(&self.txns, identity, txn.is_some())
     }
 
     /// Handles `Answer::Producer`, and publishes what is ready in the backlog.

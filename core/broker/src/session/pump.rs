@@ -11,7 +11,7 @@ use crate::io::Level;
 use crate::links::{
     Broker, Consumer, Control, DeliveryId, Holder, Settlement, TxnWork, UNCONVERTIBLE, Window,
 };
-use crate::mail::{Answer, CloseReason, Deliver, TxnHandle};
+use crate::mail::{Answer, CloseReason, Deliver, LetterIds, TxnHandle};
 use bytes::Bytes;
 use packhorse_model::{Content, Outcome, QueueId, TxnId};
 use packhorse_queue::DeliveryKey;
@@ -250,8 +250,9 @@ impl Pump {
                 .body
                 .as_deref()
                 .unwrap_or_else(|| broker.body(place));
-            txns.received_letters
-                .record(&message, content, broker.env().config.duplicate_ids.max);
+            if let Some(ids) = LetterIds::of(&message, content) {
+                broker.record_letter(txns, ids);
+            }
         }
 
         let (target, mut is_converted) = (sink.target(), false);
@@ -377,12 +378,9 @@ impl Pump {
         };
         if download.reads_first_chunk()
             && let Some(start) = &chunk
+            && let Some(ids) = LetterIds::of(&delivery.message, start)
         {
-            txns.received_letters.record(
-                &delivery.message,
-                start,
-                broker.env().config.duplicate_ids.max,
-            );
+            broker.record_letter(txns, ids);
         }
 
         match download.on_loaded(broker, chunk) {

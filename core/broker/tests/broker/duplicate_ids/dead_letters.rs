@@ -113,6 +113,28 @@ fn a_stomp_client_rebuilds_it_in_a_transaction() {
 }
 
 #[test]
+fn another_connection_rebuilds_it_in_a_transaction() {
+    each(|world| {
+        let (reader, letter) = stomp_with_letter(world, "order");
+
+        // The second transaction stands for a retry after a lost answer.
+        for _ in 0..2 {
+            let (client, control) = controlled(world, "repair");
+            let sender = world[client].sender("q");
+            let txn = declare(world, client, control);
+            world[client].send_in(&txn, sender, with_id(1, "x").bytes(), false);
+            world.run();
+            assert_eq!(discharge(world, client, control, &txn, false), "accepted");
+            assert_eq!(depths(world), [1, 1]);
+        }
+
+        let ack = format!("ACK receipt:r id:{}", letter.get("ack"));
+        reader.expect(world, &ack, "RECEIPT r");
+        assert_eq!(depths(world), [1, 0]);
+    });
+}
+
+#[test]
 fn another_stomp_client_copies_its_headers() {
     each(|world| {
         let (_, letter) = stomp_with_letter(world, "order");
