@@ -1,7 +1,7 @@
 //! One user: credentials, permissions and limits.
 
 use crate::{Error, ErrorKind, Right, Rights, Role};
-use packhorse_model::{NAME_LIMIT_BYTES, Pattern, split_host};
+use packhorse_model::{NAME_LIMIT_BYTES, Pattern, holds_private_letters, split_host};
 use packhorse_sasl::scram::{self, Key, Verifier};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -112,11 +112,15 @@ impl User {
         let is_granted = permissions.iter().any(|(pattern, rights)| {
             rights.contains(Right::Send) && split_host(pattern.as_str()) == default_exchange
         });
-        is_granted && !packhorse_model::is_system_queue(address)
+        is_granted && !packhorse_model::is_system_queue(address) && !holds_private_letters(address)
     }
 
     /// Returns the rights that the role and the matching patterns give.
     pub(crate) fn granted_rights(&self, address: &str) -> Rights {
+        if self.role != Role::Admin && holds_private_letters(address) {
+            return self.rights_by_exact_name(address);
+        }
+
         // Whoever can write to a system queue can send anywhere.
         if self.role == Role::User && packhorse_model::is_system_queue(address) {
             return Rights::default();
@@ -132,6 +136,16 @@ impl User {
             }
         }
         granted
+    }
+
+    /// Returns the rights that were granted on this very name, without a wildcard.
+    fn rights_by_exact_name(&self, name: &str) -> Rights {
+        let (_, permissions) = self.base_rights_and_permissions();
+        let mut permissions = permissions.into_iter().flatten();
+
+        permissions
+            .find(|(pattern, _)| pattern.as_str() == name)
+            .map_or_else(Rights::default, |(_, rights)| *rights)
     }
 
     /// Returns the permissions in force, including those that come from the role.

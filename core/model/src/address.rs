@@ -16,6 +16,15 @@ pub const SCHEDULER_QUEUE: &str = "ActiveMQ.Scheduler.Jobs";
 pub const REROUTING_QUEUE: &str = "amq.packhorse.dead-letters";
 /// The queue in which the messages of delayed exchanges wait until they are due.
 pub const DELAY_QUEUE: &str = "amq.packhorse.delayed";
+/// On a broker with users, the default dead-letter queue of temporary destinations.
+pub const PRIVATE_DEAD_LETTER_QUEUE: &str = "amq.packhorse.private.DLQ";
+/// On a broker with users, the default expiry queue of temporary destinations.
+pub const PRIVATE_EXPIRY_QUEUE: &str = "amq.packhorse.private.Expiry";
+
+/// Returns whether a queue holds messages of temporary destinations, which a permission covers only if it names the queue.
+pub fn holds_private_letters(name: &str) -> bool {
+    matches!(name, PRIVATE_DEAD_LETTER_QUEUE | PRIVATE_EXPIRY_QUEUE)
+}
 
 /// Returns whether only the broker consumes from a queue. No client or bridge may use it, and its messages stay on their node.
 pub fn is_system_queue(name: &str) -> bool {

@@ -27,8 +27,9 @@ mod virtual_host;
 mod xid;
 
 pub use address::{
-    Address, AddressError, DELAY_QUEUE, NAME_LIMIT_BYTES, QueueName, REROUTING_QUEUE,
-    SCHEDULER_QUEUE, is_system_queue, split_options, unescape,
+    Address, AddressError, DELAY_QUEUE, NAME_LIMIT_BYTES, PRIVATE_DEAD_LETTER_QUEUE,
+    PRIVATE_EXPIRY_QUEUE, QueueName, REROUTING_QUEUE, SCHEDULER_QUEUE, holds_private_letters,
+    is_system_queue, split_options, unescape,
 };
 pub use content::{Content, ContentFormat, DeadLetter, Head, HeadFlags, Overlay, Reason, Resident};
 pub use deadlines::MAX_DURATION_MS;

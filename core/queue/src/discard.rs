@@ -19,7 +19,7 @@ pub enum DiscardReason {
     Unsubscribed,
     /// A client subscribed under the same name with another topic or filter.
     SubscriptionReplaced,
-    /// It expired in a queue with `discard_expired`, or in a temporary destination.
+    /// It expired in a queue with `discard_expired`.
     Expired,
     /// A newer message with the same key arrived in a last-value queue.
     Superseded,
@@ -29,8 +29,6 @@ pub enum DiscardReason {
     SubscriberLeft,
     /// Its temporary destination ended.
     TemporaryEnded,
-    /// It failed in a temporary destination, and a dead-letter queue would show it to other users.
-    PrivateReply,
     /// It waited for subscriptions at another broker, which no longer exist.
     RemoteUnsubscribed,
     /// The store is damaged and does not have it.
@@ -39,7 +37,7 @@ pub enum DiscardReason {
 
 impl DiscardReason {
     /// All reasons.
-    pub const ALL: [DiscardReason; 14] = [
+    pub const ALL: [DiscardReason; 13] = [
         DiscardReason::Purged,
         DiscardReason::MessageDeleted,
         DiscardReason::QueueDeleted,
@@ -51,7 +49,6 @@ impl DiscardReason {
         DiscardReason::Unrouted,
         DiscardReason::SubscriberLeft,
         DiscardReason::TemporaryEnded,
-        DiscardReason::PrivateReply,
         DiscardReason::RemoteUnsubscribed,
         DiscardReason::Missing,
     ];
@@ -77,10 +74,7 @@ impl DiscardReason {
                 "subscription-replaced",
                 "a client subscribed under the same name with another topic or filter",
             ),
-            Self::Expired => (
-                "expired",
-                "they expired, and discard_expired is set or the destination is temporary",
-            ),
+            Self::Expired => ("expired", "they expired, and discard_expired is set"),
             Self::Superseded => ("superseded", "newer messages have the same last-value key"),
             Self::Unrouted => ("unrouted", "no subscription matches them"),
             Self::SubscriberLeft => (
@@ -88,10 +82,6 @@ impl DiscardReason {
                 "the last consumer of the non-durable subscription left",
             ),
             Self::TemporaryEnded => ("temporary-ended", "the temporary destination ended"),
-            Self::PrivateReply => (
-                "private-reply",
-                "they failed in a temporary destination, and no rule for $temp.# sets dead_letter",
-            ),
             Self::RemoteUnsubscribed => (
                 "remote-unsubscribed",
                 "their subscriptions at another broker are gone",

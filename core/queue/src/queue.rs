@@ -1025,17 +1025,6 @@ impl Queue {
         true
     }
 
-    /// Answers [`Effect::Relocate`] for a dead letter or an expired message that no other queue may show: it is discarded.
-    pub fn discard_private(
-        &mut self,
-        key: DeliveryKey,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) {
-        self.relocations
-            .discard_private(&mut Context::new(&mut self.entries, turn, out), key);
-    }
-
     /// As [`crate::Input::Move`], for those of the given entries that are ready. Call [`Queue::prepare_removal`] first.
     pub fn move_entries(
         &mut self,

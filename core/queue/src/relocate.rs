@@ -262,21 +262,6 @@ impl Relocations {
         None
     }
 
-    pub(crate) fn discard_private(&mut self, cx: &mut Context<'_, '_>, key: DeliveryKey) {
-        let Some(place) = self.pending_place(cx.entries, key) else {
-            return;
-        };
-        let reason = match self.reason(key.level, key.sequence) {
-            Some(Reason::Expired) => DiscardReason::Expired,
-            _ => DiscardReason::PrivateReply,
-        };
-
-        if cx.entries.slot(key.level, place).packed.state() == State::Acquired {
-            cx.transition(key.level, place, Event::Postpone);
-        }
-        self.discard(cx.entries, key.level, place, reason, cx.turn);
-    }
-
     /// Offers the dead letters again whose retry time has come.
     pub(crate) fn retry_dead_letters(&mut self, cx: &mut Context<'_, '_>) {
         while let Some((sequence, level)) = self.dead_letters.pop_due(cx.turn.now.mono_us) {

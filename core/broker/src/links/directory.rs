@@ -71,7 +71,8 @@ fn ordinary(id: QueueId, name: &QueueName, exists: bool) -> Option<DirectoryEven
     let is_topic = id.kind() == QueueKind::Topic;
     let is_ordinary = (is_topic || id.kind() == QueueKind::Queue)
         && !id.is_transient()
-        && !packhorse_model::is_system_queue(name.as_str());
+        && !packhorse_model::is_system_queue(name.as_str())
+        && !packhorse_model::holds_private_letters(name.as_str());
     is_ordinary.then(|| DirectoryEvent::Ordinary {
         name: name.clone(),
         is_topic,

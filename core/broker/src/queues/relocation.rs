@@ -275,16 +275,6 @@ impl Driver {
         else {
             return;
         };
-        if relocation.token.is_none()
-            && topology.has_private_letters(&cx.config, from.queue, reason_of(relocation))
-        {
-            let key = relocation.key;
-            self.relocations.in_flight.remove(&from);
-            self.change(cx, from.queue, |queue, turn, out| {
-                queue.discard_private(key, turn, out)
-            });
-            return;
-        }
 
         let target = match relocation.token {
             Some(command) => self

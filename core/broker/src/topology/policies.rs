@@ -15,9 +15,9 @@ use crate::options::Options;
 use packhorse_access::Right;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
-    AddressRule, NAME_LIMIT_BYTES, Policy, PolicyPatch, PolicySetting, QueueId, QueueKind,
-    QueueName, QueueSettings, REROUTING_QUEUE, Reason, SettingKind, SortedMap, SortedSet,
-    split_host,
+    AddressRule, NAME_LIMIT_BYTES, PRIVATE_DEAD_LETTER_QUEUE, PRIVATE_EXPIRY_QUEUE, Policy,
+    PolicyPatch, PolicySetting, QueueId, QueueKind, QueueName, QueueSettings, REROUTING_QUEUE,
+    Reason, SettingKind, SortedMap, SortedSet, holds_private_letters, split_host,
 };
 use packhorse_store::{Meta, MetaKind};
 use std::borrow::Cow;
@@ -387,6 +387,7 @@ impl Topology {
         let local = split_host(name.as_str()).1;
         local == config.dead_letter_queue
             || local == self.policies.expiry_queue.as_str()
+            || holds_private_letters(name.as_str())
             || self.policies.source_of(name).is_some()
             || self
                 .rules()
@@ -404,16 +405,31 @@ impl Topology {
         reason: Reason,
     ) -> Cow<'a, str> {
         let policy = self.policy(source);
-        let (named, default) = match reason {
-            Reason::Expired => (
+        let is_expired = reason == Reason::Expired;
+        let setting = if is_expired { "expiry" } else { "dead_letter" };
+        let (mut named, mut default) = if is_expired {
+            (
                 policy.and_then(|policy| policy.expiry.as_ref()),
                 self.policies.expiry_queue.as_str(),
-            ),
-            _ => (
+            )
+        } else {
+            (
                 policy.and_then(|policy| policy.queue.dead_letter.as_ref()),
                 cx.config.dead_letter_queue.as_str(),
-            ),
+            )
         };
+
+        if self.has_private_letters(cx, source) {
+            default = if is_expired {
+                PRIVATE_EXPIRY_QUEUE
+            } else {
+                PRIVATE_DEAD_LETTER_QUEUE
+            };
+            if !self.has_particular_target(cx, source, setting) {
+                named = None;
+            }
+        }
+
         let prefix = self
             .directory
             .by_id(source)
@@ -428,14 +444,7 @@ impl Topology {
             .into(),
         };
         let is_allowed = |name: &&'a QueueName| {
-            let chooser = self.chooser(
-                source,
-                if reason == Reason::Expired {
-                    "expiry"
-                } else {
-                    "dead_letter"
-                },
-            );
+            let chooser = self.chooser(source, setting);
             name.as_str() == REROUTING_QUEUE
                 || !self.policies.targets.contains(&((*name).clone(), source))
                 || chooser

@@ -1,12 +1,11 @@
 //! Transient queues, which any shard creates at once and without a record.
 
 use super::{Topology, default_settings};
-use crate::config::Config;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Body, QueueDefinition, QueuesMail};
 use packhorse_model::{
-    Address, AddressRule, QueueId, QueueKind, QueueName, Reason, ShardId, Temporary,
+    Address, QueueId, QueueKind, QueueName, ShardId, Temporary, holds_private_letters,
 };
 use std::sync::Arc;
 
@@ -28,32 +27,37 @@ impl Topology {
         self.creators.of(id)
     }
 
-    /// Returns whether the messages that leave a queue for `reason` must stay out of other queues. That holds for a
-    /// temporary destination, unless the target was chosen for temporary destinations in particular.
-    pub(crate) fn has_private_letters(
+    /// Returns whether other users must not read the messages that leave a queue.
+    pub(super) fn has_private_letters(&self, cx: &Context, source: QueueId) -> bool {
+        let Some(queue) = self.directory.by_id(source) else {
+            return false;
+        };
+
+        let is_private = Temporary::parse(queue.address()).is_some()
+            || holds_private_letters(queue.name.as_str());
+        is_private && !cx.access.is_open()
+    }
+
+    /// Returns whether `setting` was chosen for this queue or for temporary destinations, and not for all addresses.
+    pub(super) fn has_particular_target(
         &self,
-        config: &Config,
+        cx: &Context,
         source: QueueId,
-        reason: Reason,
+        setting: &str,
     ) -> bool {
         let Some(queue) = self.directory.by_id(source) else {
             return false;
         };
-        if Temporary::parse(queue.address()).is_none() {
-            return false;
+        if self.own_settings(&cx.config, queue).get(setting).is_some() {
+            return true;
         }
 
-        let setting = if reason == Reason::Expired {
-            "expiry"
-        } else {
-            "dead_letter"
-        };
-        let has_rule = AddressRule::matching(self.rules(), queue.address())
+        // The last rule with the setting is the one in force.
+        let rules = self.rules_for(queue.address(), queue.id.kind());
+        let in_force = rules
             .iter()
-            .any(|rule| {
-                rule.pattern.as_str().starts_with("$temp.") && rule.settings.get(setting).is_some()
-            });
-        !has_rule && self.own_settings(config, queue).get(setting).is_none()
+            .rfind(|rule| rule.settings.get(setting).is_some());
+        in_force.is_some_and(|rule| rule.pattern.as_str().starts_with("$temp."))
     }
 
     /// Defines the queue behind a temporary name, within the queue limit of `user`. The caller must create it.

@@ -350,9 +350,6 @@ fn deleting_the_source_answers_whoever_waits() {
 #[test]
 fn a_message_that_is_rejected_just_before_its_temporary_queue_ends_arrives() {
     each(|world| {
-        // Without this rule, the message is private and is discarded.
-        crate::address_settings::set_rules(world, &[("$temp.#", "dead_letter=DLQ")]);
-
         // In the first round, the dead-letter queue does not exist yet.
         for round in 1..=3 {
             let c = world.client("c");

@@ -1,6 +1,7 @@
 //! Rights on addresses, their revocation, and per-user limits.
 
 mod exclusive;
+mod failed_replies;
 
 use crate::coordinator::{ask, declare, discharge, start};
 use crate::world::{C, Msg, SenderTerms, World, each, number};
