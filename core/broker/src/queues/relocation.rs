@@ -311,7 +311,8 @@ impl Driver {
         } else if !relocation.head.persistent()
             && matches!(promotion, Promotion::None)
             && let Some(source) = self.slots.get(from.queue)
-            && promotion::is_needed(cx, topology, source.name().as_str(), to, relocation)
+            && (promotion::was_sent_persistent(cx, from.queue, relocation)
+                || promotion::is_needed(cx, topology, source.name().as_str(), to, relocation))
         {
             *promotion = Promotion::begin(cx, from, relocation);
         }
@@ -464,6 +465,15 @@ impl Driver {
         to: EntryKey,
         level: u8,
     ) {
+        // Many entries can expire at once, and their bodies must not all go into one batch.
+        if cx.storage.is_batch_full()
+            && let Some(entry) = self.relocations.in_flight.get(&from)
+            && entry.promotion.has_content()
+        {
+            let again = QueuesMail::Reserved { from, to, level };
+            return cx.send_when_durable(cx.shard(), Body::Queues(again));
+        }
+
         let target_shard = cx.outbox.owner(to.queue);
         let EntryKey { queue, sequence } = to;
         let release = |arrived| {

@@ -1,6 +1,8 @@
 //! Dead letters: rejected messages and those with too many attempts go where an operator finds them, with their history
 //! (`docs/getting-started/guarantees.md`).
 
+mod transient;
+
 use crate::world::{C, Msg, World, each, number};
 use packhorse_amqp10::codec::DeliveryState;
 use packhorse_broker::{Command, QueuePatch, Reply};

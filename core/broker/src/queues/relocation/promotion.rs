@@ -1,4 +1,5 @@
-//! Makes a non-persistent entry persistent when it moves to a quorum queue, or dies on its way to one.
+//! Makes a non-persistent entry persistent when it moves to a quorum queue, or dies on its way to one, and when a
+//! persistent message leaves a transient queue.
 //!
 //! The store cannot move such an entry, because recovery skips its record. So the target gets a new record with the content.
 
@@ -35,6 +36,17 @@ pub(super) fn persistent(head: Head) -> Head {
         flags: head.flags.with(HeadFlags::PERSISTENT),
         ..head
     }
+}
+
+/// Returns whether only its transient queue has kept an entry from being persistent.
+///
+/// On a full disk the entry moves as it is, because it would be lost if it waited until its queue ends.
+pub(super) fn was_sent_persistent(cx: &Context, source: QueueId, relocation: &Relocation) -> bool {
+    let has_space = match relocation.content {
+        Content::Body(place) => cx.storage.can_store(place.length.into()),
+        Content::Large { .. } => true,
+    };
+    source.is_transient() && relocation.head.flags.has(HeadFlags::DURABLE_SAID) && has_space
 }
 
 /// Returns whether an entry that moves from the queue `source` to `target` must be persistent there.

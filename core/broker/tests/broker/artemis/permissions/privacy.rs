@@ -134,16 +134,8 @@ fn fail_replies(world: &mut World, core: &mut Core, to: &str, queue: &str) {
     assert_eq!(core.events(world), "2 3");
 }
 
-fn depth(world: &mut World, queue: &str) -> u64 {
-    if world.exists(queue) {
-        world.queue(queue).counters.depth
-    } else {
-        0
-    }
-}
-
 #[test]
-fn failed_replies_do_not_reach_the_shared_expiry_and_dead_letter_queues() {
+fn without_users_failed_replies_reach_the_ordinary_expiry_and_dead_letter_queues() {
     each_with(
         |config| config.delivery_limit = 1,
         |world| {
@@ -151,24 +143,22 @@ fn failed_replies_do_not_reach_the_shared_expiry_and_dead_letter_queues() {
             core.create_queue(world, QueueSpec::anycast(REPLIES).temporary())
                 .ok();
             fail_replies(world, &mut core, REPLIES, REPLIES);
-            assert_eq!([depth(world, "Expiry"), depth(world, "DLQ")], [0, 0]);
-            assert!(
-                world.logged("reason expired") && world.logged("reason private-reply"),
-                "{:?}",
-                world.logs
-            );
+
+            world.restart();
+            assert_eq!([peek(world, "Expiry"), peek(world, "DLQ")], ["1", "2"]);
         },
     );
 }
 
 #[test]
-fn a_rule_for_all_addresses_does_not_expose_the_messages_of_a_temporary_topic() {
+fn with_users_a_rule_for_all_addresses_does_not_expose_the_messages_of_a_temporary_topic() {
     each(|world| {
         set_rules(
             world,
             &[("#", "dead_letter=dead expiry=late max_deliveries=1")],
         );
-        let mut core = Core::connect(world);
+        world.set_users(users(&[("ann", "")]));
+        let mut core = Core::connect_as(world, "ann");
         core.create_queue(
             world,
             QueueSpec::anycast(REPLIES).temporary().filter("_AMQX=-1"),
@@ -178,23 +168,10 @@ fn a_rule_for_all_addresses_does_not_expose_the_messages_of_a_temporary_topic() 
             .ok();
 
         fail_replies(world, &mut core, &format!("topic://{REPLIES}"), "s");
-        assert_eq!([depth(world, "late"), depth(world, "dead")], [0, 0]);
-    });
-}
-
-#[test]
-fn a_rule_for_temporary_destinations_can_collect_failed_replies() {
-    each(|world| {
-        set_rules(
-            world,
-            &[("$temp.#", "dead_letter=dead expiry=late max_deliveries=1")],
-        );
-        let mut core = Core::connect(world);
-        core.create_queue(world, QueueSpec::anycast(REPLIES).temporary())
-            .ok();
-
-        fail_replies(world, &mut core, REPLIES, REPLIES);
-        assert_eq!([peek(world, "late"), peek(world, "dead")], ["1", "2"]);
+        assert!(!world.exists("late") && !world.exists("dead"));
+        for queue in ["amq.packhorse.private.DLQ", "amq.packhorse.private.Expiry"] {
+            assert_eq!(world.queue(queue).counters.depth, 1);
+        }
     });
 }
 
