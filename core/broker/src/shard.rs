@@ -544,6 +544,9 @@ impl Recovery {
                     Some(MetaKind::Backoff) => queues.recover_backoff(cx, &meta),
                     Some(MetaKind::CommitTime) => queues.recover_commit_time(cx, &meta),
                     Some(MetaKind::Publisher) => queues.topics_mut().recover_publisher(&meta),
+                    Some(MetaKind::ForgottenIds) => {
+                        queues.topics_mut().recover_forgotten_ids(&meta)
+                    }
                     Some(MetaKind::Paused) => queues.operator(cx).recover_paused(&meta),
                     Some(MetaKind::Interests | MetaKind::Forwarder) => {
                         lanes.recover_topics(cx, queues, &meta)

@@ -36,7 +36,7 @@ impl Empty for Duplicates {
     };
 }
 
-/// A queue's duplicate ids, for moving them to another broker. Ages are in milliseconds.
+/// A queue's duplicate ids, for moving them to another broker or forgetting them. Ages are in milliseconds.
 #[derive(Debug)]
 pub struct KnownIds<'a>(pub(crate) QueueId, pub(crate) &'a mut Lazy<Duplicates>);
 
@@ -47,6 +47,23 @@ impl KnownIds<'_> {
             .ids
             .iter()
             .map(move |(id, at_ms)| (id, now_ms.saturating_sub(at_ms)))
+    }
+
+    /// Forgets all ids. If there were any, returns the time that [`KnownIds::forget_before`] needs after a restart.
+    pub fn forget_all(&mut self) -> Option<u64> {
+        let floor_ms = self.1.ids.newest_ms()? + 1;
+        self.forget_before(floor_ms);
+        Some(floor_ms)
+    }
+
+    /// Forgets the ids from before this broker time, whether or not they have been recovered yet.
+    pub fn forget_before(&mut self, floor_ms: u64) {
+        self.1.ids.forget_before(floor_ms);
+    }
+
+    /// Returns whether [`KnownIds::forget_before`] has ever been called.
+    pub fn has_forgotten(&self) -> bool {
+        self.1.ids.floor_ms() > 0
     }
 
     /// Stores an id for the rest of its retention time, unless it is known or a transaction claims it.
@@ -140,11 +157,12 @@ impl Duplicates {
                 });
             }
             Identity::Id(id) if persistent => self.store_id(queue, *id, at_ms, turn),
-            Identity::Id(id) => self.ids.take(*id, at_ms),
+            Identity::Id(id) => self.ids.take(*id, self.ids.stamp(at_ms)),
         }
     }
 
     fn store_id(&mut self, queue: QueueId, id: DuplicateId, at_ms: u64, turn: &mut Turn<'_>) {
+        let at_ms = self.ids.stamp(at_ms);
         self.ids.take(id, at_ms);
         if self.ids.bounds().max > 0 {
             self.ids_stored_by = turn.ticket;
@@ -176,7 +194,7 @@ impl Duplicates {
                 self.producers.expire(at_ms);
                 self.producers.take(numbered, at_ms);
             }
-            Identity::Id(id) if commit => self.ids.take(*id, at_ms),
+            Identity::Id(id) if commit => self.ids.take(*id, self.ids.stamp(at_ms)),
             _ => {}
         }
     }

@@ -64,6 +64,8 @@ meta_kinds! {
     Interests = 34,
     /// The audience of a queue that forwards topic messages to a peer.
     Forwarder = 35,
+    /// The time before which a topic has forgotten its duplicate ids.
+    ForgottenIds = 36,
     /// A queue's own settings.
     QueueSettings = 40,
     /// The time at which an entry's redelivery delay ends.

@@ -9,6 +9,7 @@ mod cluster;
 mod deferred;
 mod fan_out;
 mod hosted;
+mod ids;
 mod limits;
 mod overlaps;
 mod publishers;
@@ -343,7 +344,12 @@ impl TopicsMut<'_> {
     }
 
     fn unbind(&mut self, cx: &mut Context, id: QueueId) {
+        let sources: Vec<usize> = self.topics.sources_feeding(id).collect();
         self.disconnect(id);
+        for source in sources {
+            self.forget_ids_if_unsubscribed(cx, source);
+        }
+
         let Some(BoundQueue {
             name,
             binding,
@@ -438,6 +444,7 @@ impl TopicsMut<'_> {
             return cx.outbox.send(REGISTRY, TopicsMail::Deleted(id).into());
         }
         self.close_source(cx, slot);
+        self.remove_forgotten_ids(cx, slot);
         self.unbind(cx, id);
         let queue = &self.driver.slots[slot];
         if self.topics.forwarders.remove(queue.name(), slot) && self.view().lacks_forwarders() {

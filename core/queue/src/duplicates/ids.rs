@@ -38,6 +38,8 @@ pub(crate) struct Ids {
     by_age: SortedMap<Age, DuplicateId>,
     /// Ids that were taken so far.
     count: u64,
+    /// Ids from before this broker time are forgotten, although the store may still have them.
+    floor_ms: u64,
 }
 
 impl Ids {
@@ -46,6 +48,7 @@ impl Ids {
         known: SortedMap::new(),
         by_age: SortedMap::new(),
         count: 0,
+        floor_ms: 0,
     };
 
     pub(crate) fn bounds(&self) -> IdBounds {
@@ -59,7 +62,7 @@ impl Ids {
 
     /// A message with this id was taken at this broker time, ms.
     pub(crate) fn take(&mut self, id: DuplicateId, at_ms: u64) {
-        if self.bounds.max == 0 {
+        if self.bounds.max == 0 || at_ms < self.floor_ms {
             return;
         }
         let age = (at_ms, self.count);
@@ -69,6 +72,28 @@ impl Ids {
         }
         self.by_age.insert(age, id);
         self.keep(self.bounds.max as usize);
+    }
+
+    /// Returns the time to record for an id that comes at `at_ms`, which may be the millisecond of a `forget_before`.
+    pub(super) fn stamp(&self, at_ms: u64) -> u64 {
+        at_ms.max(self.floor_ms)
+    }
+
+    /// Forgets the ids from before this broker time, also those that recovery has yet to bring.
+    pub(super) fn forget_before(&mut self, floor_ms: u64) {
+        self.floor_ms = floor_ms;
+        while let Some((_, id)) = self.by_age.pop_first_if(|age, _| age.0 < floor_ms) {
+            self.known.remove(&id);
+        }
+    }
+
+    pub(super) fn floor_ms(&self) -> u64 {
+        self.floor_ms
+    }
+
+    /// Returns the broker time of the newest id.
+    pub(super) fn newest_ms(&self) -> Option<u64> {
+        self.by_age.keys().next_back().map(|(at_ms, _)| *at_ms)
     }
 
     /// How many are known at this time, ms.

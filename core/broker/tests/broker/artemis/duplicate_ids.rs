@@ -143,3 +143,33 @@ fn a_dead_letter_that_is_sent_back_outside_a_transaction_is_stored() {
         assert_eq!(peek(world, "q"), "1");
     });
 }
+
+#[test]
+fn a_topic_forgets_its_ids_with_its_last_subscription() {
+    for restarts in [false, true] {
+        each(|world| {
+            let mut core = Core::connect(world);
+            for name in ["first", "second"] {
+                core.create_queue(world, QueueSpec::subscription("t", name))
+                    .ok();
+            }
+            core.send(world, &with_id("topic://t", 1, "x")).ok();
+
+            core.delete_queue(world, "first").ok();
+            core.send(world, &with_id("topic://t", 2, "x")).ok();
+            assert_eq!(peek(world, "second"), "1");
+
+            core.delete_queue(world, "second").ok();
+            if restarts {
+                world.crash(1);
+            }
+
+            let mut core = Core::connect(world);
+            core.create_queue(world, QueueSpec::subscription("t", "third"))
+                .ok();
+            core.send(world, &with_id("topic://t", 3, "x")).ok();
+            core.send(world, &with_id("topic://t", 4, "x")).ok();
+            assert_eq!(peek(world, "third"), "3");
+        });
+    }
+}

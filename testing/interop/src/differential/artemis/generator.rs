@@ -59,8 +59,6 @@ struct Consumer {
     from: String,
     /// Identifies the queue or subscription, for whose messages consumers compete.
     source: String,
-    /// Whether it consumes from a subscription that ends with its last consumer.
-    is_transient: bool,
 }
 
 struct Temporary {
@@ -321,7 +319,8 @@ impl Generator {
 
     /// The client ends the work of a session in its branches before it closes the session.
     fn forget_sessions(&mut self, is_closed: impl Fn(&Session) -> bool) {
-        self.forget_consumers(|consumer| is_closed(&consumer.session));
+        self.consumers
+            .retain(|consumer| !is_closed(&consumer.session));
 
         let closed: Vec<Session> = self
             .sessions
@@ -334,32 +333,6 @@ impl Generator {
         for branch in &mut self.branches {
             if is_closed(&branch.session) && branch.state != BranchState::Prepared {
                 branch.state = BranchState::Ended;
-            }
-        }
-    }
-
-    fn forget_consumers(&mut self, is_closed: impl Fn(&Consumer) -> bool) {
-        let closed: Vec<Consumer> = self
-            .consumers
-            .extract_if(.., |consumer| is_closed(consumer))
-            .collect();
-        for consumer in closed.iter().filter(|consumer| consumer.is_transient) {
-            self.forget_batches(&consumer.from);
-        }
-    }
-
-    /// Stops repeating batches to a topic that may lose its last subscription, with which Artemis deletes its ids.
-    fn forget_batches(&mut self, topic: &str) {
-        for batch in &mut self.batches {
-            batch.is_repeatable &= !batch.goes_to(topic);
-        }
-    }
-
-    /// A durable subscription may end, and the generator does not track which topic it has.
-    fn forget_all_topic_batches(&mut self) {
-        for topic in self.profile.destinations.clone() {
-            if !is_queue(topic) {
-                self.forget_batches(topic);
             }
         }
     }
@@ -421,18 +394,12 @@ impl Generator {
             return None;
         }
 
-        if is_exclusive {
-            self.forget_all_topic_batches();
-        }
-
-        let is_transient = !is_queue(&from) && step["durable"] != true;
         self.push(step);
         self.consumers.push(Consumer {
             name,
             session,
             from,
             source,
-            is_transient,
         });
         Some(())
     }
@@ -465,7 +432,7 @@ impl Generator {
     fn close_consumer(&mut self) -> Option<()> {
         let name = self.rng.choice(&self.consumers)?.name.clone();
         self.push(json!({"do": "close-consumer", "consumer": name}));
-        self.forget_consumers(|consumer| consumer.name == name);
+        self.consumers.retain(|consumer| consumer.name != name);
         Some(())
     }
 
@@ -477,7 +444,6 @@ impl Generator {
         let session = self.any_session()?;
         let name = *self.rng.choice(self.profile.subscription_names)?;
         self.push(json!({"do": "unsubscribe", "session": session.name, "subscription": name}));
-        self.forget_all_topic_batches();
         Some(())
     }
 
@@ -614,9 +580,9 @@ impl Generator {
         let to = self.any_destination()?;
         self.enlist(&session);
 
-        // Outside a transaction, Artemis would drop the letter as a duplicate of itself. A topic may have forgotten the id.
+        // Outside a transaction, Artemis would drop the letter as a duplicate of itself.
         let pending_in = self.transaction_of(&session);
-        let keeps_id = pending_in.is_some() && is_queue(&to);
+        let keeps_id = pending_in.is_some();
         let step = json!({"do": "retry-dead-letter", "session": session.name, "to": to, "keepId": keeps_id});
         self.batches.push(Batch {
             sends: vec![step.clone()],

@@ -27,6 +27,9 @@ pub(super) const DIFFERENCES: &[Intended] = &[
         late_acknowledgement_was_ignored,
     ),
     avoided("No dead-letter or expiry address is configured"),
+    avoided(
+        "A message of a temporary destination expires or is dead-lettered, and the broker has users",
+    ),
     avoided("A subscription begins between a send and its commit"),
     explained(
         "A shared non-durable subscription is joined with an invalid selector",
@@ -53,7 +56,6 @@ pub(super) const DIFFERENCES: &[Intended] = &[
         branch_with_duplicate_was_suspended,
     ),
     avoided("A duplicate id is repeated before its first transaction ends"),
-    avoided("A duplicate id is repeated after its topic has lost its last subscription"),
     avoided("A dead letter is sent back with its duplicate id, outside a transaction"),
     avoided("The duplicate id of a non-persistent message, after a restart"),
     avoided("The age of a duplicate id"),
