@@ -568,8 +568,13 @@ impl Consumers {
         shared: &mut Shared,
         commits: Option<TxnHandle>,
     ) {
-        let deferred = std::mem::take(&mut self.deferred).into_iter();
+        let mut deferred = std::mem::take(&mut self.deferred);
         if commits.is_some() {
+            // As in RabbitMQ, consecutive settlements of one kind take effect in the order of their deliveries.
+            for run in deferred.chunk_by_mut(|(_, first), (_, second)| first == second) {
+                run.sort_unstable_by_key(|(sent, _)| sent.tag);
+            }
+
             for (sent, outcome) in deferred {
                 if outcome == RETURN_SEEN || !self.committing.is_empty() {
                     self.committing.push(sent);
@@ -584,7 +589,9 @@ impl Consumers {
             }
             return;
         }
-        self.ledger.unacked.extend(deferred.map(|(sent, _)| sent));
+        self.ledger
+            .unacked
+            .extend(deferred.into_iter().map(|(sent, _)| sent));
         self.ledger
             .unacked
             .make_contiguous()

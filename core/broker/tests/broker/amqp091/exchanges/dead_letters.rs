@@ -472,3 +472,19 @@ fn letters_that_cannot_leave_delay_only_the_first_removal_of_a_route() {
         c.expect(world, "unbind amq.direct q b; count q", "0/0");
     });
 }
+
+#[test]
+fn a_commit_rejects_messages_in_the_order_of_their_delivery() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(world, &format!("queue target; queue q {TO_TARGET}"), "");
+        c.expect(world, "send - q a b c; consume q", "a b c");
+
+        c.expect(
+            world,
+            "transacted; reject 2; reject 3; reject 1; commit",
+            "",
+        );
+        c.drain(world, "target", "a b c");
+    });
+}
