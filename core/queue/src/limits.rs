@@ -147,13 +147,14 @@ impl Capacity {
         self.limits.exceeded_by(self.occupancy(), length)
     }
 
-    /// Deducts the headers from the `bytes` of so many `messages`, which precede the latest `skipped` ones. Until a
-    /// header was measured, all bytes are deducted, so that a restart drops nothing.
+    /// Deducts the headers from the `bytes` of so many `messages`, which precede the latest `skipped` ones. Messages
+    /// from before a restart do not count until the new ones exceed the limit, because their headers are unknown.
     fn without_headers(&self, skipped: u64, messages: u64, bytes: u64) -> Load {
         let headers = self.counts.headers.sum(skipped, messages).unwrap_or(bytes);
+        let bodies = bytes.saturating_sub(headers);
         Load {
             messages,
-            bytes: bytes.saturating_sub(headers),
+            bytes: bodies.min(self.counts.headers.recorded_body_bytes()),
         }
     }
 
@@ -262,8 +263,10 @@ impl Capacity {
         self.limits.is_ready_only && self.limits.bytes != u64::MAX
     }
 
-    /// Takes in how many bytes a message has besides its body.
-    pub fn measure_header(&mut self, bytes: u64) {
+    /// Takes in how many bytes a message of `length` bytes has besides its body.
+    pub fn measure_header(&mut self, bytes: u64, length: u64) {
+        self.counts.headers.record_body(length - bytes);
+
         let kept = self.counts.live().0;
         self.counts.headers.record(bytes, kept);
     }

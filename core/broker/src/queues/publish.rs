@@ -155,7 +155,8 @@ impl Publisher<'_> {
     #[inline(always)]
     fn accept(&mut self, cx: &mut Context, slot: usize, mut message: Message<'_>) {
         if self.driver.slots[slot].limits_bodies() {
-            self.driver.slots[slot].measure_header(header_bytes(&message.head, &message.payload));
+            let headers = header_bytes(&message.head, &message.payload);
+            self.driver.slots[slot].measure_header(headers, message.payload.length());
         }
 
         let queue = &self.driver.slots[slot];

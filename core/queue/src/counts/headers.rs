@@ -17,14 +17,21 @@ struct Point {
 
 /// The headers between two neighboring points have the same size.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct HeaderSizes(VecDeque<Point>);
+pub(crate) struct HeaderSizes {
+    points: VecDeque<Point>,
+    /// The bodies of all messages that were ever recorded.
+    body_bytes: u64,
+}
 
 impl HeaderSizes {
-    pub(crate) const EMPTY: HeaderSizes = HeaderSizes(VecDeque::new());
+    pub(crate) const EMPTY: HeaderSizes = HeaderSizes {
+        points: VecDeque::new(),
+        body_bytes: 0,
+    };
 
     /// Adds the header of a new message, and forgets all but the `kept` messages before it.
     pub(crate) fn record(&mut self, bytes: u64, kept: u64) {
-        let points = &mut self.0;
+        let points = &mut self.points;
         if points.is_empty() {
             points.push_back(Point::default());
         }
@@ -49,10 +56,38 @@ impl HeaderSizes {
         }
     }
 
+    /// Takes back the latest header, because a rollback has removed a message before it became ready.
+    pub(crate) fn forget_latest(&mut self) {
+        let (Some(last), Some(&before)) = (self.points.pop_back(), self.points.back()) else {
+            return;
+        };
+
+        let run = last.messages - before.messages;
+        if run > 1 {
+            self.points.push_back(Point {
+                messages: last.messages - 1,
+                bytes: last.bytes - (last.bytes - before.bytes) / run,
+            });
+        } else if self.points.len() == 1 {
+            self.points.clear();
+        }
+    }
+
+    /// Adds the body of a new message.
+    pub(crate) fn record_body(&mut self, bytes: u64) {
+        self.body_bytes = self.body_bytes.saturating_add(bytes);
+    }
+
+    /// Returns the body bytes of all messages since the start. Counting no more than these keeps a wrong estimate for
+    /// earlier messages from dropping or rejecting anything.
+    pub(crate) fn recorded_body_bytes(&self) -> u64 {
+        self.body_bytes
+    }
+
     /// Returns the header bytes of the `count` messages that precede the latest `skipped` ones. Messages from before a
     /// restart get the mean size. Returns `None` until a size is known.
     pub(crate) fn sum(&self, skipped: u64, count: u64) -> Option<u64> {
-        let (first, last) = self.0.front().zip(self.0.back())?;
+        let (first, last) = self.points.front().zip(self.points.back())?;
         let end = last.messages.saturating_sub(skipped).max(first.messages);
         let start = end.saturating_sub(count).max(first.messages);
 
@@ -63,10 +98,10 @@ impl HeaderSizes {
 
     fn bytes_before(&self, messages: u64) -> u64 {
         let index = self
-            .0
+            .points
             .partition_point(|point| point.messages < messages)
             .max(1);
-        let (from, to) = (self.0[index - 1], self.0[index]);
+        let (from, to) = (self.points[index - 1], self.points[index]);
         let share = u128::from(to.bytes - from.bytes) * u128::from(messages - from.messages);
         from.bytes + (share / u128::from(to.messages - from.messages)) as u64
     }

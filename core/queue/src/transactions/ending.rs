@@ -160,6 +160,7 @@ impl Parts<'_, '_> {
                     .entries
                     .counts_mut()
                     .changed(&gone, slot.packed.length(), 0);
+                self.cx.entries.counts_mut().headers.forget_latest();
                 self.cx
                     .out
                     .extend(part.unknown_file(add).map(Effect::Discard));

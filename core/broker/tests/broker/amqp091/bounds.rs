@@ -250,3 +250,40 @@ fn a_limit_of_zero_keeps_only_what_a_consumer_waits_for() {
         });
     }
 }
+
+#[test]
+fn the_headers_of_recovered_messages_never_count_against_the_byte_limit() {
+    for overflow in ["drop-head", "reject-publish"] {
+        each(|world| {
+            let arguments = format!("x-max-length-bytes=6 x-overflow={overflow}");
+            let header = "x".repeat(200);
+            Rabbit::connect(world).expect(
+                world,
+                &format!("queue q {arguments}; send - q aa trace={header}"),
+                "",
+            );
+
+            world.restart();
+            let mut c = Rabbit::connect(world);
+            c.expect(world, "send - q bb cc", "");
+            assert_eq!(c.exchange(world, "consume q").replace('*', ""), "aa bb cc");
+        });
+    }
+}
+
+#[test]
+fn a_rolled_back_message_leaves_the_byte_limit_exact() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        let header = "x".repeat(200);
+        c.expect(
+            world,
+            &format!("queue q x-max-length-bytes=4; send - q aa trace={header}"),
+            "",
+        );
+
+        c.expect(world, "transacted; send - q bb; rollback", "");
+        c.expect(world, "send - q cc; commit", "");
+        c.drain(world, "q", "aa cc");
+    });
+}
