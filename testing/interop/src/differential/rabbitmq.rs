@@ -47,6 +47,26 @@ const INTENDED: &[Intended] = &[
         "The flag `redelivered` after a purge and a restart",
         recognizers::flags_after_purge,
     ),
+    explained(
+        "A restart while consumers hold more than a quorum queue's limit",
+        restarts::keeps_late_letters,
+    ),
+    explained(
+        "One step requeues messages of several consumers, or of `basic.get`",
+        recognizers::reorders_requeues,
+    ),
+    explained(
+        "A message is requeued under a global prefetch count",
+        recognizers::requeues_to_another_consumer,
+    ),
+    explained(
+        "A burst for an automatically acknowledging consumer of a limited quorum queue",
+        recognizers::delivers_a_whole_burst,
+    ),
+    explained(
+        "`x-max-length-bytes` after a restart",
+        recognizers::spares_recovered_messages,
+    ),
     avoided("High and normal priorities in a quorum queue"),
     avoided("`x-max-priority` above 9"),
     avoided("One commit has several priorities, and a consumer waits"),

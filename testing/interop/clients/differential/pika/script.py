@@ -109,7 +109,9 @@ class Script:
             counts.get(queue, [0])[0] > 0 for queue in channel.consumers.values()
         )
         is_shared = self.application.shares_a_queue(channel)
-        return not (has_backlog or is_shared or channel.unconfirmed)
+        # A rejected message may come back to the channel as a dead letter.
+        may_get_letters = channel.consumers and len(channel.sources) > 1
+        return not (has_backlog or is_shared or may_get_letters or channel.unconfirmed)
 
     async def delete_all(self, queues: list[str], exchanges: list[str]) -> None:
         for name in queues:

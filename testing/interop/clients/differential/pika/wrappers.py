@@ -96,6 +96,8 @@ class Channel(Endpoint):
         self.raw: Any = None
         # The queue of each consumer, by tag.
         self.consumers: dict[str, str] = {}
+        # The queues from which the channel has consumed or fetched.
+        self.sources: set[str] = set()
         # Unacknowledged deliveries. Those of the running step are in `arrived`.
         self.held: list[Delivery] = []
         self.arrived: list[Delivery] = []
@@ -168,6 +170,7 @@ class Channel(Endpoint):
             **options,
         )
         self.consumers[tag] = queue
+        self.sources.add(queue)
 
     async def cancel(self, tag: str) -> None:
         await self.call("basic_cancel", consumer_tag=tag)
@@ -182,6 +185,7 @@ class Channel(Endpoint):
                 self.arrived.append(Delivery(method.delivery_tag, "", message["body"]))
             self.on_reply(message | {"remaining": method.message_count})
 
+        self.sources.add(queue)
         reply = await self.await_reply(
             lambda: self.raw.basic_get(queue, on_message, auto_ack=no_ack)
         )

@@ -25,6 +25,12 @@ impl<'a> History<'a> {
         self.0.iter().filter(move |step| step["do"] == verb)
     }
 
+    /// Returns the steps after which a channel may hold unacknowledged messages.
+    pub(super) fn holds(&self) -> impl Iterator<Item = &'a Json> {
+        let receives = self.steps("consume").chain(self.steps("get"));
+        receives.filter(|step| step["no_ack"] != true)
+    }
+
     /// Returns each queue as it was first declared.
     pub(super) fn queues(&self) -> Vec<Queue> {
         let mut queues: Vec<Queue> = Vec::new();

@@ -1,12 +1,13 @@
 //! Recognizes the intended differences in the messages that a client receives.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value as Json;
 
 use super::super::compare::Difference;
 use super::super::script::Script;
 use super::history::History;
+use super::topology::Queue;
 
 /// Returns a copy of an observation in which `change` has been applied to each message.
 fn map_messages(observation: &Json, mut change: impl FnMut(&mut Json)) -> Json {
@@ -30,22 +31,179 @@ fn map_messages(observation: &Json, mut change: impl FnMut(&mut Json)) -> Json {
 
 /// Recognizes observations that differ only in which redeliveries of a quorum queue come first.
 pub(super) fn reorders_returns(_: &Script, difference: &Difference) -> bool {
-    let (peer, peer_returns) = take_quorum_redeliveries(&difference.peer);
-    let (ours, our_returns) = take_quorum_redeliveries(&difference.ours);
-
-    let is_changed = |(body, message)| our_returns.get(body).is_some_and(|ours| ours != message);
-    peer == ours && !peer_returns.iter().any(is_changed)
+    reorders(difference, |message| {
+        message.pointer("/headers/x-delivery-count").is_some()
+    })
 }
 
-/// Returns an observation with null for the messages that have `x-delivery-count`, and those messages by their bodies.
-fn take_quorum_redeliveries(observation: &Json) -> (Json, BTreeMap<String, Json>) {
-    let mut redeliveries = BTreeMap::new();
-    let rest = map_messages(observation, |message| {
-        if message.pointer("/headers/x-delivery-count").is_some() {
-            redeliveries.insert(message["body"].to_string(), message.take());
+/// Recognizes another order of redeliveries, in a step that requeues what a channel has received in several ways.
+pub(super) fn reorders_requeues(script: &Script, difference: &Difference) -> bool {
+    let history = History::new(script, difference);
+    let holds = history
+        .holds()
+        .filter(|step| step["on"] == difference.step["on"]);
+    let mut queues = BTreeSet::new();
+    let has_repeat = holds
+        .map(|step| step["queue"].as_str())
+        .any(|queue| !queues.insert(queue));
+
+    requeues(&difference.step)
+        && has_repeat
+        && reorders(difference, |message| message["redelivered"] == true)
+}
+
+fn requeues(step: &Json) -> bool {
+    step["requeue"] == true || step["do"] == "recover" || step["do"] == "commit"
+}
+
+/// Returns whether the observations differ only in which of the messages that are `movable` has which position.
+fn reorders(difference: &Difference, is_movable: fn(&Json) -> bool) -> bool {
+    let take_movable = |observation| {
+        let mut movable = BTreeMap::new();
+        let rest = map_messages(observation, |message| {
+            if is_movable(message) {
+                movable.insert(message["body"].to_string(), message.take());
+            }
+        });
+        (rest, movable)
+    };
+    let (peer, peer_movable) = take_movable(&difference.peer);
+    let (ours, our_movable) = take_movable(&difference.ours);
+
+    let is_changed = |(body, message)| our_movable.get(body).is_some_and(|ours| ours != message);
+    peer == ours && !peer_movable.iter().any(is_changed)
+}
+
+/// Recognizes the same deliveries to other consumers, when a channel with a global prefetch count requeues.
+pub(super) fn requeues_to_another_consumer(script: &Script, difference: &Difference) -> bool {
+    let history = History::new(script, difference);
+    let is_limited = history
+        .steps("qos")
+        .any(|step| step["global"] == true && step["on"] == difference.step["on"]);
+    if !is_limited || !requeues(&difference.step) {
+        return false;
+    }
+
+    let mut peer = difference.peer.clone();
+    let mut ours = difference.ours.clone();
+    let take_all = |observation: &mut Json| {
+        let consumers = history.steps("consume");
+        let mut messages =
+            Vec::from_iter(consumers.flat_map(|consumer| take_deliveries(observation, consumer)));
+        messages.sort_by_key(Json::to_string);
+        messages
+    };
+    take_all(&mut peer) == take_all(&mut ours) && peer == ours
+}
+
+/// Removes the messages for the consumer that a step has started from an observation, and returns them.
+fn take_deliveries(observation: &mut Json, consume: &Json) -> Vec<Json> {
+    let [channel, tag] =
+        ["on", "consumer"].map(|field| consume[field].as_str().unwrap_or_default());
+    let Some(Json::Object(events)) = observation.get_mut(channel) else {
+        return Vec::new();
+    };
+
+    let deliveries = events.remove(tag);
+    if events.is_empty()
+        && let Json::Object(channels) = observation
+    {
+        channels.remove(channel);
+    }
+
+    match deliveries {
+        Some(Json::Array(messages)) => messages,
+        _ => Vec::new(),
+    }
+}
+
+/// Recognizes a burst of which RabbitMQ has dropped a part, although a consumer without acknowledgements was waiting.
+pub(super) fn delivers_a_whole_burst(script: &Script, difference: &Difference) -> bool {
+    if difference.step["do"] != "publish" && difference.step["do"] != "commit" {
+        return false;
+    }
+
+    let history = History::new(script, difference);
+    history.steps("consume").any(|consumer| {
+        let queue = consumer["queue"]
+            .as_str()
+            .and_then(|name| history.queue(name));
+        let Some(queue) = queue.filter(|queue| queue.is_quorum() && queue.has_limit()) else {
+            return false;
+        };
+        let has_prefetch = history
+            .steps("qos")
+            .any(|step| step["on"] == consumer["on"]);
+        if consumer["no_ack"] != true || !has_prefetch {
+            return false;
         }
-    });
-    (rest, redeliveries)
+
+        let [(peer, peer_burst), (ours, our_burst)] =
+            [&difference.peer, &difference.ours].map(|observation| {
+                let mut rest = observation.clone();
+                let burst = take_deliveries(&mut rest, consumer);
+                hide_dead_letters(&mut rest, &history, &queue);
+                (rest, burst)
+            });
+
+        let mut remaining = our_burst.iter();
+        let is_part = peer_burst
+            .iter()
+            .all(|message| remaining.any(|ours| ours == message));
+        peer == ours && is_part && peer_burst.len() < our_burst.len()
+    })
+}
+
+/// Recognizes more ready messages in a queue with a byte limit, after a restart.
+pub(super) fn spares_recovered_messages(script: &Script, difference: &Difference) -> bool {
+    let history = History::new(script, difference);
+    if history.before_restart().is_none() || difference.step["do"] == "restart" {
+        return false;
+    }
+
+    history.queues().iter().any(|queue| {
+        let ready = |observation: &Json| observation["queues"][&queue.name][0].as_u64();
+        if queue.argument("x-max-length-bytes").is_null()
+            || ready(&difference.ours) <= ready(&difference.peer)
+        {
+            return false;
+        }
+
+        let [peer, ours] = [&difference.peer, &difference.ours].map(|observation| {
+            let mut rest = observation.clone();
+            rest["queues"][&queue.name] = Json::Null;
+            hide_dead_letters(&mut rest, &history, queue);
+
+            if let Some(channel) = difference.step["on"].as_str()
+                && queue.rejects_when_full()
+            {
+                rest[channel]["confirmed"] = Json::Null;
+                rest[channel]["refused"] = Json::Null;
+            }
+            rest
+        });
+        peer == ours
+    })
+}
+
+/// Removes the count and the deliveries of the dead-letter queue of `source` from an observation.
+fn hide_dead_letters(observation: &mut Json, history: &History<'_>, source: &Queue) {
+    for target in history.queues() {
+        if history
+            .source_of(&target)
+            .is_none_or(|queue| queue.name != source.name)
+        {
+            continue;
+        }
+
+        observation["queues"][&target.name] = Json::Null;
+        for consumer in history
+            .steps("consume")
+            .filter(|step| step["queue"] == target.name)
+        {
+            take_deliveries(observation, consumer);
+        }
+    }
 }
 
 /// Recognizes dead letters that differ only in whether `expired` or `maxlen` is their reason, in a queue that has both.
@@ -199,5 +357,103 @@ mod tests {
             flagged(),
             plain()
         ));
+    }
+
+    /// Returns whether a function recognizes a difference in the last of these steps.
+    fn recognizes(
+        recognizer: fn(&Script, &Difference) -> bool,
+        steps: &[Json],
+        peer: Json,
+        ours: Json,
+    ) -> bool {
+        let position = steps.len() - 1;
+        let difference = Difference {
+            position,
+            step: steps[position].clone(),
+            peer,
+            ours,
+            lost: Vec::new(),
+        };
+        recognizer(&Script::new(steps.to_vec()), &difference)
+    }
+
+    fn redeliveries(bodies: &str) -> Json {
+        Json::from_iter(
+            bodies
+                .split(' ')
+                .map(|body| json!({"body": body, "redelivered": true})),
+        )
+    }
+
+    #[test]
+    fn requeues_may_be_reordered_only_if_they_were_received_in_several_ways() {
+        let steps =
+            ["get", "consume", "recover"].map(|verb| json!({"do": verb, "on": "a1", "queue": "q"}));
+        let is_explained = |steps| {
+            recognizes(
+                reorders_requeues,
+                steps,
+                redeliveries("b a"),
+                redeliveries("a b"),
+            )
+        };
+
+        assert!(is_explained(&steps[..]));
+        assert!(!is_explained(&steps[1..]));
+    }
+
+    #[test]
+    fn only_the_consumer_of_a_requeued_message_may_differ() {
+        let steps = [
+            json!({"do": "qos", "on": "a1", "global": true}),
+            json!({"do": "consume", "on": "a1", "consumer": "high"}),
+            json!({"do": "consume", "on": "b1", "consumer": "low"}),
+            json!({"do": "recover", "on": "a1"}),
+        ];
+        let is_explained = |steps, bodies| {
+            let peer = json!({"b1": {"low": redeliveries("a")}});
+            let ours = json!({"a1": {"high": redeliveries(bodies)}});
+            recognizes(requeues_to_another_consumer, steps, peer, ours)
+        };
+
+        assert!(is_explained(&steps[..], "a"));
+        assert!(!is_explained(&steps[..], "a b"));
+        assert!(!is_explained(&steps[1..], "a"));
+    }
+
+    #[test]
+    fn only_the_peer_may_drop_a_part_of_a_burst() {
+        let steps = [
+            json!({"do": "declare", "queue": "q", "arguments": {"x-queue-type": "quorum", "x-max-length": 1}}),
+            json!({"do": "qos", "on": "a1", "count": 1}),
+            json!({"do": "consume", "on": "a1", "queue": "q", "consumer": "c", "no_ack": true}),
+            json!({"do": "publish"}),
+        ];
+        let observe = |bodies| json!({"a1": {"c": redeliveries(bodies)}});
+        let is_explained =
+            |peer, ours| recognizes(delivers_a_whole_burst, &steps, observe(peer), observe(ours));
+
+        assert!(is_explained("a c", "a b c"));
+        assert!(!is_explained("a b c", "a c"));
+        assert!(!is_explained("c a", "a b c"));
+    }
+
+    #[test]
+    fn only_packhorse_may_keep_more_under_a_byte_limit_and_only_after_a_restart() {
+        let declare =
+            json!({"do": "declare", "queue": "q", "arguments": {"x-max-length-bytes": 9}});
+        let is_explained = |verb: &str, peer: u32, ours: u32| {
+            let steps = [
+                declare.clone(),
+                json!({"do": verb}),
+                json!({"do": "publish"}),
+            ];
+            let [peer, ours] = [peer, ours].map(|count| json!({"queues": {"q": [count]}}));
+            recognizes(spares_recovered_messages, &steps, peer, ours)
+        };
+
+        assert!(is_explained("restart", 2, 3));
+        assert!(!is_explained("restart", 3, 2));
+        assert!(!is_explained("publish", 2, 3));
     }
 }

@@ -14,6 +14,7 @@ enum Cause {
     Attempt,
     TransientLetters,
     Excess,
+    LateLetters,
 }
 
 pub(super) fn spares_an_attempt(script: &Script, difference: &Difference) -> bool {
@@ -26,6 +27,10 @@ pub(super) fn keeps_transient_letters(script: &Script, difference: &Difference) 
 
 pub(super) fn keeps_the_excess(script: &Script, difference: &Difference) -> bool {
     has_cause(script, difference, Cause::Excess)
+}
+
+pub(super) fn keeps_late_letters(script: &Script, difference: &Difference) -> bool {
+    has_cause(script, difference, Cause::LateLetters)
 }
 
 /// Returns whether only the counts of ready messages differ, each for a known cause, and at least one for `wanted`.
@@ -82,19 +87,25 @@ impl Restart<'_> {
             return self.cause_in_source(&source);
         }
 
-        let is_from_quorum_queue = source.is_some_and(|source| source.is_quorum());
-        if is_from_quorum_queue && !queue.is_quorum() && self.history.has_transient_messages() {
+        match source {
+            Some(source) if source.is_quorum() => self.cause_in_target(&source, queue),
+            _ => self.cause_in_source(queue),
+        }
+    }
+
+    fn cause_in_target(&self, source: &Queue, target: &Queue) -> Option<Cause> {
+        if !target.is_quorum() && self.history.has_transient_messages() {
             return Some(Cause::TransientLetters);
         }
-        self.cause_in_source(queue)
+        (source.has_limit() && self.may_be_held(source)).then_some(Cause::LateLetters)
+    }
+
+    fn may_be_held(&self, queue: &Queue) -> bool {
+        self.history.holds().any(|step| step["queue"] == queue.name)
     }
 
     fn cause_in_source(&self, queue: &Queue) -> Option<Cause> {
-        let mut receives = self
-            .history
-            .steps("consume")
-            .chain(self.history.steps("get"));
-        if !receives.any(|step| step["queue"] == queue.name && step["no_ack"] != true) {
+        if !self.may_be_held(queue) {
             return None;
         }
 
