@@ -330,9 +330,15 @@ impl<S: Store> Shard<S> {
         ) {
             queues.publisher().store_waiting(cx);
         }
+        // What consumers return may die, and a non-persistent letter must reach its target to become persistent.
+        let has_letters = || {
+            queues
+                .iter()
+                .any(|queue| queue.has_dead_letters_below(u64::MAX))
+        };
         if let Phase::Returning { until_us } = self.phase
             && !queues.has_ready()
-            && (!queues.has_consumers() || cx.now.mono_us >= until_us)
+            && (cx.now.mono_us >= until_us || !(queues.has_consumers() || has_letters()))
         {
             self.phase = Phase::Flushing;
             queues.clear_marks(cx);
