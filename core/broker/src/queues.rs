@@ -917,6 +917,15 @@ impl QueueSet {
         }
     }
 
+    pub(crate) fn on_loaded_for_promotion(&mut self, cx: &mut Context, loaded: &Loaded) {
+        self.driver.on_loaded_for_promotion(cx, loaded);
+    }
+
+    /// Returns whether a message of this shard may have died without its target having been asked for a position.
+    pub(crate) fn has_unoffered_letters(&self) -> bool {
+        self.driver.has_unoffered_letters()
+    }
+
     pub(crate) fn on_entries_loaded(&mut self, cx: &mut Context, loaded: LoadedEntries) {
         cx.storage.on_entries_loaded();
         let load = loaded.load;

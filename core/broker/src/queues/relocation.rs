@@ -7,7 +7,6 @@
 mod promotion;
 
 use self::promotion::Promotion;
-use super::QueueSet;
 use super::driver::Driver;
 use super::operator::Operator;
 use crate::content::amqp091::Mark;
@@ -205,24 +204,24 @@ impl Operator<'_> {
     }
 }
 
-impl QueueSet {
+impl Driver {
     /// Returns whether a message of this shard may have died without its target having been asked for a position.
-    pub(crate) fn has_unoffered_letters(&self) -> bool {
-        let mut in_flight = self.driver.relocations.in_flight.values();
+    pub(super) fn has_unoffered_letters(&self) -> bool {
+        let mut in_flight = self.relocations.in_flight.values();
         // A queue applies the rejections of a committed transaction when it is dispatched.
-        let mut ready = self.driver.slots.ready_queues();
+        let mut ready = self.slots.ready_queues();
 
         in_flight.any(|entry| !entry.is_offered)
             || ready.any(|queue| queue.has_dead_letters_below(0))
     }
 
     /// Continues the relocation that has waited for its body.
-    pub(crate) fn on_loaded_for_promotion(&mut self, cx: &mut Context, loaded: &Loaded) {
+    pub(super) fn on_loaded_for_promotion(&mut self, cx: &mut Context, loaded: &Loaded) {
         let from = EntryKey {
             queue: loaded.load.queue,
             sequence: loaded.load.from,
         };
-        if let Some(entry) = self.driver.relocations.in_flight.get_mut(&from)
+        if let Some(entry) = self.relocations.in_flight.get_mut(&from)
             && matches!(entry.promotion, Promotion::Loading)
         {
             entry.promotion = Promotion::from_loaded(loaded);
