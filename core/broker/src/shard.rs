@@ -15,9 +15,7 @@ use crate::config::Config;
 use crate::frontend::{Closing, Frontend};
 use crate::io::{Effect, Endpoint, Input, Lost, Security};
 use crate::lanes::Host;
-use crate::mail::{
-    AgentMail, Body, CommandStep, FrontendMail, QueueDefinition, REGISTRY, TopicsMail,
-};
+use crate::mail::{AgentMail, Body, CommandStep, FrontendMail, QueueDefinition, REGISTRY};
 use crate::options::Options;
 use connections::Connections;
 use owners::Owners;
@@ -224,7 +222,6 @@ impl<S: Store> Shard<S> {
                     };
                     owners.peers.stop();
                     owners.queues.excuse_rollbacks();
-                    owners.cx.outbox.send(REGISTRY, TopicsMail::Stopping.into());
                     connections.store_outbox.stop();
                     connections.agent.stop(&mut owners.broker());
                     owners.admin.stop(&mut owners.cx, &mut owners.queues);

@@ -238,8 +238,6 @@ pub(crate) struct Join {
 
 #[derive(Debug)]
 pub(crate) enum TopicsMail {
-    /// A shard is about to close its connections for a shutdown.
-    Stopping,
     /// Answered by `Subscribed` or `Ended`.
     Join(Box<Join>),
     /// Ends a durable subscription whose link a client has closed, unless it has other consumers. Answered by

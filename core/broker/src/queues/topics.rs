@@ -72,8 +72,6 @@ pub(super) struct Topics {
     work: usize,
     /// The number of fan-outs so far.
     serial: u64,
-    /// A shutdown has begun, which ends all non-durable subscriptions.
-    is_stopping: bool,
 }
 
 /// A subscription, or the queue of a virtual topic.

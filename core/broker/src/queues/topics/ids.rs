@@ -12,11 +12,6 @@ use packhorse_store::{Meta, MetaKind};
 impl TopicsMut<'_> {
     /// Forgets the ids of the source in `slot` if it is a topic that has neither targets nor retained messages.
     pub(super) fn forget_ids_if_unsubscribed(&mut self, cx: &mut Context, slot: usize) {
-        // Producers resend what was unconfirmed after a restart, and the subscribers return too.
-        if self.topics.is_stopping {
-            return;
-        }
-
         let has_targets = !self.source_mut(slot).targets.is_empty();
         let topic = &mut self.driver.slots[slot];
         let id = topic.id();

@@ -162,7 +162,6 @@ impl Subscriptions<'_> {
                     .bind_virtual(self.cx, self.topology, id, name);
             }
             TopicsMail::Deleted(id) => self.queues.topics_mut().unbind(self.cx, id),
-            TopicsMail::Stopping => self.queues.topics_mut().topics.is_stopping = true,
             TopicsMail::Poll(id) => self
                 .queues
                 .topics_mut()

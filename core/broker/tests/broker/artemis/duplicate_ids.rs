@@ -175,7 +175,7 @@ fn a_topic_forgets_its_ids_with_its_last_subscription() {
 }
 
 #[test]
-fn a_topic_keeps_its_ids_when_a_shutdown_ends_its_last_subscription() {
+fn a_topic_forgets_its_ids_when_a_shutdown_ends_its_last_subscription() {
     each(|world| {
         let mut core = Core::connect(world);
         core.create_queue(world, QueueSpec::subscription("t", "live").temporary())
@@ -191,7 +191,6 @@ fn a_topic_keeps_its_ids_when_a_shutdown_ends_its_last_subscription() {
         core.create_queue(world, QueueSpec::subscription("t", "s"))
             .ok();
         core.send(world, &with_id("topic://t", 2, "x")).ok();
-        core.send(world, &with_id("topic://t", 3, "y")).ok();
-        assert_eq!(peek(world, "s"), "3");
+        assert_eq!(peek(world, "s"), "2");
     });
 }

@@ -56,6 +56,10 @@ pub(super) const DIFFERENCES: &[Intended] = &[
         branch_with_duplicate_was_suspended,
     ),
     avoided("A duplicate id is repeated before its first transaction ends"),
+    explained(
+        "A duplicate id is repeated after a shutdown has ended its topic's last subscription",
+        shutdown_freed_the_id,
+    ),
     avoided("A dead letter is sent back with its duplicate id, outside a transaction"),
     avoided("The duplicate id of a non-persistent message, after a restart"),
     avoided("The age of a duplicate id"),
@@ -197,6 +201,57 @@ fn branch_with_duplicate_was_suspended(script: &Script, difference: &Difference)
         && difference.step["do"] == "xa-suspend"
         && difference.peer["code"] == XAER_RMFAIL
         && difference.ours == "ok"
+}
+
+/// Packhorse has committed or delivered a message that Artemis took for a duplicate.
+fn shutdown_freed_the_id(script: &Script, difference: &Difference) -> bool {
+    let ids = ids_freed_by_shutdown(&script.steps[..difference.position]);
+
+    let ends_transaction = ["commit", "xa-suspend", "xa-prepare", "xa-commit"]
+        .iter()
+        .any(|verb| difference.step["do"] == *verb);
+    if ends_transaction {
+        let code = &difference.peer["code"];
+        let is_rejected = *code == "DUPLICATE_ID_REJECTED" || *code == XAER_RMFAIL;
+        return !ids.is_empty() && is_rejected && difference.ours == "ok";
+    }
+
+    ids.iter()
+        .any(|id| count_id(&difference.ours, id) > count_id(&difference.peer, id))
+}
+
+/// Returns the ids that were sent before and after a restart, to a topic that had an unshared non-durable subscription.
+fn ids_freed_by_shutdown(steps: &[Json]) -> Vec<&str> {
+    let Some(restart) = steps.iter().position(|step| step["do"] == "restart") else {
+        return Vec::new();
+    };
+    let (before, after) = steps.split_at(restart);
+
+    let mut ids = Vec::new();
+    for resend in after {
+        let (Some(id), Some(to)) = (resend["id"].as_str(), resend["to"].as_str()) else {
+            continue;
+        };
+
+        let was_sent = before.iter().any(|step| step["id"] == id);
+        let had_subscriber = before.iter().any(|step| {
+            step["do"] == "consume" && step["from"] == to && step["subscription"].is_null()
+        });
+        if to.starts_with("topic") && was_sent && had_subscriber {
+            ids.push(id);
+        }
+    }
+    ids
+}
+
+/// Counts the messages with this duplicate id in an observation.
+fn count_id(observation: &Json, id: &str) -> usize {
+    match observation {
+        Json::Array(items) => items.iter().map(|item| count_id(item, id)).sum(),
+        Json::Object(_) if observation["id"] == id => 1,
+        Json::Object(fields) => fields.values().map(|field| count_id(field, id)).sum(),
+        _ => 0,
+    }
 }
 
 /// Returns whether the script has sent some duplicate id twice, or has sent a dead letter back with its id.
