@@ -67,6 +67,10 @@ const INTENDED: &[Intended] = &[
         "`x-max-length-bytes` after a restart",
         recognizers::spares_recovered_messages,
     ),
+    explained(
+        "A message is requeued after its queue was deleted and declared again",
+        recognizers::ignores_a_stale_requeue,
+    ),
     avoided("High and normal priorities in a quorum queue"),
     avoided("`x-max-priority` above 9"),
     avoided("One commit has several priorities, and a consumer waits"),

@@ -29,10 +29,11 @@ fn map_messages(observation: &Json, mut change: impl FnMut(&mut Json)) -> Json {
     changed
 }
 
-/// Recognizes observations that differ only in which redeliveries of a quorum queue come first.
+/// Recognizes observations that differ only in which returns to a quorum queue are redelivered or dead-lettered first.
 pub(super) fn reorders_returns(_: &Script, difference: &Difference) -> bool {
     reorders(difference, |message| {
-        message.pointer("/headers/x-delivery-count").is_some()
+        let headers = &message["headers"];
+        !headers["x-delivery-count"].is_null() || headers["x-last-death-reason"] == "delivery_limit"
     })
 }
 
@@ -94,6 +95,32 @@ pub(super) fn requeues_to_another_consumer(script: &Script, difference: &Differe
         messages
     };
     take_all(&mut peer) == take_all(&mut ours) && peer == ours
+}
+
+/// Recognizes a message that RabbitMQ redelivers twice in a row, to a consumer of a queue that has had a predecessor.
+pub(super) fn ignores_a_stale_requeue(script: &Script, difference: &Difference) -> bool {
+    let history = History::new(script, difference);
+    let may_have_ended = |queue: Queue| {
+        queue.is_auto_delete()
+            || history
+                .steps("delete")
+                .any(|step| step["queue"] == queue.name)
+    };
+
+    requeues(&difference.step)
+        && history.steps("consume").any(|consumer| {
+            let queue = consumer["queue"]
+                .as_str()
+                .and_then(|name| history.queue(name));
+            let mut peer = difference.peer.clone();
+            let mut ours = difference.ours.clone();
+
+            let mut deliveries = take_deliveries(&mut peer, consumer);
+            deliveries.dedup();
+            queue.is_some_and(may_have_ended)
+                && deliveries == take_deliveries(&mut ours, consumer)
+                && peer == ours
+        })
 }
 
 /// Removes the messages for the consumer that a step has started from an observation, and returns them.
@@ -455,5 +482,19 @@ mod tests {
         assert!(is_explained("restart", 2, 3));
         assert!(!is_explained("restart", 3, 2));
         assert!(!is_explained("publish", 2, 3));
+    }
+
+    #[test]
+    fn the_peer_may_repeat_a_redelivery_only_after_a_deletion() {
+        let is_explained = |verb: &str| {
+            let steps = ["declare", verb, "consume", "recover"]
+                .map(|verb| json!({"do": verb, "on": "a1", "queue": "q", "consumer": "c"}));
+            let [peer, ours] =
+                ["a a", "a"].map(|bodies| json!({"a1": {"c": redeliveries(bodies)}}));
+            recognizes(ignores_a_stale_requeue, &steps, peer, ours)
+        };
+
+        assert!(is_explained("delete"));
+        assert!(!is_explained("purge"));
     }
 }
