@@ -1,7 +1,8 @@
 //! The threads around the journal, and each shard's handle on it.
 //!
-//! Two flushers, one thread for everything else that writes, one for reads. Each takes an operation under the lock, runs it
-//! without, and reports under the lock again: the lock is held for microseconds, never over a system call on a file.
+//! There are two flushers, a *side* thread for everything else that writes, and a thread for reads. Each takes an operation
+//! from the log under the lock, runs it without the lock, and reports the result under the lock again. The lock is thus held
+//! for microseconds, and never over a system call on a file.
 
 mod backup;
 mod direct;
@@ -48,15 +49,15 @@ const THREADS: [(&str, Lane); 4] = [
 /// How to open a store.
 #[derive(Clone, Debug)]
 pub struct OpenOptions {
-    /// The data directory; made if it is not there.
+    /// The data directory. It is created if it does not exist.
     pub dir: PathBuf,
-    /// Shards, at least one.
+    /// The number of shards, at least one.
     pub shards: u16,
-    /// Bytes of a segment, a multiple of 4096.
+    /// The size of a segment in bytes, a multiple of 4096.
     pub segment_bytes: u64,
     /// Pre-written segments kept in reserve.
     pub spare_segments: u32,
-    /// From the system's randomness: salts and a new store's identity are drawn from it.
+    /// The seed for salts and for a new store's identity. It must come from the system's randomness.
     pub seed: u64,
     /// When checkpoints are taken.
     pub checkpoints: Checkpoints,
@@ -65,7 +66,7 @@ pub struct OpenOptions {
 }
 
 impl OpenOptions {
-    /// The defaults.
+    /// Returns the journal's default options for this directory.
     pub fn new(dir: impl Into<PathBuf>, shards: u16, seed: u64) -> OpenOptions {
         let Options {
             shards,
@@ -97,49 +98,62 @@ pub struct OpenReport {
     pub messages: u64,
     /// Entries among them that may have been with a consumer when the process died.
     pub suspects: u64,
-    /// Queues.
+    /// The number of queues.
     pub queues: u64,
     /// Bytes of the segments in use.
     pub bytes: u64,
-    /// Milliseconds.
+    /// How long recovery took, in milliseconds.
     pub recovery_ms: u64,
     /// The number of this start.
     pub run: u64,
     /// A torn tail that was cut off: segment and offset. Nothing in it had been confirmed.
     pub torn: Option<(String, u64)>,
-    /// Last blocks of which one bit was wrong and is put right: segment and offset.
+    /// Last blocks in which one wrong bit was repaired: segment and offset.
     pub mended: Vec<(String, u64)>,
     /// Large messages without an entry, moved to `large/attic`.
     pub orphans: u64,
 }
 
+/// Tells a shard that it has events to poll.
 pub(crate) type Wake = Arc<dyn Fn(ShardId) + Send + Sync>;
 
+/// Everything that the store's lock protects.
 struct State {
     log: Log,
     stop: bool,
     flushers: Flushers,
     direct: DirectWrites,
-    /// Who waits for the store to come to rest.
-    resting: usize,
+    /// The number of threads in [`Shared::wait_until`].
+    waiters: usize,
     compaction_observer: Option<CompactionObserver>,
 }
 
+/// What the store's threads and the shards share.
 struct Shared {
     state: Mutex<State>,
+    /// The flushers sleep on this.
     flush: Condvar,
     /// Ends a flusher's polling. It is written under the lock.
     flush_wanted: AtomicBool,
     pressure: Pressure,
+    /// The side thread sleeps on this.
     side: Condvar,
+    /// The read thread sleeps on this.
     read: Condvar,
-    rest: Condvar,
+    /// Callers of [`Shared::wait_until`] sleep on this.
+    progress: Condvar,
     files: Files,
     /// Monotonic time 0.
     origin: Instant,
     wake: Wake,
     /// Dropped last, when no thread can write any more.
     _lock: Arc<Lock>,
+}
+
+fn wall_ms() -> i64 {
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(0, |since| since.as_millis() as i64)
 }
 
 impl Shared {
@@ -152,13 +166,11 @@ impl Shared {
         let mono_us = self.origin.elapsed().as_micros() as u64;
         Now {
             mono_us,
-            wall_ms: SystemTime::now()
-                .duration_since(UNIX_EPOCH)
-                .map_or(0, |d| d.as_millis() as i64),
+            wall_ms: wall_ms(),
         }
     }
 
-    /// Reports an operation's end and wakes whom that concerns.
+    /// Reports an operation's result to the log, releases the lock, and wakes the threads and shards that are affected.
     fn report(
         &self,
         mut state: MutexGuard<'_, State>,
@@ -170,50 +182,58 @@ impl Shared {
         let now = self.now();
         state.log.on_io(id, result, now);
         state.log.take_wakes(wakes);
+
         // A flusher takes what is due by itself.
         if lane != Lane::Flush && flushers::must_wake(self, &mut state, now) {
             self.flush.notify_one();
         }
-        self.nudge(&state);
+        self.notify_workers(&state);
+
         let head = state.log.head();
         drop(state);
         if lane == Lane::Flush {
             self.files.record_head(head, None);
         }
+
         for shard in wakes.drain(..) {
             (self.wake)(shard);
         }
     }
 
-    /// Wakes the threads beside the flushers that have got work, and who waits for the store to come to rest.
-    fn nudge(&self, state: &State) {
+    /// Publishes the pressure, wakes the side and read threads if they have work, and wakes all waiters.
+    fn notify_workers(&self, state: &State) {
         self.pressure.publish(&state.log);
+
         if state.log.side_due() {
             self.side.notify_one();
         }
         if state.log.read_due() {
             self.read.notify_one();
         }
-        if state.resting > 0 {
-            self.rest.notify_all();
+        if state.waiters > 0 {
+            self.progress.notify_all();
         }
     }
 
-    /// Waits until `rested` holds; it is asked after each operation.
+    /// Waits until `is_done` holds or the store has failed. Both are checked after each operation.
     fn wait_until(
         &self,
         mut state: MutexGuard<'_, State>,
-        rested: impl Fn(&Log) -> bool,
+        is_done: impl Fn(&Log) -> bool,
     ) -> Result<(), Failure> {
-        state.resting += 1;
+        state.waiters += 1;
         let mut state = self
-            .rest
+            .progress
             .wait_while(state, |state| {
-                state.log.failed().is_none() && !rested(&state.log)
+                state.log.failed().is_none() && !is_done(&state.log)
             })
             .expect(POISONED);
-        state.resting -= 1;
-        state.log.failed().cloned().map_or(Ok(()), Err)
+        state.waiters -= 1;
+
+        match state.log.failed() {
+            Some(failure) => Err(failure.clone()),
+            None => Ok(()),
+        }
     }
 
     /// Releases the lock after a change, and wakes a flusher if that calls for one.
@@ -221,11 +241,13 @@ impl Shared {
         self.pressure.publish(&state.log);
         let must_wake = flushers::must_wake(self, &mut state, now);
         drop(state);
+
         if must_wake {
             self.flush.notify_one();
         }
     }
 
+    /// The loop of the side thread or the read thread.
     fn worker(&self, lane: Lane) {
         let mut wakes = Vec::new();
         let condvar = if lane == Lane::Read {
@@ -233,11 +255,13 @@ impl Shared {
         } else {
             &self.side
         };
+
         loop {
             let mut state = self.lock();
             if state.stop {
                 return;
             }
+
             let now = self.now();
             if lane == Lane::Side
                 && let Some(report) = state.due_compaction_report(now.mono_us)
@@ -246,17 +270,20 @@ impl Shared {
                 report();
                 continue;
             }
+
             if let Some((id, op)) = state.log.next_io(lane, now) {
                 drop(state);
                 let result = self.files.run(op);
                 self.report(self.lock(), lane, id, result, &mut wakes);
                 continue;
             }
+
             // A review of the segments can make a block due without any operation.
             if flushers::must_wake(self, &mut state, now) {
                 self.flush.notify_one();
             }
-            self.nudge(&state);
+            self.notify_workers(&state);
+
             match state.log.next_deadline(lane) {
                 Some(at_us) => {
                     let timeout = Duration::from_micros(at_us.saturating_sub(now.mono_us).max(1));
@@ -269,7 +296,7 @@ impl Shared {
 }
 
 /// An open data directory and its threads. Dropped, it stops at once, as if the process were killed; [`DiskStore::shutdown`]
-/// stops in order.
+/// stops it gracefully.
 pub struct DiskStore {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
@@ -318,6 +345,7 @@ impl DiskStore {
         DiskStore::open_locked(origin, lock, options, safeguards, wake, exit, None)
     }
 
+    /// Recovers a directory whose lock the caller has taken, and starts the threads.
     pub(crate) fn open_locked(
         origin: Instant,
         lock: Arc<Lock>,
@@ -329,9 +357,8 @@ impl DiskStore {
     ) -> Result<(DiskStore, Vec<ShardStore>, OpenReport), JournalError> {
         let mut files = Files::new(&options.dir);
         files.await_direct_writes();
-        let wall_ms = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .map_or(0, |d| d.as_millis() as i64);
+
+        let wall_ms = wall_ms();
         let started = Instant::now();
         let now = Now {
             mono_us: started.duration_since(origin).as_micros() as u64,
@@ -346,6 +373,7 @@ impl DiskStore {
             ..Options::new(options.shards, options.seed)
         };
         let recovery = recover_after(&mut files, &journal, safeguards, now, exit, predecessor)?;
+
         let report = OpenReport {
             store: recovery.log.store(),
             messages: recovery.report.messages,
@@ -358,7 +386,9 @@ impl DiskStore {
             mended: recovery.report.mended,
             orphans: recovery.report.orphans,
         };
-        let (run, clock) = (recovery.log.run(), recovery.log.clock());
+        let run = recovery.log.run();
+        let clock = recovery.log.clock();
+
         let shared = Arc::new(Shared {
             pressure: Pressure::of(&recovery.log),
             state: Mutex::new(State {
@@ -366,25 +396,44 @@ impl DiskStore {
                 stop: false,
                 flushers: Flushers::new(),
                 direct: DirectWrites::default(),
-                resting: 0,
+                waiters: 0,
                 compaction_observer: None,
             }),
             flush: Condvar::new(),
             flush_wanted: AtomicBool::new(false),
             side: Condvar::new(),
             read: Condvar::new(),
-            rest: Condvar::new(),
+            progress: Condvar::new(),
             files,
             origin,
             wake,
             _lock: lock,
         });
+
+        // If a thread cannot be started, dropping the store stops the earlier ones.
         let mut store = DiskStore {
             shared: shared.clone(),
             threads: Vec::new(),
         };
+        store.start_threads()?;
+
+        let shards = (0..journal.shards)
+            .map(|shard| ShardStore {
+                shared: shared.clone(),
+                shard: ShardId(shard),
+                next_ticket: Ticket(1),
+                run,
+                clock,
+                direct: None,
+            })
+            .collect();
+
+        Ok((store, shards, report))
+    }
+
+    fn start_threads(&mut self) -> Result<(), JournalError> {
         for (index, (name, lane)) in THREADS.into_iter().enumerate() {
-            let shared = shared.clone();
+            let shared = self.shared.clone();
             let run = move || {
                 if lane == Lane::Flush {
                     flushers::run(&shared, index)
@@ -392,22 +441,14 @@ impl DiskStore {
                     shared.worker(lane)
                 }
             };
-            let thread = std::thread::Builder::new().name(name.into()).spawn(run);
-            store
-                .threads
-                .push(thread.map_err(crate::fault("start the thread", name))?);
+
+            let thread = std::thread::Builder::new()
+                .name(name.into())
+                .spawn(run)
+                .map_err(crate::fault("start the thread", name))?;
+            self.threads.push(thread);
         }
-        let shards = (0..journal.shards)
-            .map(|shard| ShardStore {
-                shared: shared.clone(),
-                shard: ShardId(shard),
-                next: Ticket(1),
-                run,
-                clock,
-                direct: None,
-            })
-            .collect();
-        Ok((store, shards, report))
+        Ok(())
     }
 
     /// Makes a flusher poll for up to `limit` before it sleeps, while batches follow each other that closely.
@@ -431,16 +472,15 @@ impl DiskStore {
         shards: &mut [ShardStore],
         on_fallback: fn(&io::Error),
     ) -> io::Result<()> {
+        // Either all shards get a writer or none does.
         let writers = shards
             .iter()
-            .map(|store| DirectWriter::new(self.shared.clone(), store.shard));
-        for (writer, store) in writers
-            .collect::<io::Result<Vec<_>>>()?
-            .into_iter()
-            .zip(shards)
-        {
+            .map(|store| DirectWriter::new(self.shared.clone(), store.shard))
+            .collect::<io::Result<Vec<_>>>()?;
+        for (writer, store) in writers.into_iter().zip(shards) {
             store.direct = Some(writer);
         }
+
         self.shared.files.prepare_direct_writes();
         self.shared.lock().direct.enable(on_fallback);
         Ok(())
@@ -472,21 +512,23 @@ impl Drop for DiskStore {
         if let Ok(mut state) = self.shared.state.lock() {
             state.stop = true;
         }
+
         self.shared.flush.notify_all();
         self.shared.side.notify_all();
         self.shared.read.notify_all();
+
         for thread in self.threads.drain(..) {
-            // A thread that panicked has told so already.
+            // A thread that panicked has already reported it.
             drop(thread.join());
         }
     }
 }
 
-/// One shard's handle.
+/// One shard's handle on a [`DiskStore`].
 pub struct ShardStore {
     shared: Arc<Shared>,
     shard: ShardId,
-    next: Ticket,
+    next_ticket: Ticket,
     run: u64,
     clock: BrokerClock,
     direct: Option<DirectWriter>,
@@ -503,16 +545,19 @@ impl ShardStore {
         self.read(|log| log.export(self.shard, load, txn));
     }
 
+    /// Makes a read request under the lock, and wakes the read thread if the request needs the disk.
     fn read(&self, request: impl FnOnce(&mut Log)) {
         let mut wakes = Vec::new();
         let mut state = self.shared.lock();
         request(&mut state.log);
         state.log.take_wakes(&mut wakes);
-        let due = state.log.read_due();
+        let is_read_due = state.log.read_due();
         drop(state);
-        if due {
+
+        if is_read_due {
             self.shared.read.notify_one();
         }
+
         // An answer without a read is there at once; the caller may poll only when woken.
         for shard in wakes {
             (self.shared.wake)(shard);
@@ -522,11 +567,12 @@ impl ShardStore {
 
 impl Store for ShardStore {
     fn next_ticket(&self) -> Ticket {
-        self.next
+        self.next_ticket
     }
 
     fn submit(&mut self, batch: Batch) -> Ticket {
         let batch = Encoded::new(batch);
+
         let mut state = self.shared.lock();
         let now = self.shared.now();
         let ticket = state.log.submit(self.shard, batch, now);
@@ -534,8 +580,9 @@ impl Store for ShardStore {
             Some(direct) => direct.flush(&self.shared, state, now),
             None => self.shared.release(state, now),
         }
-        debug_assert_eq!(ticket, self.next);
-        self.next = ticket.next();
+
+        debug_assert_eq!(ticket, self.next_ticket);
+        self.next_ticket = ticket.next();
         ticket
     }
 
@@ -544,6 +591,7 @@ impl Store for ShardStore {
         state.log.large(self.shard, op);
         self.shared.pressure.publish(&state.log);
         drop(state);
+
         self.shared.side.notify_one();
     }
 
@@ -568,7 +616,9 @@ impl Store for ShardStore {
         let has_completed = self.direct.as_mut().is_some_and(DirectWriter::try_complete);
         let mut state = self.shared.lock();
         state.log.poll(self.shard, out);
-        if let Some(direct) = self.direct.as_mut().filter(|_| has_completed) {
+
+        // The next block may have been waiting for the write that has just ended.
+        if has_completed && let Some(direct) = &mut self.direct {
             direct.flush(&self.shared, state, self.shared.now());
         }
     }

@@ -39,43 +39,30 @@ impl Maintenance {
     /// See [`BackupRefusal`].
     pub fn backup(&self) -> Result<Backup, BackupRefusal> {
         let stopped = || BackupRefusal::Failed(STOPPED.into());
-        let mut attempts = 1..ATTEMPTS;
+        let mut retries = 1..ATTEMPTS;
         loop {
             let disk = self.read_only().ok_or_else(stopped)?;
             let snapshot = self
                 .with_log(|log| log.begin_snapshot())
                 .ok_or_else(stopped)?
                 .ok_or(BackupRefusal::Busy)?;
-            let (pending, files) = Default::default();
+
+            // From here on, dropping `backup` ends the snapshot.
             let mut backup = Backup {
                 store: self.clone(),
                 disk,
-                pending,
-                files,
+                pending: Vec::new(),
+                files: VecDeque::new(),
                 offset: 0,
                 is_done: false,
             };
             backup.files = match snapshot.files(&mut backup.disk) {
                 Ok(files) => files.into(),
-                Err(_) if attempts.next().is_some() => continue,
+                Err(_) if retries.next().is_some() => continue,
                 Err(error) => return Err(BackupRefusal::Failed(error.text)),
             };
-            let users = backup
-                .disk
-                .users()
-                .map_err(|error| BackupRefusal::Failed(error.to_string()))?;
-            let total = backup
-                .files
-                .iter()
-                .map(|file| file.copied_bytes + file.suffix.len() as u64)
-                .sum();
-            Frame::Begin(total).put(&mut backup.pending);
-            if let Some(users) = users {
-                Frame::Users.put(&mut backup.pending);
-                users
-                    .chunks(CHUNK_BYTES)
-                    .for_each(|chunk| put_data(&mut backup.pending, chunk));
-            }
+
+            backup.put_preamble()?;
             return Ok(backup);
         }
     }
@@ -87,6 +74,29 @@ fn put_data(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 impl Backup {
+    /// Queues the frames that precede the files: the total size and the users.
+    fn put_preamble(&mut self) -> Result<(), BackupRefusal> {
+        let users = self
+            .disk
+            .users()
+            .map_err(|error| BackupRefusal::Failed(error.to_string()))?;
+        let total = self
+            .files
+            .iter()
+            .map(|file| file.copied_bytes + file.suffix.len() as u64)
+            .sum();
+
+        Frame::Begin(total).put(&mut self.pending);
+        if let Some(users) = users {
+            Frame::Users.put(&mut self.pending);
+            for chunk in users.chunks(CHUNK_BYTES) {
+                put_data(&mut self.pending, chunk);
+            }
+        }
+        Ok(())
+    }
+
+    /// Appends the next chunk of the first file, or the end of the stream. An error is the text for the receiver.
     fn next_frames(&mut self, out: &mut Vec<u8>) -> Result<(), String> {
         let Some(&SnapshotFile {
             name,
@@ -99,34 +109,40 @@ impl Backup {
             self.is_done = true;
             return Ok(());
         };
+
         if self.offset == 0 {
             Frame::File(name).put(out);
         }
+
+        // The copy of a file is `copied_bytes` from the disk, followed by `suffix` from memory.
         let size = copied_bytes + suffix.len() as u64;
-        let (bytes, is_short) = match self.offset.checked_sub(copied_bytes).map(|at| at as usize) {
-            Some(at) => (suffix.slice(at..suffix.len().min(at + CHUNK_BYTES)), false),
-            None => {
-                let length = (copied_bytes - self.offset).min(CHUNK_BYTES as u64) as u32;
-                let bytes = match self.disk.read(name, self.offset, length) {
-                    Err(error) if error.kind == IoErrorKind::NotFound => Bytes::new(),
-                    result => result.map_err(|error| {
-                        format!("the broker cannot read {name}: {}", error.text)
-                    })?,
-                };
-                let is_short = bytes.len() < length as usize;
-                (bytes, is_short)
-            }
+        let mut is_short = false;
+        let bytes = if self.offset < copied_bytes {
+            let length = (copied_bytes - self.offset).min(CHUNK_BYTES as u64) as u32;
+            let bytes = match self.disk.read(name, self.offset, length) {
+                Ok(bytes) => bytes,
+                Err(error) if error.kind == IoErrorKind::NotFound => Bytes::new(),
+                Err(error) => return Err(format!("the broker cannot read {name}: {}", error.text)),
+            };
+            is_short = bytes.len() < length as usize;
+            bytes
+        } else {
+            let start = (self.offset - copied_bytes) as usize;
+            let end = suffix.len().min(start + CHUNK_BYTES);
+            suffix.slice(start..end)
         };
+
         put_data(out, &bytes);
         self.offset += bytes.len() as u64;
         if self.offset < size && !is_short {
             return Ok(());
         }
-        if !self
+
+        let was_pinned = self
             .store
             .with_log(|log| log.release_snapshot_file(name))
-            .ok_or(STOPPED)?
-        {
+            .ok_or(STOPPED)?;
+        if !was_pinned {
             return Err(
                 "the data disk ran low on space, so the broker released files that the backup needed; free some \
                         space and try again"
@@ -139,7 +155,9 @@ impl Backup {
                 self.offset
             ));
         }
-        (_, self.offset) = (self.files.pop_front(), 0);
+
+        self.files.pop_front();
+        self.offset = 0;
         Ok(())
     }
 }
@@ -151,6 +169,7 @@ impl Iterator for Backup {
         if self.is_done {
             return None;
         }
+
         let mut out = std::mem::take(&mut self.pending);
         if let Err(text) = self.next_frames(&mut out) {
             Frame::Error(text).put(&mut out);

@@ -19,7 +19,7 @@ const MAX_WAITING_BYTES: u64 = 96 << 10;
 /// A block also has a header, padding and sometimes pages of the index.
 const BUFFER_BYTES: usize = 128 << 10;
 
-/// Told why direct writes have ended for the rest of the run.
+/// A callback that is told why direct writes have ended for the rest of the run.
 pub(super) type Fallback = fn(&io::Error);
 
 /// What shards and flushers share about direct writes.
@@ -29,6 +29,7 @@ pub(super) struct DirectWrites {
     fallback: Option<Fallback>,
     /// The segment that a flusher has last written to.
     segment: Option<Arc<DirectSegment>>,
+    /// Whether a shard has a direct write in flight.
     is_running: bool,
     /// A block that a shard has built and cannot write.
     declined: Option<(IoId, DiskOp)>,
@@ -41,10 +42,9 @@ impl DirectWrites {
 
     fn disable(&mut self, why: &io::Error) {
         self.segment = None;
-        self.fallback
-            .take()
-            .into_iter()
-            .for_each(|fallback| fallback(why));
+        if let Some(fallback) = self.fallback.take() {
+            fallback(why);
+        }
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -64,23 +64,32 @@ impl DirectWrites {
         let DiskOp::Write { name, .. } = block else {
             return None;
         };
-        (self.fallback.is_some() && self.segment.as_ref().is_none_or(|open| open.name < *name))
-            .then_some(*name)
+
+        let is_enabled = self.fallback.is_some();
+        let is_newer = self.segment.as_ref().is_none_or(|open| open.name < *name);
+        if is_enabled && is_newer {
+            Some(*name)
+        } else {
+            None
+        }
     }
 }
 
 /// Opens a segment for the shards. This can block, so a flusher does it.
 pub(super) fn open_segment(shared: &Shared, name: FileName) {
     let opened = shared.files.open_direct(name).map(Arc::new);
+
     let mut state = shared.lock();
     let direct = &mut state.direct;
-    let old = match opened {
+    let unused = match opened {
         Ok(new) if direct.fallback.is_some() => direct.segment.replace(new),
         Ok(new) => Some(new),
         Err(error) => return direct.disable(&error),
     };
-    // Closing a file can block too.
-    drop((state, old));
+
+    // Closing a file can block too, so the lock is released first.
+    drop(state);
+    drop(unused);
 }
 
 /// One shard's ring.
@@ -92,6 +101,7 @@ pub(super) struct DirectWriter {
     wakes: Vec<ShardId>,
 }
 
+/// A direct write in flight.
 struct Running {
     id: IoId,
     block: DiskOp,
@@ -123,46 +133,49 @@ impl DirectWriter {
             ..
         } = &mut *state;
         let is_free = !direct.is_running && direct.declined.is_none() && !flushers.is_writing();
-        if let Some(segment) = direct
-            .segment
-            .as_ref()
-            .filter(|_| is_free && log.unflushed_bytes() <= MAX_WAITING_BYTES)
+
+        if let Some(segment) = &direct.segment
+            && is_free
+            && log.unflushed_bytes() <= MAX_WAITING_BYTES
             && log.flush_due(now)
         {
             if let Some((id, block)) = log.next_io(Lane::Flush, now) {
-                match direct_length(&block, segment) {
-                    Some(length) => {
-                        let running = Running {
-                            id,
-                            block,
-                            length,
-                            segment: segment.clone(),
-                        };
-                        direct.is_running = true;
-                        log.take_wakes(&mut self.wakes);
-                        shared.nudge(&state);
-                        shared.release(state, now);
-                        self.wakes.drain(..).for_each(&*shared.wake);
-                        return self.begin(running);
-                    }
-                    None => direct.declined = Some((id, block)),
+                if let Some(length) = direct_length(&block, segment) {
+                    let running = Running {
+                        id,
+                        block,
+                        length,
+                        segment: segment.clone(),
+                    };
+                    direct.is_running = true;
+                    log.take_wakes(&mut self.wakes);
+                    shared.notify_workers(&state);
+                    shared.release(state, now);
+
+                    self.wakes.drain(..).for_each(&*shared.wake);
+                    self.begin(running);
+                    return;
                 }
+
+                direct.declined = Some((id, block));
             }
-            shared.nudge(&state);
+            shared.notify_workers(&state);
         }
+
         shared.release(state, now);
     }
 
+    /// Submits the write to the ring.
     fn begin(&mut self, running: Running) {
         let DiskOp::Write { offset, pieces, .. } = &running.block else {
             unreachable!("a block is one write")
         };
-        match self.ring.write(
-            &running.segment.file,
-            *offset,
-            pieces,
-            !planted(Planted::SkipFlush),
-        ) {
+
+        let sync = !planted(Planted::SkipFlush);
+        match self
+            .ring
+            .write(&running.segment.file, *offset, pieces, sync)
+        {
             Ok(()) => self.running = Some(running),
             Err(error) => self.decline(running, Some(error)),
         }
@@ -172,18 +185,27 @@ impl DirectWriter {
     #[cold]
     fn decline(&self, Running { id, block, .. }: Running, error: Option<io::Error>) {
         let mut state = self.shared.lock();
-        (state.direct.is_running, state.direct.declined) = (false, Some((id, block)));
-        error.iter().for_each(|error| state.direct.disable(error));
+        state.direct.is_running = false;
+        state.direct.declined = Some((id, block));
+        if let Some(error) = &error {
+            state.direct.disable(error);
+        }
+
         self.shared.release(state, self.shared.now());
     }
 
     /// Reports the running write if it has ended, and returns whether it has. The caller must then see to the next block.
     pub(super) fn try_complete(&mut self) -> bool {
-        let Some(result) = self.running.as_ref().and_then(|_| self.ring.take_result()) else {
+        if self.running.is_none() {
+            return false;
+        }
+        let Some(result) = self.ring.take_result() else {
             return false;
         };
         let running = self.running.take().expect("a write was running");
-        // After any other error the data may be lost whatever a second attempt reports.
+
+        // A flusher repeats a write that was short, interrupted or refused. After any other error the data may be lost,
+        // whatever a second attempt reports.
         match result.as_ref().map_err(Errno::from_io_error) {
             Ok(written) if *written < running.length => self.decline(running, None),
             Err(Some(Errno::AGAIN | Errno::INTR)) => self.decline(running, None),
@@ -195,25 +217,26 @@ impl DirectWriter {
         true
     }
 
+    /// Reports the result to the log, records the log's durable end, and wakes the other shards that are affected.
     fn report(&mut self, running: &Running, result: io::Result<usize>) {
         let Shared { files, wake, .. } = &*self.shared;
         let mut state = self.shared.lock();
         state.direct.is_running = false;
-        state.log.on_io(
-            running.id,
-            result.map(|_| IoDone::Done).map_err(io_error),
-            self.shared.now(),
-        );
+        let result = result.map(|_| IoDone::Done).map_err(io_error);
+        state.log.on_io(running.id, result, self.shared.now());
         state.log.take_wakes(&mut self.wakes);
-        self.shared.nudge(&state);
+        self.shared.notify_workers(&state);
+
         let head = state.log.head();
         drop(state);
         files.record_head(head, Some(&running.segment));
-        // This shard is about to poll.
-        self.wakes
-            .drain(..)
-            .filter(|shard| *shard != self.shard)
-            .for_each(&**wake);
+
+        for shard in self.wakes.drain(..) {
+            // This shard is about to poll, and needs no wakeup.
+            if shard != self.shard {
+                wake(shard);
+            }
+        }
     }
 }
 
@@ -233,6 +256,10 @@ fn direct_length(block: &DiskOp, segment: &DirectSegment) -> Option<usize> {
     let DiskOp::Write { name, pieces, .. } = block else {
         return None;
     };
-    Some(pieces.iter().map(|piece| piece.len()).sum())
-        .filter(|length| *name == segment.name && *length <= BUFFER_BYTES)
+
+    let length: usize = pieces.iter().map(|piece| piece.len()).sum();
+    if *name != segment.name || length > BUFFER_BYTES {
+        return None;
+    }
+    Some(length)
 }

@@ -1,7 +1,7 @@
 //! The two threads that write blocks through the page cache, and that keep the time for delayed blocks.
 
 use super::{POISONED, Shared, State, direct};
-use packhorse_journal::Lane;
+use packhorse_journal::{DiskOp, IoId, Lane};
 use packhorse_model::{Now, ShardId};
 use packhorse_wait::BusyPoll;
 use std::sync::MutexGuard;
@@ -11,11 +11,12 @@ use std::time::{Duration, Instant};
 /// While there is traffic, a flusher sleeps at most this long, so that it notices a flush that stalls.
 const WATCH_US: u64 = 20_000;
 /// The pause between two slices of a large transaction, in which others get the lock.
-const TURN_OVER: Duration = Duration::from_micros(50);
+const SLICE_PAUSE: Duration = Duration::from_micros(50);
 
 pub(super) struct Flushers {
     /// When each sleeping flusher wakes by itself, in monotonic microseconds. `u64::MAX` means never.
     sleeps_until: [Option<u64>; 2],
+    /// The number of flushers that are writing a block.
     writing: usize,
     /// Taken by the flusher that is polling, so that a submit need not wake one.
     busy_poll: Option<BusyPoll>,
@@ -38,13 +39,14 @@ impl Flushers {
         self.writing > 0
     }
 
+    /// Returns when the first sleeping flusher wakes by itself, or `None` if neither sleeps.
     fn next_wake_us(&self) -> Option<u64> {
         self.sleeps_until.into_iter().flatten().min()
     }
 }
 
 fn has_work(State { log, direct, .. }: &State, now: Now) -> bool {
-    log.is_behind() || direct.has_declined() || !direct.is_running() && log.flush_due(now)
+    log.is_behind() || direct.has_declined() || (!direct.is_running() && log.flush_due(now))
 }
 
 /// Returns whether a sleeping flusher must be woken, because there is work or it would oversleep a delayed block.
@@ -56,100 +58,151 @@ pub(super) fn must_wake(shared: &Shared, state: &mut State, now: Now) -> bool {
         flushers,
         ..
     } = state;
+
     let Some(busy_poll) = &mut flushers.busy_poll else {
+        // A flusher is polling, and sees this flag without being woken.
         shared.flush_wanted.fetch_or(is_due, Ordering::Relaxed);
         return false;
     };
     if is_due {
         busy_poll.end(Instant::now());
     }
-    // Whoever is writing looks at the time afterwards.
-    let deadline_us = || {
-        log.next_deadline(Lane::Flush)
-            .filter(|_| !flushers.is_writing() && !direct.is_running())
+
+    let Some(wake_us) = flushers.next_wake_us() else {
+        return false;
     };
-    flushers
-        .next_wake_us()
-        .is_some_and(|wake_us| is_due || deadline_us().is_some_and(|at_us| at_us < wake_us))
+    if is_due {
+        return true;
+    }
+
+    let Some(deadline_us) = log.next_deadline(Lane::Flush) else {
+        return false;
+    };
+    // A thread that is writing checks the deadline afterwards.
+    let is_writing = flushers.is_writing() || direct.is_running();
+    !is_writing && deadline_us < wake_us
 }
 
+/// The loop of the flusher with this index. In order of priority it writes a block, applies a slice of a large
+/// transaction, polls after a flush, or sleeps.
 pub(super) fn run(shared: &Shared, index: usize) {
-    let (mut wakes, mut has_flushed) = (Vec::new(), false);
+    let mut wakes = Vec::new();
+    let mut has_flushed = false;
     let mut state = shared.lock();
+
     while !state.stop {
         let now = shared.now();
-        let State { log, direct, .. } = &mut *state;
-        let next = direct
-            .take_declined()
-            .or_else(|| (!direct.is_running()).then(|| log.next_io(Lane::Flush, now))?);
-        shared.nudge(&state);
+        let next = next_block(&mut state, now);
+        shared.notify_workers(&state);
+
         if let Some((id, block)) = next {
-            // The other one watches this flush, writes a second block, or applies what this block decides.
-            if state
-                .flushers
-                .next_wake_us()
-                .is_some_and(|at_us| at_us == u64::MAX || has_work(&state, now))
+            // The other flusher watches this flush, writes a second block, or applies what this block decides.
+            if let Some(wake_us) = state.flushers.next_wake_us()
+                && (wake_us == u64::MAX || has_work(&state, now))
             {
                 shared.flush.notify_one();
             }
-            let unopened = state.direct.unopened(&block);
-            state.flushers.writing += 1;
-            drop(state);
-            let result = shared.files.run(block);
-            // Before the report, while the segment cannot be reclaimed.
-            unopened
-                .filter(|_| result.is_ok())
-                .into_iter()
-                .for_each(|name| direct::open_segment(shared, name));
+
+            write_block(shared, state, id, block, &mut wakes);
             state = shared.lock();
-            state.flushers.writing -= 1;
-            shared.report(state, Lane::Flush, id, result, &mut wakes);
-            (state, has_flushed) = (shared.lock(), true);
+            has_flushed = true;
         } else if state.log.is_behind() {
             catch_up(shared, state, &mut wakes);
             state = shared.lock();
         } else if std::mem::take(&mut has_flushed)
             && state.flushers.next_wake_us().is_some()
-            && let Some(mut busy_poll) = state
+            && let Some(busy_poll) = state
                 .flushers
                 .busy_poll
                 .take_if(|poll| poll.begin(Instant::now()))
         {
-            shared.flush_wanted.store(false, Ordering::Relaxed);
-            drop(state);
-            if busy_poll.poll(|| shared.flush_wanted.load(Ordering::Relaxed)) {
-                busy_poll.end(Instant::now());
-            }
-            state = shared.lock();
-            state.flushers.busy_poll.get_or_insert(busy_poll);
+            state = poll_for_work(shared, state, busy_poll);
         } else {
             state = sleep(shared, state, index, now.mono_us);
         }
     }
 }
 
+/// Takes the block that a shard has declined, or else the log's next one unless a direct write is running.
+fn next_block(state: &mut State, now: Now) -> Option<(IoId, DiskOp)> {
+    if let Some(declined) = state.direct.take_declined() {
+        return Some(declined);
+    }
+    if state.direct.is_running() {
+        return None;
+    }
+
+    state.log.next_io(Lane::Flush, now)
+}
+
+/// Writes a block without the lock, and reports the result.
+fn write_block(
+    shared: &Shared,
+    mut state: MutexGuard<'_, State>,
+    id: IoId,
+    block: DiskOp,
+    wakes: &mut Vec<ShardId>,
+) {
+    let unopened = state.direct.unopened(&block);
+    state.flushers.writing += 1;
+    drop(state);
+
+    let result = shared.files.run(block);
+    // The segment is opened before the report, while it cannot be reclaimed.
+    if result.is_ok()
+        && let Some(name) = unopened
+    {
+        direct::open_segment(shared, name);
+    }
+
+    let mut state = shared.lock();
+    state.flushers.writing -= 1;
+    shared.report(state, Lane::Flush, id, result, wakes);
+}
+
+/// Polls without the lock until a flush is wanted or the time for polling is over.
+fn poll_for_work<'a>(
+    shared: &'a Shared,
+    state: MutexGuard<'a, State>,
+    mut busy_poll: BusyPoll,
+) -> MutexGuard<'a, State> {
+    shared.flush_wanted.store(false, Ordering::Relaxed);
+    drop(state);
+
+    if busy_poll.poll(|| shared.flush_wanted.load(Ordering::Relaxed)) {
+        busy_poll.end(Instant::now());
+    }
+
+    let mut state = shared.lock();
+    // A policy that was set meanwhile stays.
+    state.flushers.busy_poll.get_or_insert(busy_poll);
+    state
+}
+
+/// Sleeps until the flusher is woken, a delayed block is due, or it is time to check for a stalled flush.
 fn sleep<'a>(
     shared: &Shared,
     mut state: MutexGuard<'a, State>,
     index: usize,
     now_us: u64,
 ) -> MutexGuard<'a, State> {
-    let timeout_us = match state
-        .log
-        .next_deadline(Lane::Flush)
-        .filter(|_| !state.direct.is_running())
+    let timeout_us = if let Some(at_us) = state.log.next_deadline(Lane::Flush)
+        && !state.direct.is_running()
     {
-        Some(at_us) => Some(at_us.saturating_sub(now_us).clamp(1, WATCH_US)),
-        None => (!state.log.idle()).then_some(WATCH_US),
+        Some(at_us.saturating_sub(now_us).clamp(1, WATCH_US))
+    } else if state.log.idle() {
+        None
+    } else {
+        Some(WATCH_US)
     };
-    state.flushers.sleeps_until[index] = Some(timeout_us.map_or(u64::MAX, |us| now_us + us));
+    let wake_us = timeout_us.map_or(u64::MAX, |us| now_us + us);
+
+    state.flushers.sleeps_until[index] = Some(wake_us);
     let mut state = match timeout_us {
         Some(us) => {
-            shared
-                .flush
-                .wait_timeout(state, Duration::from_micros(us))
-                .expect(POISONED)
-                .0
+            let timeout = Duration::from_micros(us);
+            let (state, _) = shared.flush.wait_timeout(state, timeout).expect(POISONED);
+            state
         }
         None => shared.flush.wait(state).expect(POISONED),
     };
@@ -167,10 +220,11 @@ fn catch_up(shared: &Shared, mut state: MutexGuard<'_, State>, wakes: &mut Vec<S
     state.log.catch_up();
     state.log.take_wakes(wakes);
     let has_more = state.log.is_behind();
-    shared.nudge(&state);
+    shared.notify_workers(&state);
     drop(state);
+
     wakes.drain(..).for_each(&*shared.wake);
     if has_more {
-        std::thread::sleep(TURN_OVER);
+        std::thread::sleep(SLICE_PAUSE);
     }
 }

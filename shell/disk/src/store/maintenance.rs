@@ -6,10 +6,11 @@ use packhorse_journal::{Compaction, Space};
 use std::sync::{Arc, Weak};
 
 /// The shortest interval between two reports of compaction.
-const REPORT_US: u64 = 10_000_000;
+const REPORT_INTERVAL_US: u64 = 10_000_000;
 
 pub(super) struct CompactionObserver {
     callback: fn(Compaction, Compaction),
+    /// The statistics of the last report.
     reported: Compaction,
     not_before_us: u64,
 }
@@ -17,16 +18,20 @@ pub(super) struct CompactionObserver {
 impl State {
     /// Returns the call of the observer, to be made without the lock, if compaction has news for it.
     pub(super) fn due_compaction_report(&mut self, now_us: u64) -> Option<impl FnOnce() + use<>> {
-        let observer = self
-            .compaction_observer
-            .as_mut()
-            .filter(|observer| observer.not_before_us <= now_us)?;
-        let (callback, before, after) =
-            (observer.callback, observer.reported, self.log.compaction());
-        if (before.segments, before.read_errors) == (after.segments, after.read_errors) {
+        let observer = self.compaction_observer.as_mut()?;
+        if now_us < observer.not_before_us {
             return None;
         }
-        (observer.reported, observer.not_before_us) = (after, now_us + REPORT_US);
+
+        let before = observer.reported;
+        let after = self.log.compaction();
+        if before.segments == after.segments && before.read_errors == after.read_errors {
+            return None;
+        }
+
+        observer.reported = after;
+        observer.not_before_us = now_us + REPORT_INTERVAL_US;
+        let callback = observer.callback;
         Some(move || callback(before, after))
     }
 }
@@ -66,7 +71,7 @@ impl Maintenance {
         let shared = self.shared.upgrade()?;
         let mut state = shared.lock();
         let result = action(&mut state.log);
-        shared.nudge(&state);
+        shared.notify_workers(&state);
         Some(result)
     }
 

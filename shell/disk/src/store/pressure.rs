@@ -4,6 +4,8 @@ use packhorse_journal::Log;
 use packhorse_store::Capacity;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+/// The log's unflushed bytes and its capacity.
+///
 /// It is written under the lock, so it is at least as recent as the events of a shard's last poll.
 #[derive(Default)]
 pub(super) struct Pressure {
@@ -24,6 +26,7 @@ impl Pressure {
             unflushed_bytes,
             body_bytes,
         } = log.capacity();
+
         self.unflushed_bytes.store(log.unflushed_bytes(), Relaxed);
         self.max_unflushed_bytes.store(unflushed_bytes, Relaxed);
         self.max_body_bytes.store(body_bytes, Relaxed);

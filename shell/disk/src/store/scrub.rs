@@ -55,31 +55,25 @@ impl Maintenance {
         interval: Duration,
         on_damage: impl Fn(&[ScrubDamage]) + Send + 'static,
     ) -> io::Result<Scrub> {
-        let ((stop, stopped), report) = (channel(), Arc::<Mutex<ScrubReport>>::default());
+        // Nothing is sent on this channel: dropping the sender stops the thread.
+        let (stop, stopped) = channel();
+        let report = Arc::<Mutex<ScrubReport>>::default();
         let files = self
             .read_only()
             .ok_or_else(|| io::Error::other("the store is closed"))?;
-        let (store, owed) = (self.clone(), Duration::ZERO);
+
         let mut scrubber = Scrubber {
-            store,
+            store: self.clone(),
             files,
             report: report.clone(),
             stopped,
             bytes_per_second,
-            owed,
+            pause_due: Duration::ZERO,
         };
         std::thread::Builder::new()
             .name("store-scrub".into())
-            .spawn(move || {
-                let mut pause = interval.min(FIRST_PASS_AFTER);
-                while scrubber.wait(pause) {
-                    let started = Instant::now();
-                    if scrubber.pass(&on_damage).is_none() {
-                        return;
-                    }
-                    pause = interval.saturating_sub(started.elapsed());
-                }
-            })?;
+            .spawn(move || scrubber.run_passes(interval, &on_damage))?;
+
         Ok(Scrub {
             store: self.clone(),
             report,
@@ -100,6 +94,7 @@ impl Scrub {
     }
 }
 
+/// The state of the scrub's thread. It is also the disk that a step reads from, so that each read is throttled.
 struct Scrubber {
     store: Maintenance,
     files: ReadOnlyFiles,
@@ -107,26 +102,40 @@ struct Scrubber {
     stopped: Receiver<()>,
     bytes_per_second: u64,
     /// The pause that the work so far requires.
-    owed: Duration,
+    pause_due: Duration,
 }
 
 impl Scrubber {
-    /// Returns false if the scrub is to end.
+    /// Begins a pass once per `interval`, until the scrub is to end.
+    fn run_passes(&mut self, interval: Duration, on_damage: &dyn Fn(&[ScrubDamage])) {
+        let mut pause = interval.min(FIRST_PASS_AFTER);
+        while self.wait(pause) {
+            let started = Instant::now();
+            if self.pass(on_damage).is_none() {
+                return;
+            }
+            pause = interval.saturating_sub(started.elapsed());
+        }
+    }
+
+    /// Sleeps for `time`. Returns false if the scrub is to end.
     fn wait(&self, time: Duration) -> bool {
         self.stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout)
     }
 
+    /// Charges `bytes` against the rate, and sleeps once the pause that is due is long enough.
     fn throttle(&mut self, bytes: u64) {
-        self.owed += Duration::from_secs_f64(
-            bytes.max(MIN_COST_BYTES) as f64 / self.bytes_per_second.max(1) as f64,
-        );
-        if self.owed >= MIN_PAUSE {
-            self.wait(self.owed);
-            self.owed = Duration::ZERO;
+        let cost_bytes = bytes.max(MIN_COST_BYTES);
+        let seconds = cost_bytes as f64 / self.bytes_per_second.max(1) as f64;
+        self.pause_due += Duration::from_secs_f64(seconds);
+
+        if self.pause_due >= MIN_PAUSE {
+            self.wait(self.pause_due);
+            self.pause_due = Duration::ZERO;
         }
     }
 
-    /// Returns `None` if the scrub is to end.
+    /// Checks all stored messages once. Returns `None` if the scrub is to end.
     fn pass(&mut self, on_damage: &dyn Fn(&[ScrubDamage])) -> Option<()> {
         let mut cursor = ScrubCursor::default();
         while let Some(step) = self
@@ -135,22 +144,30 @@ impl Scrubber {
         {
             self.throttle(0);
             let mut found = step.check(self);
-            self.wait(Duration::ZERO).then_some(())?;
+
+            let is_stopped = !self.wait(Duration::ZERO);
+            if is_stopped {
+                return None;
+            }
             if self.files.check_opened().is_err() || found.is_empty() {
                 continue;
             }
+
+            // Only damage that is new and still stored is reported.
             let mut report = lock(&self.report);
             found.retain(|damage| !report.damage.contains(damage));
             for list in [&mut found, &mut report.damage] {
                 self.store
                     .with_log(|log| list.retain(|damage| log.is_still_stored(damage)))?;
             }
-            let room = MAX_REMEMBERED - report.damage.len();
+
+            let capacity = MAX_REMEMBERED - report.damage.len();
             if !found.is_empty() {
                 on_damage(&found);
-                report.damage.extend(found.into_iter().take(room));
+                report.damage.extend(found.into_iter().take(capacity));
             }
         }
+
         lock(&self.report).passes += 1;
         Some(())
     }
@@ -168,6 +185,7 @@ impl BlockingDisk for Scrubber {
         } else {
             0
         };
+
         lock(&self.report).bytes += bytes;
         self.throttle(bytes);
         result
