@@ -14,7 +14,7 @@ const SYNC_BYTES: u64 = 8 << 20;
 
 /// One line of the stream.
 pub(crate) enum Frame {
-    /// With the size of all files.
+    /// Starts the stream, with the total size of the files in bytes.
     Begin(u64),
     /// The following data is `users.toml`.
     Users,
@@ -22,11 +22,14 @@ pub(crate) enum Frame {
     File(FileName),
     /// So many bytes follow the line.
     Data(usize),
+    /// The broker has aborted the backup, for this reason.
     Error(String),
+    /// The backup is complete.
     End,
 }
 
 impl Frame {
+    /// Appends the frame's line to `out`.
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
         let line = match self {
             Frame::Begin(bytes) => format!("packhorse-backup-1 {bytes}"),
@@ -41,27 +44,31 @@ impl Frame {
 
     fn parse(line: &str) -> Option<Frame> {
         let line = line.strip_suffix('\n')?;
-        Some(match line.split_once(' ').unwrap_or((line, "")) {
+
+        let frame = match line.split_once(' ').unwrap_or((line, "")) {
             ("packhorse-backup-1", bytes) => Frame::Begin(bytes.parse().ok()?),
             ("users", "") => Frame::Users,
             ("file", path) => {
                 let (folder, base) = path.rsplit_once('/').unwrap_or(("", path));
-                Frame::File(FileName::parse(
-                    Dir::ALL.into_iter().find(|dir| dir.path() == folder)?,
-                    base,
-                )?)
+                let dir = Dir::ALL.into_iter().find(|dir| dir.path() == folder)?;
+                Frame::File(FileName::parse(dir, base)?)
             }
             ("data", bytes) => {
-                Frame::Data(bytes.parse().ok().filter(|bytes| *bytes <= CHUNK_BYTES)?)
+                let length = bytes.parse().ok()?;
+                if length > CHUNK_BYTES {
+                    return None;
+                }
+                Frame::Data(length)
             }
             ("error", text) => Frame::Error(text.into()),
             ("end", "") => Frame::End,
             _ => return None,
-        })
+        };
+        Some(frame)
     }
 }
 
-fn broken(cause: impl std::fmt::Display) -> CopyError {
+fn interrupted(cause: impl std::fmt::Display) -> CopyError {
     CopyError::Interrupted(format!(
         "the transfer was interrupted: {cause}; check that the broker is running and try again"
     ))
@@ -78,11 +85,18 @@ fn read_frame(stream: &mut impl BufRead) -> Result<Frame, CopyError> {
     stream
         .take(MAX_LINE_BYTES)
         .read_until(b'\n', &mut line)
-        .map_err(broken)?;
+        .map_err(interrupted)?;
     if !line.ends_with(b"\n") && line.len() < MAX_LINE_BYTES as usize {
-        return Err(broken("the response ended early"));
+        return Err(interrupted("the response ended early"));
     }
+
     Frame::parse(&String::from_utf8_lossy(&line)).ok_or_else(unexpected)
+}
+
+/// The file that data frames are being written to.
+struct OpenFile {
+    file: File,
+    path: PathBuf,
 }
 
 impl Destination {
@@ -99,6 +113,63 @@ impl Destination {
         let Frame::Begin(total) = read_frame(&mut stream)? else {
             return Err(unexpected());
         };
+        self.check_free_space(total)?;
+
+        let mut users: Option<Vec<u8>> = None;
+        let mut current: Option<OpenFile> = None;
+        let mut written = 0;
+        let mut buffer = Vec::new();
+        loop {
+            let frame = read_frame(&mut stream)?;
+
+            // Any frame but data ends the current file.
+            if !matches!(frame, Frame::Data(_))
+                && let Some(OpenFile { file, path }) = current.take()
+            {
+                file.sync_all().map_err(fault("sync", &path))?;
+            }
+
+            match frame {
+                Frame::Users => users = Some(Vec::new()),
+                Frame::File(name) => {
+                    let path = self.path().join(name.to_string());
+                    let file = self
+                        .create_file(&name.to_string())
+                        .map_err(fault("create", &path))?;
+                    current = Some(OpenFile { file, path });
+                }
+                Frame::Data(length) => {
+                    buffer.resize(length, 0);
+                    stream.read_exact(&mut buffer).map_err(interrupted)?;
+
+                    let Some(OpenFile { file, path }) = &mut current else {
+                        let users = users.as_mut().ok_or_else(unexpected)?;
+                        users.extend_from_slice(&buffer);
+                        continue;
+                    };
+
+                    file.write_all(&buffer).map_err(fault("write", path))?;
+                    written += length as u64;
+
+                    let has_crossed_sync_boundary = written % SYNC_BYTES < length as u64;
+                    if has_crossed_sync_boundary {
+                        file.sync_data().map_err(fault("sync", path))?;
+                    }
+                    progress(written, total);
+                }
+                Frame::End => break,
+                Frame::Error(text) => return Err(CopyError::Interrupted(text)),
+                Frame::Begin(_) => return Err(unexpected()),
+            }
+        }
+
+        self.mark_as_backup()?;
+        self.finish(users.as_deref())?;
+        Ok(written)
+    }
+
+    /// Fails if the file system reports less than `total` free bytes.
+    fn check_free_space(&self, total: u64) -> Result<(), CopyError> {
         if let Ok(IoDone::Measured(volume)) = self.files.run(DiskOp::Measure)
             && volume.free_bytes < total
         {
@@ -109,47 +180,6 @@ impl Destination {
                 volume.free_bytes
             )));
         }
-        let (mut users, mut file): (Option<Vec<u8>>, Option<(File, PathBuf)>) = (None, None);
-        let (mut written, mut buffer) = (0, Vec::new());
-        loop {
-            let frame = read_frame(&mut stream)?;
-            if let Some((file, path)) = file.take_if(|_| !matches!(frame, Frame::Data(_))) {
-                file.sync_all().map_err(fault("sync", &path))?;
-            }
-            match frame {
-                Frame::Users => users = Some(Vec::new()),
-                Frame::File(name) => {
-                    let path = self.path().join(name.to_string());
-                    file = Some((
-                        self.create_file(&name.to_string())
-                            .map_err(fault("create", &path))?,
-                        path,
-                    ));
-                }
-                Frame::Data(length) => {
-                    buffer.resize(length, 0);
-                    stream.read_exact(&mut buffer).map_err(broken)?;
-                    let Some((file, path)) = &mut file else {
-                        users
-                            .as_mut()
-                            .ok_or_else(unexpected)?
-                            .extend_from_slice(&buffer);
-                        continue;
-                    };
-                    file.write_all(&buffer).map_err(fault("write", path))?;
-                    written += length as u64;
-                    if written % SYNC_BYTES < length as u64 {
-                        file.sync_data().map_err(fault("sync", path))?;
-                    }
-                    progress(written, total);
-                }
-                Frame::End => break,
-                Frame::Error(text) => return Err(CopyError::Interrupted(text)),
-                Frame::Begin(_) => return Err(unexpected()),
-            }
-        }
-        self.mark_as_backup()?;
-        self.finish(users.as_deref())?;
-        Ok(written)
+        Ok(())
     }
 }

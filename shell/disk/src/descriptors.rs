@@ -18,7 +18,7 @@ use std::time::Duration;
 /// a segment and `HEAD` for direct writes.
 const UNCACHED: u64 = 10;
 /// Pause before another attempt to open a file, when no descriptor is free and the cache is empty.
-const RETRY: Duration = Duration::from_millis(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
 const MAX_ATTEMPTS: u32 = 6_000;
 
 /// The most descriptors that a store holds in a process that is limited to `limit` open files.
@@ -54,18 +54,19 @@ impl Descriptors {
         &self.path
     }
 
+    /// Returns the data directory, which is opened at the first call.
     pub(crate) fn root(&self) -> io::Result<&Arc<File>> {
-        match self.root.get() {
-            Some(root) => Ok(root),
-            None => File::open(&self.path).map(|root| self.root.get_or_init(|| Arc::new(root))),
+        if let Some(root) = self.root.get() {
+            return Ok(root);
         }
+
+        let root = File::open(&self.path)?;
+        Ok(self.root.get_or_init(|| Arc::new(root)))
     }
 
     pub(crate) fn directory(&self, dir: Dir) -> io::Result<File> {
-        self.open(
-            if dir == Dir::Root { "." } else { dir.path() },
-            OFlags::RDONLY | OFlags::DIRECTORY,
-        )
+        let path = if dir == Dir::Root { "." } else { dir.path() };
+        self.open(path, OFlags::RDONLY | OFlags::DIRECTORY)
     }
 
     /// Creates a file that only its owner can read.
@@ -73,6 +74,7 @@ impl Descriptors {
         self.open_cached(name, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)
     }
 
+    /// Returns an existing file, from the cache if possible.
     pub(crate) fn file(&self, name: FileName) -> io::Result<Arc<File>> {
         let mut cache = self.cache();
         if let Some(file) = take(&mut cache, name) {
@@ -80,9 +82,11 @@ impl Descriptors {
             return Ok(file);
         }
         drop(cache);
+
         self.open_cached(name, OFlags::RDWR)
     }
 
+    /// Updates the cache after a rename, which has replaced any file called `to`.
     pub(crate) fn renamed(&self, from: FileName, to: FileName) {
         self.close(to);
         if let Some((name, _)) = self.cache().iter_mut().find(|(name, _)| *name == from) {
@@ -98,12 +102,18 @@ impl Descriptors {
     fn open_cached(&self, name: FileName, flags: OFlags) -> io::Result<Arc<File>> {
         let file = Arc::new(self.open(&name.to_string(), flags)?);
         restrict(&file);
+
         let mut cache = self.cache();
         let is_full = cache.len() >= self.capacity;
-        let _closed =
-            take(&mut cache, name).or_else(|| cache.pop_back_if(|_| is_full).map(|(_, file)| file));
+        let mut evicted = take(&mut cache, name);
+        if evicted.is_none() && is_full {
+            evicted = cache.pop_back().map(|(_, file)| file);
+        }
         cache.push_front((name, file.clone()));
+
+        // Closing a file can block, so the lock is released first.
         drop(cache);
+        drop(evicted);
         Ok(file)
     }
 
@@ -116,17 +126,19 @@ impl Descriptors {
         let mut attempts = 0;
         loop {
             attempts += 1;
-            match rustix::fs::openat(
+            let opened = rustix::fs::openat(
                 self.root()?,
                 path,
                 flags | OFlags::CLOEXEC,
                 Mode::RUSR | Mode::WUSR,
-            ) {
+            );
+
+            match opened {
                 Err(Errno::INTR) => {}
                 Err(Errno::MFILE | Errno::NFILE) if attempts < MAX_ATTEMPTS => {
                     let closed = self.cache().pop_back();
                     if closed.is_none() {
-                        std::thread::sleep(RETRY);
+                        std::thread::sleep(RETRY_PAUSE);
                     }
                 }
                 result => return Ok(File::from(result?)),
@@ -141,9 +153,12 @@ impl Descriptors {
 
 /// Makes a world-readable file of an earlier version private, because the journal reuses files and now stores passwords.
 fn restrict(file: &File) {
-    if let Ok(mode) = rustix::fs::fstat(file).map(|stat| Mode::from_raw_mode(stat.st_mode))
-        && mode.contains(Mode::ROTH)
-    {
+    let Ok(stat) = rustix::fs::fstat(file) else {
+        return;
+    };
+
+    let mode = Mode::from_raw_mode(stat.st_mode);
+    if mode.contains(Mode::ROTH) {
         // Some file systems have no modes, and only the owner may change them. Neither must stop the broker.
         let _ = rustix::fs::fchmod(file, mode & Mode::RWXU);
     }

@@ -18,7 +18,7 @@ pub enum CopyError {
     /// A disk has failed or is full, or the source is no usable store.
     #[error("{}", journal_text(.0))]
     Journal(#[from] JournalError),
-    /// The broker has ended the backup, or the connection to it has.
+    /// The broker has aborted the backup, or the connection to the broker was lost.
     #[error("{0}")]
     Interrupted(String),
 }
@@ -36,11 +36,13 @@ fn journal_text(error: &JournalError) -> String {
 pub struct Destination {
     dir: PathBuf,
     pub(crate) files: Files,
+    /// Whether the directory was there before. If so, only its content is removed.
     existed: bool,
     is_finished: bool,
     _lock: Lock,
 }
 
+/// Describes the failure of the operation `op` on `path`, and tells a full disk from other faults.
 pub(crate) fn fault(op: &'static str, path: &Path) -> impl FnOnce(io::Error) -> JournalError {
     let path = path.display().to_string();
     move |error| match error.kind() {
@@ -55,41 +57,68 @@ pub(crate) fn fault(op: &'static str, path: &Path) -> impl FnOnce(io::Error) -> 
     }
 }
 
+/// Returns whether `dir`, which need not exist yet, is inside `source` once links are resolved.
+fn is_inside(dir: &Path, source: Option<&Path>) -> bool {
+    let existing_ancestor = std::path::absolute(dir).ok().and_then(|dir| {
+        dir.ancestors()
+            .find_map(|ancestor| ancestor.canonicalize().ok())
+    });
+    let source = source.and_then(|source| source.canonicalize().ok());
+
+    match (existing_ancestor, source) {
+        (Some(ancestor), Some(source)) => ancestor.starts_with(source),
+        _ => false,
+    }
+}
+
+/// Fails if `dir` holds anything but `lost+found` and `own_file`. Returns whether `dir` exists.
+fn check_empty(dir: &Path, own_file: &str) -> Result<bool, CopyError> {
+    let entries = match fs::read_dir(dir) {
+        Ok(entries) => entries,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+        Err(error) => return Err(unsuitable(dir, &format!("cannot be used: {error}"))),
+    };
+
+    let is_empty = entries
+        .flatten()
+        .all(|entry| entry.file_name() == "lost+found" || entry.file_name() == own_file);
+    if !is_empty {
+        return Err(unsuitable(
+            dir,
+            "is not empty; choose a new or empty directory",
+        ));
+    }
+    Ok(true)
+}
+
+fn unsuitable(dir: &Path, why: &str) -> CopyError {
+    CopyError::Target(format!("the target {} {why}", dir.display()))
+}
+
+/// Returns whether a copy can have created this file at the top of its directory.
+fn is_own_file(name: &str) -> bool {
+    FileName::parse(Dir::Root, name).is_some()
+        || ["LOCK", USERS_FILE, crate::restored::NAME].contains(&name)
+}
+
 impl Destination {
     /// Claims a directory that is empty or does not exist. It must not be inside `source`.
     ///
     /// # Errors
     /// The directory is unsuitable or cannot be written.
     pub fn create(dir: &Path, source: Option<&Path>) -> Result<Destination, CopyError> {
-        let refuse = |why: &str| CopyError::Target(format!("the target {} {why}", dir.display()));
-        let nearest = std::path::absolute(dir)
-            .ok()
-            .and_then(|dir| dir.ancestors().find_map(|dir| dir.canonicalize().ok()));
-        if nearest
-            .zip(source.and_then(|source| source.canonicalize().ok()))
-            .is_some_and(|(to, from)| to.starts_with(from))
-        {
-            return Err(refuse(
+        if is_inside(dir, source) {
+            return Err(unsuitable(
+                dir,
                 "is inside the source; choose a directory outside it",
             ));
         }
-        let check_empty = |own: &str| match fs::read_dir(dir) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
-            Err(error) => Err(refuse(&format!("cannot be used: {error}"))),
-            Ok(entries) => {
-                match entries
-                    .flatten()
-                    .all(|entry| entry.file_name() == "lost+found" || entry.file_name() == own)
-                {
-                    true => Ok(true),
-                    false => Err(refuse("is not empty; choose a new or empty directory")),
-                }
-            }
-        };
-        let existed = check_empty("")?;
+
+        let existed = check_empty(dir, "")?;
         let lock = Lock::take(dir)?;
         // Another process may have filled it before the lock was taken, and its files must not be removed.
-        check_empty("LOCK")?;
+        check_empty(dir, "LOCK")?;
+
         let mut target = Destination {
             dir: dir.into(),
             files: Files::new(dir),
@@ -122,12 +151,13 @@ impl Destination {
                 .and_then(write)
                 .map_err(fault("write", &self.dir.join(USERS_FILE)))?;
         }
+
         finish_copy(&mut self.files)?;
         self.is_finished = true;
         Ok(())
     }
 
-    /// `STORE` goes last, so that what a failure leaves is still refused.
+    /// Removes the unfinished copy. `STORE` goes last, so that a broker still refuses what a failed removal leaves.
     fn remove(&self) -> io::Result<()> {
         let store = self.dir.join(FileName::Store.to_string());
         for entry in fs::read_dir(&self.dir)? {
@@ -135,14 +165,12 @@ impl Destination {
             let name = name.to_string_lossy();
             if Dir::ALL.iter().any(|dir| dir.path() == name) {
                 fs::remove_dir_all(path)?;
-            } else if path != store
-                && (FileName::parse(Dir::Root, &name).is_some()
-                    || ["LOCK", USERS_FILE, crate::restored::NAME].contains(&&*name))
-            {
+            } else if path != store && is_own_file(&name) {
                 fs::remove_file(path)?;
             }
         }
         let _ = fs::remove_file(store);
+
         if self.existed {
             Ok(())
         } else {

@@ -17,19 +17,20 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
-/// Slices of one system call; the system's limit.
-const SLICES: usize = 1024;
+/// The system's limit on the slices of one vectored write.
+const MAX_SLICES: usize = 1024;
 /// A file system with fewer free inodes counts as full.
 const MIN_FREE_INODES: u64 = 16;
 
-/// Who watches operations: called before each one (`false`), where an error takes its place, and after each that went well.
+/// A hook for fault injection. It is called with `false` before each operation, and with `true` after each successful one.
+/// An error from the first call takes the place of the operation.
 #[cfg(feature = "failpoints")]
 pub type Probe = fn(&DiskOp, bool) -> Result<(), IoError>;
 
 #[cfg(feature = "failpoints")]
 static PROBE: std::sync::OnceLock<Probe> = std::sync::OnceLock::new();
 
-/// From now on `probe` watches all operations of the process; the first to ask stays.
+/// Installs `probe` for all operations of the process. Only the first call has an effect.
 #[cfg(feature = "failpoints")]
 pub fn watch(probe: Probe) {
     PROBE.get_or_init(|| probe);
@@ -38,7 +39,7 @@ pub fn watch(probe: Probe) {
 /// The files of a data directory. Operations on different files may run at once.
 #[derive(Debug)]
 pub struct Files {
-    open: Descriptors,
+    descriptors: Descriptors,
     /// The lock keeps one flusher from overwriting the later block of the other.
     head: Mutex<HeadFile>,
     /// Whether spare segments are filled past the page cache.
@@ -52,6 +53,7 @@ pub(crate) struct DirectSegment {
     head: Option<Arc<File>>,
 }
 
+/// Converts an error for the journal, which tells a full disk and a missing file from other failures.
 pub(crate) fn io_error(error: io::Error) -> IoError {
     let kind = match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => IoErrorKind::NoSpace,
@@ -68,7 +70,7 @@ impl Files {
     /// The files under `dir`.
     pub fn new(dir: &Path) -> Files {
         Files {
-            open: Descriptors::new(dir),
+            descriptors: Descriptors::new(dir),
             head: Mutex::default(),
             fills_directly: false.into(),
         }
@@ -82,31 +84,35 @@ impl Files {
             let done = self.run_unwatched(op.clone())?;
             return probe(&op, true).map(|()| done);
         }
+
         self.run_unwatched(op)
     }
 
     /// Returns a reader of the same directory that shares no cached descriptor.
     pub(crate) fn read_only(&self) -> io::Result<ReadOnlyFiles> {
-        self.open.root().cloned().map(ReadOnlyFiles::new)
+        self.descriptors.root().cloned().map(ReadOnlyFiles::new)
     }
 
     /// Records the durable end of the log. With `direct`, no file is opened.
     pub(crate) fn record_head(&self, head: LogHead, direct: Option<&DirectSegment>) {
-        let file = direct.map_or_else(
-            || self.open.file(FileName::Head).ok(),
-            |segment| segment.head.clone(),
-        );
-        file.iter().for_each(|file| {
+        let file = match direct {
+            Some(segment) => segment.head.clone(),
+            None => self.descriptors.file(FileName::Head).ok(),
+        };
+
+        if let Some(file) = &file {
             self.head
                 .lock()
                 .expect("no thread panics here")
-                .record(file, head)
-        });
+                .record(file, head);
+        }
     }
 
     /// Chooses the cheaper ways to write that a file system allows if it overwrites in place.
     pub(crate) fn prepare_direct_writes(&self) {
-        if let (true, Ok(file)) = (self.suits_direct_writes(), self.open.file(FileName::Head)) {
+        let is_suitable = self.suits_direct_writes();
+        let head_file = self.descriptors.file(FileName::Head);
+        if is_suitable && let Ok(file) = head_file {
             self.head.lock().expect("no thread panics here").map(&file);
             self.fills_directly.store(true, Relaxed);
         }
@@ -114,15 +120,19 @@ impl Files {
 
     /// Writes to a spare segment, which nobody reads. Returns false if the file system refuses direct I/O.
     fn fill_directly(&self, name: FileName, offset: u64, pieces: &[Bytes]) -> io::Result<bool> {
-        let mut buffer =
-            vec![0; pieces.iter().map(Bytes::len).sum::<usize>() + packhorse_os::DIRECT_ALIGNMENT];
-        let file = self.open.open(
+        let length: usize = pieces.iter().map(Bytes::len).sum();
+        let mut buffer = vec![0; length + packhorse_os::DIRECT_ALIGNMENT];
+
+        let file = self.descriptors.open(
             &name.to_string(),
             OFlags::WRONLY | OFlags::DSYNC | packhorse_os::DIRECT,
         );
-        match file.and_then(|file| {
-            file.write_all_at(packhorse_os::gather_aligned(&mut buffer, pieces), offset)
-        }) {
+        let written = file.and_then(|file| {
+            let aligned = packhorse_os::gather_aligned(&mut buffer, pieces);
+            file.write_all_at(aligned, offset)
+        });
+
+        match written {
             // A spare that somebody has deleted is still open, and is missed when it is renamed.
             Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::NotFound) => {
                 Ok(false)
@@ -132,7 +142,7 @@ impl Files {
     }
 
     pub(crate) fn suits_direct_writes(&self) -> bool {
-        self.open
+        self.descriptors
             .directory(Dir::Journal)
             .is_ok_and(|dir| packhorse_os::suits_direct_writes(&dir))
     }
@@ -140,13 +150,14 @@ impl Files {
     /// Opens a segment for direct writes. Its lock lasts until the last of them has ended, even if the process is killed.
     pub(crate) fn open_direct(&self, name: FileName) -> io::Result<DirectSegment> {
         let file = self
-            .open
+            .descriptors
             .open(&name.to_string(), OFlags::RDWR | packhorse_os::DIRECT)?;
         file.try_lock_shared()?;
+
         Ok(DirectSegment {
             name,
             file,
-            head: self.open.file(FileName::Head).ok(),
+            head: self.descriptors.file(FileName::Head).ok(),
         })
     }
 
@@ -155,7 +166,7 @@ impl Files {
         for (name, _) in self.list(Dir::Journal).into_iter().flatten() {
             // Recovery reports a file that cannot be opened, and one that cannot be locked has had no direct writes.
             let _ = self
-                .open
+                .descriptors
                 .open(&name.to_string(), OFlags::RDWR)
                 .and_then(|file| file.lock());
         }
@@ -167,83 +178,92 @@ impl Files {
 
     fn try_run(&self, op: DiskOp) -> io::Result<IoDone> {
         match op {
-            DiskOp::CreateDir { dir: Dir::Root } => crate::lock::make_dir(self.open.path())?,
+            DiskOp::CreateDir { dir: Dir::Root } => crate::lock::make_dir(self.descriptors.path())?,
             DiskOp::CreateDir { dir } => {
-                match rustix::fs::mkdirat(self.open.root()?, dir.path(), Mode::RWXU) {
+                match rustix::fs::mkdirat(self.descriptors.root()?, dir.path(), Mode::RWXU) {
                     Err(Errno::EXIST) => {}
                     result => result?,
                 }
             }
             DiskOp::Create { name, length } => {
-                let file = self.open.create(name)?;
+                let file = self.descriptors.create(name)?;
                 if length > 0 {
                     allocate(&file, length)?;
                 }
             }
             DiskOp::Write {
-                name: name @ FileName::PoolTemp(_),
-                offset,
-                ref pieces,
-                ..
-            } if self.fills_directly.load(Relaxed)
-                && self.fill_directly(name, offset, pieces)? => {}
-            DiskOp::Write {
                 name,
                 offset,
                 pieces,
                 sync,
-            } => {
-                let file = self.open.file(name)?;
-                write_all(&file, offset, &pieces)?;
-                if sync {
-                    flush(name, &file)?;
-                }
-                // The header begins a use of the file. Cached zeros or old blocks would slow down each direct write, and
-                // their large folios each buffered one.
-                if sync && offset == 0 && matches!(name, FileName::Segment(_)) {
-                    packhorse_os::evict_cached_pages(&file);
-                }
+            } => self.write(name, offset, &pieces, sync)?,
+            DiskOp::Sync { name } => packhorse_os::sync_data(&*self.descriptors.file(name)?)?,
+            DiskOp::Uncache { name } => {
+                packhorse_os::evict_cached_pages(&*self.descriptors.file(name)?)
             }
-            DiskOp::Sync { name } => packhorse_os::sync_data(&*self.open.file(name)?)?,
-            DiskOp::Uncache { name } => packhorse_os::evict_cached_pages(&*self.open.file(name)?),
-            DiskOp::SyncDir { dir } => self.open.directory(dir)?.sync_all()?,
+            DiskOp::SyncDir { dir } => self.descriptors.directory(dir)?.sync_all()?,
             DiskOp::Rename { from, to } => {
-                let root = self.open.root()?;
+                let root = self.descriptors.root()?;
                 // If somebody has deleted the file, its descriptor would keep the space.
                 rustix::fs::renameat(root, from.to_string(), root, to.to_string())
-                    .inspect_err(|_| self.open.close(from))?;
-                self.open.renamed(from, to);
+                    .inspect_err(|_| self.descriptors.close(from))?;
+                self.descriptors.renamed(from, to);
             }
             DiskOp::Unlink { name } => {
-                let result =
-                    rustix::fs::unlinkat(self.open.root()?, name.to_string(), AtFlags::empty());
-                self.open.close(name);
+                let result = rustix::fs::unlinkat(
+                    self.descriptors.root()?,
+                    name.to_string(),
+                    AtFlags::empty(),
+                );
+                self.descriptors.close(name);
                 if result != Err(Errno::NOENT) {
                     result?;
                 }
             }
-            DiskOp::Truncate { name, length } => self.open.file(name)?.set_len(length)?,
+            DiskOp::Truncate { name, length } => self.descriptors.file(name)?.set_len(length)?,
             DiskOp::Measure => return self.measure(),
             DiskOp::Read {
                 name,
                 offset,
                 length,
             } => {
-                return read_at(&*self.open.file(name)?, offset, length).map(IoDone::Read);
+                return read_at(&*self.descriptors.file(name)?, offset, length).map(IoDone::Read);
             }
         }
         Ok(IoDone::Done)
     }
 
+    fn write(&self, name: FileName, offset: u64, pieces: &[Bytes], sync: bool) -> io::Result<()> {
+        if matches!(name, FileName::PoolTemp(_)) && self.fills_directly.load(Relaxed) {
+            let is_written = self.fill_directly(name, offset, pieces)?;
+            if is_written {
+                return Ok(());
+            }
+        }
+
+        let file = self.descriptors.file(name)?;
+        write_all(&file, offset, pieces)?;
+        if sync {
+            flush(name, &file)?;
+        }
+
+        // The header begins a use of the file. Cached zeros or old blocks would slow down each direct write, and
+        // their large folios each buffered one.
+        if sync && offset == 0 && matches!(name, FileName::Segment(_)) {
+            packhorse_os::evict_cached_pages(&file);
+        }
+        Ok(())
+    }
+
+    /// Returns the size and the free space of the journal's file system, or [`IoDone::Done`] if it reports none.
     fn measure(&self) -> io::Result<IoDone> {
         // Fails once the directory has been deleted, which ends the store: writes to its open files would still succeed.
-        let journal = self.open.directory(Dir::Journal)?;
-        let Some(stat) = rustix::fs::fstatvfs(journal)
-            .ok()
-            .filter(|stat| stat.f_blocks > 0 && stat.f_frsize > 0)
-        else {
-            return Ok(IoDone::Done);
+        let journal = self.descriptors.directory(Dir::Journal)?;
+        let stat = match rustix::fs::fstatvfs(journal) {
+            Ok(stat) if stat.f_blocks > 0 && stat.f_frsize > 0 => stat,
+            _ => return Ok(IoDone::Done),
         };
+
         let has_inodes = stat.f_files == 0 || stat.f_favail >= MIN_FREE_INODES;
         // Some network file systems report the largest number there is.
         let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize).min(u64::MAX / 2);
@@ -259,10 +279,11 @@ impl BlockingDisk for Files {
     fn list(&mut self, dir: Dir) -> Result<Vec<(FileName, u64)>, IoError> {
         let list = || -> io::Result<Vec<(FileName, u64)>> {
             let mut names = Vec::new();
-            let entries = match fs::read_dir(self.open.path().join(dir.path())) {
+            let entries = match fs::read_dir(self.descriptors.path().join(dir.path())) {
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(names),
                 other => other?,
             };
+
             for entry in entries {
                 let entry = entry?;
                 let Some(name) = entry
@@ -272,6 +293,7 @@ impl BlockingDisk for Files {
                 else {
                     continue;
                 };
+
                 let metadata = entry.metadata()?;
                 if metadata.is_file() {
                     names.push((name, metadata.len()));
@@ -294,11 +316,12 @@ pub(crate) fn read_at(file: &File, offset: u64, length: u32) -> io::Result<Bytes
     while filled < buffer.len() {
         match file.read_at(&mut buffer[filled..], offset + filled as u64) {
             Ok(0) => break,
-            Ok(n) => filled += n,
+            Ok(count) => filled += count,
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
         }
     }
+
     buffer.truncate(filled);
     Ok(Bytes::from(buffer))
 }
@@ -307,19 +330,21 @@ pub(crate) fn read_at(file: &File, offset: u64, length: u32) -> io::Result<Bytes
 fn allocate(file: &File, length: u64) -> io::Result<()> {
     match fallocate(file, FallocateFlags::empty(), 0, length) {
         Ok(()) => Ok(()),
-        // Some file systems cannot: then the space is taken by writing it.
-        Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
-            let zeros = vec![0; 1 << 20];
-            let mut offset = 0;
-            while offset < length {
-                let n = (length - offset).min(zeros.len() as u64);
-                file.write_all_at(&zeros[..n as usize], offset)?;
-                offset += n;
-            }
-            Ok(())
-        }
+        // Some file systems cannot preallocate. Writing takes the space too.
+        Err(Errno::OPNOTSUPP | Errno::NOSYS) => write_zeros(file, length),
         Err(error) => Err(error.into()),
     }
+}
+
+fn write_zeros(file: &File, length: u64) -> io::Result<()> {
+    let zeros = vec![0; 1 << 20];
+    let mut offset = 0;
+    while offset < length {
+        let count = (length - offset).min(zeros.len() as u64);
+        file.write_all_at(&zeros[..count as usize], offset)?;
+        offset += count;
+    }
+    Ok(())
 }
 
 /// Makes what was written durable.
@@ -333,13 +358,14 @@ fn flush(name: FileName, file: &File) -> io::Result<()> {
 fn write_all(file: &File, mut offset: u64, pieces: &[Bytes]) -> io::Result<()> {
     let mut slices: Vec<IoSlice<'_>> = pieces
         .iter()
-        .filter(|p| !p.is_empty())
-        .map(|p| IoSlice::new(p))
+        .filter(|piece| !piece.is_empty())
+        .map(|piece| IoSlice::new(piece))
         .collect();
+
     let mut rest = &mut slices[..];
     while !rest.is_empty() {
-        let n = rest.len().min(SLICES);
-        match rustix::io::pwritev(file, &rest[..n], offset) {
+        let count = rest.len().min(MAX_SLICES);
+        match rustix::io::pwritev(file, &rest[..count], offset) {
             Ok(0) => return Err(ErrorKind::WriteZero.into()),
             Ok(written) => {
                 offset += written as u64;

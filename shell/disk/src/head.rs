@@ -13,8 +13,8 @@ pub(crate) struct HeadFile {
 }
 
 impl HeadFile {
-    /// Makes further records stores to memory. The file system must overwrite in place, because a store cannot report a
-    /// full disk.
+    /// Maps the file, so that later records need no system call. The file system must overwrite in place, because a write
+    /// to mapped memory cannot report a full disk.
     pub(crate) fn map(&mut self, file: &File) {
         self.mapped = MmapRaw::map_raw(file).ok();
     }
@@ -35,21 +35,24 @@ impl HeadFile {
         let [record] = &pieces[..] else {
             unreachable!("the record is one piece")
         };
-        match self
-            .mapped
-            .as_ref()
-            .filter(|mapped| mapped.len() >= record.len())
+
+        if head.block() <= self.block {
+            return;
+        }
+
+        if let Some(mapped) = &self.mapped
+            && mapped.len() >= record.len()
         {
-            _ if head.block() <= self.block => return,
             // SAFETY: the mapping is writable and long enough, and `&mut self` excludes the other threads.
-            Some(mapped) => unsafe {
+            unsafe {
                 mapped
                     .as_mut_ptr()
-                    .copy_from_nonoverlapping(record.as_ptr(), record.len())
-            },
-            None if file.write_all_at(record, 0).is_err() => return,
-            None => {}
+                    .copy_from_nonoverlapping(record.as_ptr(), record.len());
+            }
+        } else if file.write_all_at(record, 0).is_err() {
+            return;
         }
+
         self.block = head.block();
     }
 }

@@ -26,25 +26,30 @@ impl Lock {
     pub fn take(dir: &Path) -> Result<Lock, JournalError> {
         let path = dir.join("LOCK");
         make_dir(dir).map_err(fault("create", dir))?;
+
         let directory = File::open(dir).map_err(fault("open", dir))?;
         // Any other error means that the file system cannot lock a directory.
         if let Err(TryLockError::WouldBlock) = directory.try_lock() {
             return Err(in_use(dir, &directory));
         }
+
         let file = File::options()
             .create(true)
             .truncate(false)
             .write(true)
             .mode(0o600)
-            .open(&path);
-        let file = file.map_err(fault("open", &path))?;
+            .open(&path)
+            .map_err(fault("open", &path))?;
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => return Err(in_use(dir, &file)),
-            Err(TryLockError::Error(e)) => return Err(fault("lock", &path)(e)),
+            Err(TryLockError::Error(error)) => return Err(fault("lock", &path)(error)),
         }
+
         // Only error messages use the pid, so a full disk must not fail the start here.
-        let _ = file.write_all_at(format!("{:>10}\n", std::process::id()).as_bytes(), 0);
+        let pid_line = format!("{:>10}\n", std::process::id());
+        let _ = file.write_all_at(pid_line.as_bytes(), 0);
+
         Ok(Lock {
             dir: Arc::new(directory),
             _file: Some(file),
@@ -55,11 +60,13 @@ impl Lock {
     pub(crate) fn share(dir: &Path) -> Result<Lock, JournalError> {
         let directory = File::open(dir).map_err(fault("open", dir))?;
         let file = File::open(dir.join("LOCK")).ok();
-        let is_held =
-            |file: &&File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
-        if let Some(locked) = [&directory].into_iter().chain(&file).find(is_held) {
-            return Err(in_use(dir, locked));
+
+        for handle in [&directory].into_iter().chain(&file) {
+            if let Err(TryLockError::WouldBlock) = handle.try_lock_shared() {
+                return Err(in_use(dir, handle));
+            }
         }
+
         Ok(Lock {
             dir: Arc::new(directory),
             _file: file,
@@ -72,6 +79,7 @@ impl Lock {
     }
 }
 
+/// Builds the error for a lock that is taken. The holder's pid comes from the system, or else from the file `LOCK`.
 fn in_use(dir: &Path, locked: &File) -> JournalError {
     let holder = packhorse_os::lock_holder(locked).or_else(|| {
         fs::read_to_string(dir.join("LOCK"))
@@ -80,6 +88,7 @@ fn in_use(dir: &Path, locked: &File) -> JournalError {
             .parse()
             .ok()
     });
+
     let dir = dir.display().to_string();
     match holder {
         Some(pid) if pid != std::process::id() => JournalError::InUseBy { dir, pid },
@@ -87,38 +96,52 @@ fn in_use(dir: &Path, locked: &File) -> JournalError {
     }
 }
 
-/// Makes a directory that stays: its name, and those of the folders made for it, are synced. A name that was there is synced as
-/// well, because a process that made it may have been killed before it could.
+/// Creates a directory durably: its name is synced, and so are the names of the parents that were created for it.
+///
+/// An existing name is synced as well, because the process that created it may have been killed before its sync.
 pub(crate) fn make_dir(dir: &Path) -> io::Result<()> {
-    let above = |dir: &Path| match dir.parent() {
-        Some(above) if above.as_os_str().is_empty() => Some(PathBuf::from(".")),
-        above => above.map(Path::to_owned),
-    };
-    let (mut names, existed) = (vec![dir.to_owned()], dir.exists());
-    while let Some(parent) = names.last().and_then(|dir| above(dir))
+    let mut to_sync = vec![dir.to_owned()];
+    let existed = dir.exists();
+    while let Some(parent) = to_sync.last().and_then(|dir| parent_of(dir))
         && !parent.exists()
     {
-        names.push(parent);
+        to_sync.push(parent);
     }
+
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    for parent in names.iter().filter_map(|dir| above(dir)) {
-        match File::open(&parent) {
-            Ok(folder) => match folder.sync_all() {
-                // A read-only file system, such as squashfs above a mounted volume, has nothing to sync and refuses to.
-                Err(error)
-                    if existed
-                        && matches!(
-                            error.kind(),
-                            ErrorKind::InvalidInput | ErrorKind::ReadOnlyFilesystem
-                        ) => {}
-                result => result?,
-            },
-            // Whoever may not read it has not made a name in it: that was done before, by somebody else.
-            Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
+
+    for parent in to_sync.iter().filter_map(|dir| parent_of(dir)) {
+        let folder = match File::open(&parent) {
+            Ok(folder) => folder,
+            // A process that may not read the parent has not created a name in it: somebody else did that earlier.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => continue,
             Err(error) => return Err(error),
+        };
+
+        match folder.sync_all() {
+            Err(error) if existed && is_sync_unsupported(&error) => {}
+            result => result?,
         }
     }
     Ok(())
+}
+
+/// Returns the directory that holds the name of `dir`.
+fn parent_of(dir: &Path) -> Option<PathBuf> {
+    let parent = dir.parent()?;
+    if parent.as_os_str().is_empty() {
+        Some(PathBuf::from("."))
+    } else {
+        Some(parent.to_owned())
+    }
+}
+
+/// A read-only file system, such as squashfs above a mounted volume, has nothing to sync and refuses to.
+fn is_sync_unsupported(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::InvalidInput | ErrorKind::ReadOnlyFilesystem
+    )
 }
 
 #[cfg(all(test, target_os = "linux"))]

@@ -30,10 +30,8 @@ impl OfflineDirectory {
 
     /// Locks the directory, creating it if necessary.
     pub fn lock(options: OpenOptions) -> Result<OfflineDirectory, JournalError> {
-        Ok(OfflineDirectory {
-            lock: Arc::new(Lock::take(&options.dir)?),
-            options,
-        })
+        let lock = Arc::new(Lock::take(&options.dir)?);
+        Ok(OfflineDirectory { options, lock })
     }
 
     /// Returns the directory.
@@ -48,22 +46,16 @@ impl OfflineDirectory {
 
     /// Replaces the record durably.
     pub fn record(&self, Migration { phase, broker, id }: Migration) -> Result<(), JournalError> {
-        self.replace_file(
-            NAME,
-            &format!(
-                "{} {:032x} {id:032x}\n",
-                phase.as_str(),
-                u128::from_be_bytes(broker.0)
-            ),
-        )
+        let broker = u128::from_be_bytes(broker.0);
+        let line = format!("{} {broker:032x} {id:032x}\n", phase.as_str());
+        self.replace_file(NAME, &line)
     }
 
     /// Replaces a file beside the journal, atomically and durably.
     pub fn replace_file(&self, name: &str, text: &str) -> Result<(), JournalError> {
-        let (path, temporary) = (
-            self.path().join(name),
-            self.path().join(format!("{name}.tmp")),
-        );
+        let path = self.path().join(name);
+        let temporary = self.path().join(format!("{name}.tmp"));
+
         let replace = || {
             // An interrupted attempt may have left it.
             let _ = fs::remove_file(&temporary);
@@ -74,6 +66,7 @@ impl OfflineDirectory {
                 .open(&temporary)?;
             file.write_all(text.as_bytes())?;
             file.sync_all()?;
+
             fs::rename(&temporary, &path)?;
             File::open(self.path())?.sync_all()
         };
@@ -82,9 +75,8 @@ impl OfflineDirectory {
 
     /// Returns whether the directory has none of a journal's files.
     pub fn is_empty(&self) -> Result<bool, JournalError> {
-        Ok(journal_files(self.path())
-            .map_err(fault("list", self.path()))?
-            .is_empty())
+        let files = journal_files(self.path()).map_err(fault("list", self.path()))?;
+        Ok(files.is_empty())
     }
 
     /// Opens the journal. With a predecessor, an empty journal that continues that store replaces any existing one.
@@ -106,17 +98,17 @@ impl OfflineDirectory {
         if predecessor.is_some() {
             remove_journal(self.path()).map_err(fault("clear", self.path()))?;
         }
-        let (lock, safeguards) = (Arc::clone(&self.lock), Safeguards::default());
-        DiskStore::open_locked(
+
+        let (store, shards, _report) = DiskStore::open_locked(
             origin,
-            lock,
+            Arc::clone(&self.lock),
             &self.options,
-            safeguards,
+            Safeguards::default(),
             wake,
             UncleanExit::Kill,
             predecessor,
-        )
-        .map(|(store, shards, _)| (store, shards))
+        )?;
+        Ok((store, shards))
     }
 }
 
@@ -136,24 +128,31 @@ fn read(dir: &Path) -> Result<Option<Migration>, JournalError> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         text => text.map_err(fault("read", dir.join(NAME)))?,
     };
-    let parse = || {
-        let [phase, broker, id] = text.split_whitespace().collect::<Vec<_>>()[..] else {
-            return None;
-        };
-        let [broker, id] = [broker, id].map(|digits| u128::from_str_radix(digits, 16).ok());
-        Some(Migration {
-            phase: Phase::parse(phase)?,
-            broker: BrokerId(broker?.to_be_bytes()),
-            id: id?,
-        })
-    };
-    parse().map(Some).ok_or_else(|| JournalError::OtherFormat {
+
+    let migration = parse(&text).ok_or_else(|| JournalError::OtherFormat {
         file: NAME.into(),
         found: "an unknown record".into(),
         known: "a phase and two ids".into(),
+    })?;
+    Ok(Some(migration))
+}
+
+/// Parses the line that [`OfflineDirectory::record`] writes.
+fn parse(text: &str) -> Option<Migration> {
+    let [phase, broker, id] = text.split_whitespace().collect::<Vec<_>>()[..] else {
+        return None;
+    };
+
+    let broker = u128::from_str_radix(broker, 16).ok()?;
+    let id = u128::from_str_radix(id, 16).ok()?;
+    Some(Migration {
+        phase: Phase::parse(phase)?,
+        broker: BrokerId(broker.to_be_bytes()),
+        id,
     })
 }
 
+/// Returns those of the journal's directories that exist.
 fn folders(root: &Path) -> impl Iterator<Item = (Dir, PathBuf)> {
     Dir::ALL
         .into_iter()
@@ -166,21 +165,23 @@ fn journal_files(root: &Path) -> io::Result<Vec<PathBuf>> {
     for (dir, path) in folders(root) {
         for entry in fs::read_dir(path)? {
             let entry = entry?;
-            files.extend(
-                entry
-                    .file_name()
-                    .to_str()
-                    .and_then(|name| FileName::parse(dir, name))
-                    .map(|_| entry.path()),
-            );
+            if let Some(name) = entry.file_name().to_str()
+                && FileName::parse(dir, name).is_some()
+            {
+                files.push(entry.path());
+            }
         }
     }
     Ok(files)
 }
 
 fn remove_journal(root: &Path) -> io::Result<()> {
-    journal_files(root)?
-        .into_iter()
-        .try_for_each(fs::remove_file)?;
-    folders(root).try_for_each(|(_, path)| File::open(path)?.sync_all())
+    for file in journal_files(root)? {
+        fs::remove_file(file)?;
+    }
+
+    for (_, path) in folders(root) {
+        File::open(path)?.sync_all()?;
+    }
+    Ok(())
 }

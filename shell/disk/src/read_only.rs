@@ -12,12 +12,14 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::sync::Arc;
 
+/// A disk that lists and reads files, and refuses every other operation.
 pub(crate) struct ReadOnlyFiles {
     root: Arc<File>,
     /// The first file that exists and could not be opened. That is no sign of damage.
     open_failure: Option<(FileName, String)>,
 }
 
+/// Wraps an error as [`IoErrorKind::Other`], whatever its cause.
 pub(crate) fn other(error: impl Into<io::Error>) -> IoError {
     IoError {
         kind: IoErrorKind::Other,
@@ -38,6 +40,7 @@ impl ReadOnlyFiles {
         let Some((name, error)) = self.open_failure.take() else {
             return Ok(());
         };
+
         Err(JournalError::Fault {
             op: "open",
             path: name.to_string(),
@@ -64,10 +67,12 @@ impl ReadOnlyFiles {
                     ..other(errno)
                 };
             }
+
             self.open_failure
                 .get_or_insert_with(|| (name, other(errno).text));
             other(errno)
         })?;
+
         crate::files::read_at(&file, offset, length).map_err(other)
     }
 
@@ -76,43 +81,37 @@ impl ReadOnlyFiles {
         let mut text = Vec::new();
         let result = match self.open(crate::USERS_FILE) {
             // A dangling link must not result in a copy that needs no login.
-            Err(Errno::NOENT)
-                if rustix::fs::statat(
-                    &*self.root,
-                    crate::USERS_FILE,
-                    AtFlags::SYMLINK_NOFOLLOW,
-                )
-                .is_err() =>
-            {
-                return Ok(None);
-            }
-            file => file
-                .map_err(io::Error::from)
-                .and_then(|mut file| file.read_to_end(&mut text)),
+            Err(Errno::NOENT) if !self.has_entry(crate::USERS_FILE) => return Ok(None),
+            Err(errno) => Err(io::Error::from(errno)),
+            Ok(mut file) => file.read_to_end(&mut text),
         };
-        result
-            .map(|_| Some(text))
-            .map_err(crate::fault("read", crate::USERS_FILE))
+
+        result.map_err(crate::fault("read", crate::USERS_FILE))?;
+        Ok(Some(text))
+    }
+
+    /// Returns whether the directory has an entry of this name, which may be a dangling link.
+    fn has_entry(&self, name: &str) -> bool {
+        rustix::fs::statat(&*self.root, name, AtFlags::SYMLINK_NOFOLLOW).is_ok()
     }
 }
 
 impl BlockingDisk for ReadOnlyFiles {
     fn list(&mut self, dir: Dir) -> Result<Vec<(FileName, u64)>, IoError> {
-        let folder = match self.open(if dir == Dir::Root { "." } else { dir.path() }) {
+        let path = if dir == Dir::Root { "." } else { dir.path() };
+        let folder = match self.open(path) {
             Err(Errno::NOENT) => return Ok(Vec::new()),
             folder => folder.map_err(other)?,
         };
+
         let mut names = Vec::new();
         for entry in rustix::fs::Dir::read_from(&folder).map_err(other)? {
             let entry = entry.map_err(other)?;
-            let Some(name) = entry
-                .file_name()
-                .to_str()
-                .ok()
-                .and_then(|base| FileName::parse(dir, base))
-            else {
+            let base = entry.file_name().to_str().ok();
+            let Some(name) = base.and_then(|base| FileName::parse(dir, base)) else {
                 continue;
             };
+
             match rustix::fs::statat(&folder, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW) {
                 Ok(stat) if FileType::from_raw_mode(stat.st_mode).is_file() => {
                     names.push((name, stat.st_size as u64))
@@ -121,6 +120,7 @@ impl BlockingDisk for ReadOnlyFiles {
                 Err(errno) => return Err(other(errno)),
             }
         }
+
         names.sort_unstable();
         Ok(names)
     }

@@ -30,6 +30,7 @@ impl StoppedStore {
         })
     }
 
+    /// Runs `action` on the journal. A file that could not be opened overrides its result, which may report false damage.
     fn inspect<T>(
         &mut self,
         progress: &mut dyn FnMut(Progress),
@@ -52,10 +53,13 @@ impl StoppedStore {
         visit: &mut dyn FnMut(Message<'_>) -> bool,
     ) -> Result<Option<Findings>, JournalError> {
         self.inspect(progress, |inspection| {
-            queue
-                .is_none_or(|name| inspection.has_queue(name))
-                .then(|| inspection.dump(queue, visit))
-                .transpose()
+            if let Some(name) = queue
+                && !inspection.has_queue(name)
+            {
+                return Ok(None);
+            }
+
+            inspection.dump(queue, visit).map(Some)
         })
     }
 
@@ -72,6 +76,7 @@ impl StoppedStore {
         crate::migration::check_active(&self.dir)?;
         let users = self.files.users()?;
         let mut target = Destination::create(to, Some(&self.dir))?;
+
         let now = Now {
             mono_us: 0,
             wall_ms: UNIX_EPOCH
@@ -81,6 +86,7 @@ impl StoppedStore {
         let findings = self.inspect(progress, |inspection| {
             inspection.salvage(&mut target.files, &Options::new(1, seed), now)
         })?;
+
         target.finish(users.as_deref())?;
         Ok(findings)
     }

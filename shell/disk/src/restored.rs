@@ -27,6 +27,7 @@ pub fn backup_id(dir: &Path) -> io::Result<Option<String>> {
 }
 
 impl Destination {
+    /// Writes the file `BACKUP` durably, with a random id.
     pub(crate) fn mark_as_backup(&self) -> Result<(), JournalError> {
         let id = RandomState::new().hash_one(std::process::id());
         let write = || {
