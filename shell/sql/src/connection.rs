@@ -62,6 +62,7 @@ pub struct Connection {
     session: Option<Session>,
     /// Whether a transaction may be open, so that a failed statement cannot be repeated by itself.
     in_transaction: bool,
+    /// Probes in a row that must find the server idle before a request counts as lost. Each loss doubles it.
     idle_probes: u32,
     max_idle_probes: u32,
 }
@@ -69,9 +70,8 @@ pub struct Connection {
 impl Connection {
     /// `purpose` is one word, which operators see in `pg_stat_activity`.
     pub fn new(database: &Database, purpose: &'static str) -> Connection {
-        let database = database.clone();
         Connection {
-            database,
+            database: database.clone(),
             purpose,
             session: None,
             in_transaction: false,
@@ -96,15 +96,16 @@ impl Connection {
 
     /// Returns the number by which others can find the sessions of this process, unless a pooler stands in between.
     pub(crate) fn process_tag(&self) -> Option<u32> {
-        self.session
-            .as_ref()
-            .filter(|session| session.is_direct)
-            .map(|_| *PROCESS_TAG)
+        match &self.session {
+            Some(session) if session.is_direct => Some(*PROCESS_TAG),
+            _ => None,
+        }
     }
 
     /// Runs one statement. A commit whose wait for a replica was canceled fails with [`ErrorKind::Unavailable`].
     pub async fn query(&mut self, sql: &str, params: &[Param<'_>]) -> Result<Vec<Row>, Error> {
-        Ok(self.query_ahead(sql, params, None).await?.0)
+        let (rows, _) = self.query_ahead(sql, params, None).await?;
+        Ok(rows)
     }
 
     /// Has the server parse and plan a statement once for the current session, unless a pooler could lose it.
@@ -118,6 +119,7 @@ impl Connection {
                 .await?;
             session.statements.insert(sql.into(), statement);
         }
+
         self.keep_session(session, in_transaction);
         Ok(())
     }
@@ -131,14 +133,15 @@ impl Connection {
         next: Option<(&str, &[Param<'_>])>,
     ) -> Result<(Vec<Row>, Option<Row>), Error> {
         let may_repeat = !self.in_transaction;
-        match self
-            .query_once(sql, params, next.filter(|_| may_repeat))
-            .await
-        {
+        let next = if may_repeat { next } else { None };
+
+        match self.query_once(sql, params, next).await {
+            // An explicit transaction lifts the role's time limits.
             Err(error) if error.hit_time_limit && may_repeat => {
                 self.begin().await?;
                 let rows = self.query_once(sql, params, None).await?;
-                self.commit().await.map(|()| rows)
+                self.commit().await?;
+                Ok(rows)
             }
             result => result,
         }
@@ -151,15 +154,23 @@ impl Connection {
         next: Option<(&str, &[Param<'_>])>,
     ) -> Result<(Vec<Row>, Option<Row>), Error> {
         let (mut session, in_transaction) = self.take_session().await?;
-        let (client, statements) = (&session.client, &session.statements);
+        let client = &session.client;
+        let statements = &session.statements;
+
+        // A failure of `next` is no error: the caller gets no row and runs it again.
         let second = async {
-            Ok(async { run(client, statements, next?.0, next?.1).await.ok()?.pop() }.await)
+            let Some((sql, params)) = next else {
+                return Ok(None);
+            };
+            let rows = run(client, statements, sql, params).await;
+            Ok(rows.ok().and_then(|mut rows| rows.pop()))
         };
         // A statement is sent when its future is first polled.
         let both = async { tokio::try_join!(biased; run(client, statements, sql, params), second) };
         let rows = self
             .watch(&session.label, &mut session.socket, both)
             .await?;
+
         self.keep_session(session, in_transaction);
         Ok(rows)
     }
@@ -175,12 +186,11 @@ impl Connection {
     /// Runs statements without parameters.
     pub async fn batch(&mut self, sql: &str) -> Result<(), Error> {
         let (mut session, _) = self.take_session().await?;
-        self.watch(
-            &session.label,
-            &mut session.socket,
-            session.client.batch_execute(sql),
-        )
-        .await?;
+        let request = session.client.batch_execute(sql);
+        self.watch(&session.label, &mut session.socket, request)
+            .await?;
+
+        // The statements may have begun a transaction.
         self.keep_session(session, true);
         Ok(())
     }
@@ -207,6 +217,7 @@ impl Connection {
         {
             return Ok((session, in_transaction));
         }
+
         static SESSIONS: AtomicU16 = AtomicU16::new(0);
         let label = format!(
             "packhorse {} {:08x}{:04x}",
@@ -214,19 +225,18 @@ impl Connection {
             *PROCESS_TAG,
             SESSIONS.fetch_add(1, Relaxed)
         );
-        Ok((Box::pin(self.database.connect(&label)).await?, false))
+        let session = Box::pin(self.database.connect(&label)).await?;
+        Ok((session, false))
     }
 
-    fn keep_session(&mut self, session: Session, in_transaction: bool) {
-        (self.session, self.in_transaction) = (
-            Some(Session {
-                last_used: Instant::now(),
-                ..session
-            }),
-            in_transaction,
-        );
+    /// Puts a session back after a successful request. After an error it is dropped instead, which closes it.
+    fn keep_session(&mut self, mut session: Session, in_transaction: bool) {
+        session.last_used = Instant::now();
+        self.session = Some(session);
+        self.in_transaction = in_transaction;
     }
 
+    /// Drives a request until it is answered, or until probes show that the server is not working on it.
     async fn watch<T>(
         &mut self,
         label: &str,
@@ -245,6 +255,7 @@ impl Connection {
     }
 }
 
+/// Runs a statement, in its prepared form if the session has one.
 async fn run(
     client: &Client,
     statements: &SortedMap<String, Statement>,
@@ -253,12 +264,8 @@ async fn run(
 ) -> Result<Vec<Row>, tokio_postgres::Error> {
     match statements.get(sql) {
         Some(statement) => {
-            client
-                .query(
-                    statement,
-                    &Vec::from_iter(params.iter().map(|(value, _)| *value)),
-                )
-                .await
+            let values = Vec::from_iter(params.iter().map(|(value, _)| *value));
+            client.query(statement, &values).await
         }
         None => client.query_typed(sql, params).await,
     }
@@ -269,28 +276,26 @@ async fn until_lost(database: &Database, label: &str, limit: u32) {
     let mut misses = 0;
     while misses < limit {
         sleep(PROBE_INTERVAL).await;
-        misses = if Box::pin(probe(database, label)).await == Some(true) {
-            0
+
+        let is_working = Box::pin(probe(database, label)).await == Some(true);
+        if is_working {
+            misses = 0;
         } else {
-            misses + 1
-        };
+            misses += 1;
+        }
     }
 }
 
+/// Asks over a new connection whether the session `label` is working. Returns `None` without an answer.
 async fn probe(database: &Database, label: &str) -> Option<bool> {
     let Session {
         client, mut socket, ..
     } = database.connect("packhorse probe").await.ok()?;
     let params: [Param<'_>; 1] = [(&label, Type::TEXT)];
     let request = drive(database, &mut socket, client.query_typed(PROBE, &params));
-    Some(
-        timeout(PROBE_INTERVAL, request)
-            .await
-            .ok()?
-            .ok()?
-            .first()?
-            .get(0),
-    )
+
+    let rows = timeout(PROBE_INTERVAL, request).await.ok()?.ok()?;
+    Some(rows.first()?.get(0))
 }
 
 /// One login to the server.
@@ -324,26 +329,22 @@ impl Session {
     ) -> Result<bool, Error> {
         for (name, value) in parameters {
             let params: [Param<'_>; _] = [(name, Type::TEXT), (value, Type::TEXT)];
-            drive(
-                database,
-                &mut self.socket,
-                self.client
-                    .query_typed("SELECT set_config($1, $2, false)", &params),
-            )
-            .await?;
+            let request = self
+                .client
+                .query_typed("SELECT set_config($1, $2, false)", &params);
+            drive(database, &mut self.socket, request).await?;
         }
+
         // A pooler logs in by itself and sets the name afterwards, which leaves `reset_val` unchanged.
         let sql = "SELECT current_setting('transaction_read_only')::bool, starts_with(reset_val, $1) IS TRUE
                    FROM pg_settings WHERE name = 'application_name'";
         let params: [Param<'_>; _] = [(&self.label, Type::TEXT)];
-        let rows = drive(
-            database,
-            &mut self.socket,
-            self.client.query_typed(sql, &params),
-        )
-        .await?;
+        let request = self.client.query_typed(sql, &params);
+        let rows = drive(database, &mut self.socket, request).await?;
+
         self.is_direct = rows.iter().any(|row| row.get(1));
-        Ok(rows.iter().any(|row| row.get(0)))
+        let is_read_only = rows.iter().any(|row| row.get(0));
+        Ok(is_read_only)
     }
 
     /// Returns false if the server has ended the session, as it does after `idle_session_timeout`.
@@ -360,11 +361,18 @@ async fn drive<T>(
     socket: &mut Socket,
     request: impl Future<Output = Result<T, tokio_postgres::Error>>,
 ) -> Result<T, Error> {
-    let (mut request, mut canceled) = (pin!(request), None);
+    let mut request = pin!(request);
+    let mut canceled = None;
+
     poll_fn(|cx| {
         if let Poll::Ready(result) = request.as_mut().poll(cx) {
-            return Poll::Ready(canceled.take().map_or(Ok(result?), Err));
+            let answer = result?;
+            return Poll::Ready(match canceled.take() {
+                Some(error) => Err(error),
+                None => Ok(answer),
+            });
         }
+
         loop {
             match std::task::ready!(socket.poll_message(cx)).transpose()? {
                 Some(AsyncMessage::Notice(notice)) if is_canceled_replica_wait(&notice) => {
@@ -393,9 +401,10 @@ fn is_canceled_replica_wait(notice: &DbError) -> bool {
 
 /// Returns a runtime for one thread. A [`Connection`] must stay with the runtime that first used it.
 pub(crate) fn runtime() -> Result<Runtime, Error> {
-    Ok(tokio::runtime::Builder::new_current_thread()
+    let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .build()?)
+        .build()?;
+    Ok(runtime)
 }
 
 /// Runs `work` on the calling thread.

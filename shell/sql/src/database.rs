@@ -39,10 +39,18 @@ struct Shared {
 struct History {
     /// The latest valid settings.
     settings: Arc<Settings>,
-    /// The index of the host that last accepted writes, and its address. These are tried first.
-    primary: Option<(usize, Option<IpAddr>)>,
+    /// The server that last accepted writes, which is tried first.
+    primary: Option<Primary>,
     /// The warnings that are in the log already, by subject.
     logged: SortedMap<&'static str, String>,
+}
+
+/// A server that has accepted writes.
+#[derive(Clone, Copy, Default)]
+struct Primary {
+    /// An index into [`Settings::hosts`].
+    host: usize,
+    address: Option<IpAddr>,
 }
 
 struct Settings {
@@ -91,10 +99,12 @@ impl Database {
                     .chars()
                     .all(|c| c.is_ascii_alphanumeric() || "+:".contains(c))
         };
-        text.trim()
+        let has_scheme = text
+            .trim()
             .split_once(":/")
-            .is_some_and(|(scheme, _)| is_scheme(scheme))
-            || url::assigns_password(text)
+            .is_some_and(|(scheme, _)| is_scheme(scheme));
+
+        has_scheme || url::assigns_password(text)
     }
 
     /// Parses a URL and completes it from the environment, without connecting.
@@ -110,11 +120,10 @@ impl Database {
         let source = move || {
             let environment =
                 |name: &str| Some(std::env::var_os(name)?.to_string_lossy().into_owned());
-            Settings::parse(
-                &url().map_err(|why| ErrorKind::Config.error(why))?,
-                &environment,
-            )
+            let url = url().map_err(|why| ErrorKind::Config.error(why))?;
+            Settings::parse(&url, &environment)
         };
+
         let initial = Arc::new(source()?);
         Ok(Database(Arc::new(Shared {
             source: Box::new(source),
@@ -178,54 +187,20 @@ impl Settings {
         let user = options
             .get("user")
             .map(String::from)
-            .or_else(|| whoami::username().ok());
-        let user = user.ok_or("it must name a user")?;
+            .or_else(|| whoami::username().ok())
+            .ok_or("it must name a user")?;
         let name = options.get("dbname").unwrap_or(&user).to_owned();
-        let bindings = [
-            ("disable", ChannelBinding::Disable),
-            ("prefer", ChannelBinding::Prefer),
-            ("require", ChannelBinding::Require),
-        ];
-        let positive = |key, default| {
-            options
-                .number(key)
-                .map(|n| n.filter(|n| *n > 0).unwrap_or(default))
-        };
-        let seconds = |key, default| positive(key, default).map(|n| Duration::from_secs(n.into()));
-        let mut common = Config::new();
-        common
-            .user(&user)
-            .dbname(&name)
-            .channel_binding(
-                options
-                    .choice("channel_binding", &bindings)?
-                    .unwrap_or(ChannelBinding::Prefer),
-            )
-            .keepalives(options.number("keepalives")? != Some(0))
-            .keepalives_idle(seconds("keepalives_idle", 30)?)
-            .keepalives_interval(seconds("keepalives_interval", 10)?)
-            .keepalives_retries(positive("keepalives_count", 3)?)
-            .tcp_user_timeout(Duration::from_millis(
-                positive("tcp_user_timeout", 0)?.into(),
-            ));
-        if let Some(server_options) = options.get("options") {
-            common.options(server_options);
-        }
-        let (hosts, connect_timeout) = (hosts(&options)?, seconds("connect_timeout", 5)?);
-        let session = options::SESSION_VARIABLES
-            .into_iter()
-            .filter_map(|(variable, parameter)| {
-                let is_set =
-                    |value: &String| !value.is_empty() && !value.eq_ignore_ascii_case("default");
-                Some((parameter, environment(variable).filter(is_set)?))
-            });
+        let common = driver_config(&options, &user, &name)?;
+        let hosts = hosts(&options)?;
+        let connect_timeout = seconds_or(&options, "connect_timeout", 5)?;
+
         Ok(Settings {
             hosts,
             user,
             name,
             common,
             connect_timeout,
-            session: session.collect(),
+            session: session_parameters(environment),
             sends_server_name: options.flag("sslsni")?.unwrap_or(true),
             allows_fsync_off: options.flag("allow_fsync_off")?.unwrap_or(false),
             options,
@@ -233,6 +208,63 @@ impl Settings {
     }
 }
 
+/// Returns the driver's options that are the same for all hosts.
+fn driver_config(options: &Options, user: &str, database: &str) -> Result<Config, String> {
+    let bindings = [
+        ("disable", ChannelBinding::Disable),
+        ("prefer", ChannelBinding::Prefer),
+        ("require", ChannelBinding::Require),
+    ];
+    let channel_binding = options
+        .choice("channel_binding", &bindings)?
+        .unwrap_or(ChannelBinding::Prefer);
+
+    let mut config = Config::new();
+    config
+        .user(user)
+        .dbname(database)
+        .channel_binding(channel_binding)
+        .keepalives(options.number("keepalives")? != Some(0))
+        .keepalives_idle(seconds_or(options, "keepalives_idle", 30)?)
+        .keepalives_interval(seconds_or(options, "keepalives_interval", 10)?)
+        .keepalives_retries(positive_or(options, "keepalives_count", 3)?);
+
+    let user_timeout_ms = positive_or(options, "tcp_user_timeout", 0)?;
+    config.tcp_user_timeout(Duration::from_millis(user_timeout_ms.into()));
+    if let Some(server_options) = options.get("options") {
+        config.options(server_options);
+    }
+    Ok(config)
+}
+
+/// Returns a numeric option, or `default` if it is unset or zero.
+fn positive_or(options: &Options, key: &str, default: u32) -> Result<u32, String> {
+    match options.number(key)? {
+        None | Some(0) => Ok(default),
+        Some(number) => Ok(number),
+    }
+}
+
+fn seconds_or(options: &Options, key: &str, default: u32) -> Result<Duration, String> {
+    let seconds = positive_or(options, key, default)?;
+    Ok(Duration::from_secs(seconds.into()))
+}
+
+/// Returns the session parameters that environment variables set.
+fn session_parameters(environment: Environment<'_>) -> Vec<(&'static str, String)> {
+    let mut parameters = Vec::new();
+    for (variable, parameter) in options::SESSION_VARIABLES {
+        if let Some(value) = environment(variable)
+            && !value.is_empty()
+            && !value.eq_ignore_ascii_case("default")
+        {
+            parameters.push((parameter, value));
+        }
+    }
+    parameters
+}
+
+/// Combines the lists `host`, `hostaddr` and `port`, and chooses each host's TLS mode.
 fn hosts(options: &Options) -> Result<Vec<Host>, String> {
     let modes = [
         ("disable", TlsMode::Disable),
@@ -242,20 +274,24 @@ fn hosts(options: &Options) -> Result<Vec<Host>, String> {
         ("verify-ca", TlsMode::VerifyCa),
         ("verify-full", TlsMode::VerifyFull),
     ];
-    let uses_system_roots = options.get("sslrootcert") == Some("system");
-    let mode = options
-        .choice("sslmode", &modes)?
-        .or(uses_system_roots.then_some(TlsMode::VerifyFull));
+    let mut mode = options.choice("sslmode", &modes)?;
+    if mode.is_none() && options.get("sslrootcert") == Some("system") {
+        mode = Some(TlsMode::VerifyFull);
+    }
     let local_mode = if options.flag("requiressl")? == Some(true) {
         TlsMode::Require
     } else {
         TlsMode::Prefer
     };
-    let [names, addresses, ports] = ["host", "hostaddr", "port"].map(|key| options.list(key));
+
+    let names = options.list("host");
+    let addresses = options.list("hostaddr");
+    let ports = options.list("port");
     let count = names.len().max(addresses.len()).max(1);
     if ports.len() > 1 && ports.len() != count {
         return Err(format!("it has {} ports for {count} hosts", ports.len()));
     }
+
     let host = |index: usize| {
         let name = names
             .get(index)
@@ -266,23 +302,30 @@ fn hosts(options: &Options) -> Result<Vec<Host>, String> {
         let address = addresses
             .get(index)
             .map(|address| address.parse::<IpAddr>())
-            .transpose();
-        let address = address.map_err(|_| "hostaddr must be an IP address")?;
-        let is_local = address
-            .or(name.parse().ok())
-            .map_or(name.eq_ignore_ascii_case("localhost"), |ip| {
-                ip.is_loopback()
-            });
-        let tls = match mode {
-            _ if name.starts_with('/') && address.is_none() => TlsMode::Disable,
-            Some(mode) => mode,
-            None if is_local => local_mode,
-            None => TlsMode::VerifyFull,
+            .transpose()
+            .map_err(|_| "hostaddr must be an IP address")?;
+
+        let is_local = match address.or(name.parse().ok()) {
+            Some(ip) => ip.is_loopback(),
+            None => name.eq_ignore_ascii_case("localhost"),
         };
+        let is_unix_socket = name.starts_with('/') && address.is_none();
+        let tls = if is_unix_socket {
+            TlsMode::Disable
+        } else if let Some(mode) = mode {
+            mode
+        } else if is_local {
+            local_mode
+        } else {
+            TlsMode::VerifyFull
+        };
+
+        // A single port applies to all hosts.
+        let port = ports.get(index).or(ports.first()).unwrap_or(&"");
         Ok(Host {
             name,
             address,
-            port: url::parse_port(ports.get(index).or(ports.first()).unwrap_or(&""))?,
+            port: url::parse_port(port)?,
             tls,
         })
     };
@@ -290,14 +333,18 @@ fn hosts(options: &Options) -> Result<Vec<Host>, String> {
 }
 
 fn default_socket_directory() -> &'static str {
-    Some("/var/run/postgresql")
-        .filter(|directory| Path::new(directory).is_dir())
-        .unwrap_or("/tmp")
+    let directory = "/var/run/postgresql";
+    if Path::new(directory).is_dir() {
+        directory
+    } else {
+        "/tmp"
+    }
 }
 
 impl fmt::Display for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (name, port) = (self.name.replace('/', "%2F"), self.port);
+        let name = self.name.replace('/', "%2F");
+        let port = self.port;
         if name.contains(':') {
             write!(f, "[{name}]:{port}")
         } else {

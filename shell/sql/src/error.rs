@@ -47,7 +47,8 @@ impl ErrorKind {
     }
 
     fn of_sql_state(code: &str) -> ErrorKind {
-        match (code, code.get(..2).unwrap_or_default()) {
+        let class = code.get(..2).unwrap_or_default();
+        match (code, class) {
             ("PH001", _) => ErrorKind::Fenced,
             ("53100", _) => ErrorKind::Full,
             ("42501", _) | (_, "28" | "3D") => ErrorKind::Config,
@@ -88,12 +89,13 @@ impl From<tokio_postgres::Error> for Error {
                 ..ErrorKind::of_sql_state(code).error(error.message())
             };
         }
-        match error.source() {
-            Some(cause) => match cause.downcast_ref::<io::Error>() {
-                Some(cause) => ErrorKind::Unavailable.error(packhorse_tls::explain(cause)),
-                None => ErrorKind::Failed.error(format!("{error}: {cause}")),
-            },
-            None => ErrorKind::Unavailable.error(error.to_string()),
+
+        let Some(cause) = error.source() else {
+            return ErrorKind::Unavailable.error(error.to_string());
+        };
+        match cause.downcast_ref::<io::Error>() {
+            Some(cause) => ErrorKind::Unavailable.error(packhorse_tls::explain(cause)),
+            None => ErrorKind::Failed.error(format!("{error}: {cause}")),
         }
     }
 }

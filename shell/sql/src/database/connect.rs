@@ -1,6 +1,6 @@
 //! Finds the host that accepts writes, and logs in. Files are read for each connection, so they can be rotated.
 
-use super::{Database, Host, Settings, TlsMode, passfile};
+use super::{Database, Host, Primary, Settings, TlsMode, passfile};
 use crate::connection::Session;
 use crate::{Error, ErrorKind};
 use packhorse_model::sort_by_key;
@@ -17,44 +17,54 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 impl Database {
     /// Opens a session whose `application_name` starts with `label`.
     pub(crate) async fn connect(&self, label: &str) -> Result<Session, Error> {
-        let (settings, primary) = (self.current_settings(), self.history().primary);
-        let (first_host, first_address) = primary.unwrap_or_default();
-        let (hosts, mut failures) = (&settings.hosts, Vec::new());
+        let settings = self.current_settings();
+        let primary = self.history().primary;
+        let first = primary.unwrap_or_default();
+
+        // Each host is tried once, beginning with the last primary.
+        let hosts = &settings.hosts;
+        let mut failures = Vec::new();
         for (index, host) in hosts
             .iter()
             .enumerate()
             .cycle()
-            .skip(first_host)
+            .skip(first.host)
             .take(hosts.len())
         {
-            let mut addresses = settings.resolve(host).await.unwrap_or_else(|error| {
-                failures.push((host.to_string(), error));
-                Vec::new()
-            });
-            sort_by_key(&mut addresses, |address| *address != first_address);
+            let mut addresses = match settings.resolve(host).await {
+                Ok(addresses) => addresses,
+                Err(error) => {
+                    failures.push((host.to_string(), error));
+                    continue;
+                }
+            };
+            sort_by_key(&mut addresses, |address| *address != first.address);
+
             for &address in &addresses {
-                match timeout(
+                let attempt = timeout(
                     settings.connect_timeout,
                     self.connect_to(&settings, host, address, label),
-                )
-                .await
-                {
+                );
+                let error = match attempt.await {
                     Ok(Ok(session)) => {
-                        self.history().primary = Some((index, address));
+                        self.history().primary = Some(Primary {
+                            host: index,
+                            address,
+                        });
                         return Ok(session);
                     }
-                    result => failures.push((
-                        address
-                            .filter(|_| addresses.len() > 1)
-                            .map_or(host.to_string(), |ip| format!("{host} ({ip})")),
-                        result
-                            .ok()
-                            .and_then(Result::err)
-                            .unwrap_or_else(|| settings.no_answer()),
-                    )),
-                }
+                    Ok(Err(error)) => error,
+                    Err(_) => settings.no_answer(),
+                };
+
+                let place = match address {
+                    Some(ip) if addresses.len() > 1 => format!("{host} ({ip})"),
+                    _ => host.to_string(),
+                };
+                failures.push((place, error));
             }
         }
+
         // Settings that have worked before are not at fault, and a running broker must outlast the problem.
         let is_mistake =
             primary.is_none() && failures.iter().any(|(_, error)| !error.is_transient());
@@ -90,12 +100,15 @@ impl Database {
         Arc::clone(&self.history().settings)
     }
 
+    /// Logs `text`, unless it was the last warning about `subject`.
     fn warn_once(&self, subject: &'static str, text: String) {
-        if self.history().logged.insert(subject, text.clone()).as_ref() != Some(&text) {
+        let previous = self.history().logged.insert(subject, text.clone());
+        if previous.as_ref() != Some(&text) {
             tracing::warn!("{text}");
         }
     }
 
+    /// Logs in to one server, without TLS if that fails and is optional. Fails if the server is read-only.
     async fn connect_to(
         &self,
         settings: &Settings,
@@ -111,6 +124,7 @@ impl Database {
                 else {
                     return Err(error);
                 };
+
                 let text = format!(
                     "the connection to {host} is not encrypted, as sslmode=prefer allows; TLS failed"
                 );
@@ -119,7 +133,9 @@ impl Database {
             }
             result => result?,
         };
-        if session.start(self, &settings.session).await? {
+
+        let is_read_only = session.start(self, &settings.session).await?;
+        if is_read_only {
             return Err(ErrorKind::Unavailable.error("the server is read-only"));
         }
         Ok(session)
@@ -133,12 +149,9 @@ impl Settings {
         if host.address.is_some() || host.name.starts_with('/') || host.name.contains('%') {
             return Ok(vec![host.address]);
         }
-        match timeout(
-            self.connect_timeout,
-            tokio::net::lookup_host((&*host.name, host.port)),
-        )
-        .await
-        {
+
+        let lookup = tokio::net::lookup_host((&*host.name, host.port));
+        match timeout(self.connect_timeout, lookup).await {
             Ok(Ok(addresses)) => Ok(addresses.map(|address| Some(address.ip())).collect()),
             Ok(Err(error)) => Err(ErrorKind::Unavailable.error(error.to_string())),
             Err(_) => Err(self.no_answer()),
@@ -162,27 +175,31 @@ impl Settings {
             .get("application_name")
             .or(self.options.get("fallback_application_name"));
         let application = format!("{label} {}", suffix.unwrap_or_default());
+        let ssl_mode = match tls {
+            TlsMode::Disable => SslMode::Disable,
+            TlsMode::Prefer => SslMode::Prefer,
+            _ => SslMode::Require,
+        };
+
         config
             .host(&host.name)
             .port(host.port)
             .application_name(application.trim_end())
-            .ssl_mode(match tls {
-                TlsMode::Disable => SslMode::Disable,
-                TlsMode::Prefer => SslMode::Prefer,
-                _ => SslMode::Require,
-            });
+            .ssl_mode(ssl_mode);
         if let Some(address) = address {
             config.hostaddr(address);
         }
         if let Some(password) = self.password(host) {
             config.password(password);
         }
+
         let tls = self
             .tls_options(tls)?
             .load()
             .map_err(|error| ErrorKind::Config.error(error.to_string()))?;
         let mut tls = Arc::unwrap_or_clone(tls);
         tls.enable_sni = self.sends_server_name;
+
         let (client, socket) = config
             .connect(MakeRustlsConnect::new(tls))
             .await
@@ -190,13 +207,20 @@ impl Settings {
         Ok(Session::new(client, socket, label))
     }
 
+    /// Returns the password from the options, or else from the password file.
     fn password(&self, host: &Host) -> Option<String> {
-        self.options.get("password").map(String::from).or_else(|| {
-            let (file, port) = (self.file("passfile", ".pgpass")?, host.port.to_string());
-            let lookup = |name| passfile::lookup(&file, [name, &port, &self.name, &self.user]);
-            lookup(&host.name)
-                .or_else(|| host.name.starts_with('/').then(|| lookup("localhost"))?)
-        })
+        if let Some(password) = self.options.get("password") {
+            return Some(password.into());
+        }
+
+        let file = self.file("passfile", ".pgpass")?;
+        let port = host.port.to_string();
+        let lookup = |name| passfile::lookup(&file, [name, &port, &self.name, &self.user]);
+        match lookup(&host.name) {
+            // The lines for `localhost` also apply to a Unix socket.
+            None if host.name.starts_with('/') => lookup("localhost"),
+            password => password,
+        }
     }
 
     fn tls_options(&self, mode: TlsMode) -> Result<ClientOptions, Error> {
@@ -204,10 +228,12 @@ impl Settings {
         if mode != TlsMode::Disable {
             tls.ca_file = self.file("sslrootcert", ".postgresql/root.crt");
             tls.cert_file = self.file("sslcert", ".postgresql/postgresql.crt");
-            tls.key_file = self
-                .file("sslkey", ".postgresql/postgresql.key")
-                .filter(|_| tls.cert_file.is_some());
+            let key_file = self.file("sslkey", ".postgresql/postgresql.key");
+            if tls.cert_file.is_some() {
+                tls.key_file = key_file;
+            }
         }
+
         // Anybody can get a certificate from a public issuer, so with the system's roots the name always counts.
         let uses_system_roots = tls
             .ca_file
@@ -219,6 +245,7 @@ impl Settings {
             (_, Some(_)) => Verification::Issuer,
             (_, None) => Verification::None,
         };
+
         if mode != TlsMode::Disable {
             tls.crl_files = self.revocation_lists(tls.verification != Verification::None)?;
         }
@@ -228,20 +255,26 @@ impl Settings {
     fn revocation_lists(&self, verifies: bool) -> Result<Vec<PathBuf>, Error> {
         let refuse =
             |option, why| ErrorKind::Config.error(format!("{} {why}", self.options.name(option)));
+
         if !verifies {
             let given = ["sslcrl", "sslcrldir"]
                 .into_iter()
                 .find(|option| self.options.get(option).is_some());
             let why = "needs a verified certificate; set sslrootcert or sslmode=verify-full";
-            return given.map_or(Ok(Vec::new()), |option| Err(refuse(option, why.into())));
+            return match given {
+                Some(option) => Err(refuse(option, why.into())),
+                None => Ok(Vec::new()),
+            };
         }
+
         let Some(directory) = self.path("sslcrldir") else {
             return Ok(Vec::from_iter(self.file("sslcrl", ".postgresql/root.crl")));
         };
+
         // `openssl rehash` names the lists HASH.r0, HASH.r1 and so on.
         let is_list = |path: &PathBuf| {
             path.extension()
-                .and_then(|end| end.to_str()?.strip_prefix('r')?.parse::<u32>().ok())
+                .and_then(|extension| extension.to_str()?.strip_prefix('r')?.parse::<u32>().ok())
                 .is_some()
         };
         let entries = directory
@@ -263,6 +296,7 @@ impl Settings {
         Ok(files)
     }
 
+    /// Returns the path that an option names, with a leading `~/` expanded.
     fn path(&self, option: &str) -> Option<PathBuf> {
         let path = self.options.get(option)?;
         path.strip_prefix("~/")
@@ -288,6 +322,7 @@ fn login_error(error: tokio_postgres::Error) -> Error {
         .and_then(|cause| cause.downcast_ref::<io::Error>()?.get_ref());
     let is_tls = cause.is_some_and(|cause| cause.is::<packhorse_tls::rustls::Error>());
     let error = Error::from(error);
+
     // The driver's errors have no public kind, and PgBouncer reports every refusal with the same SQLSTATE.
     let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| error.text.contains(phrase));
     let remedy = if is_tls {

@@ -113,18 +113,16 @@ pub(super) const SESSION_VARIABLES: [(&str, &str); 3] = [
 
 /// Returns the name of an option as the table has it.
 pub(super) fn known(key: &str) -> Result<&'static str, String> {
-    OPTIONS
+    if let Some((name, ..)) = OPTIONS.iter().find(|(name, ..)| *name == key) {
+        return Ok(name);
+    }
+
+    let honored = OPTIONS
         .iter()
-        .map(|(name, ..)| *name)
-        .find(|name| *name == key)
-        .ok_or_else(|| {
-            let honored = OPTIONS
-                .iter()
-                .filter(|(.., support)| matches!(support, Honored))
-                .map(|(name, ..)| *name);
-            format!(
-                "the option {key:?} is unknown; the options include {}",
-                Vec::from_iter(honored).join(", ")
-            )
-        })
+        .filter(|(.., support)| matches!(support, Honored))
+        .map(|(name, ..)| *name);
+    Err(format!(
+        "the option {key:?} is unknown; the options include {}",
+        Vec::from_iter(honored).join(", ")
+    ))
 }

@@ -6,15 +6,13 @@ use std::sync::Once;
 
 /// Returns the password of the first line that matches the host, port, database and user.
 pub(super) fn lookup(path: &Path, wanted: [&str; 4]) -> Option<String> {
-    if path
-        .metadata()
-        .ok()
-        .filter(|file| file.is_file())?
-        .permissions()
-        .mode()
-        & 0o077
-        != 0
-    {
+    let metadata = path.metadata().ok()?;
+    if !metadata.is_file() {
+        return None;
+    }
+
+    let is_open_to_others = metadata.permissions().mode() & 0o077 != 0;
+    if is_open_to_others {
         static WARNED: Once = Once::new();
         WARNED.call_once(|| {
             tracing::warn!(
@@ -24,13 +22,14 @@ pub(super) fn lookup(path: &Path, wanted: [&str; 4]) -> Option<String> {
         });
         return None;
     }
-    let text = super::service::read_limited(path);
-    find(
-        &text
-            .inspect_err(|error| tracing::warn!("{} is ignored: {error}", path.display()))
-            .ok()?,
-        wanted,
-    )
+
+    match super::service::read_limited(path) {
+        Ok(text) => find(&text, wanted),
+        Err(error) => {
+            tracing::warn!("{} is ignored: {error}", path.display());
+            None
+        }
+    }
 }
 
 pub(super) fn find(text: &str, wanted: [&str; 4]) -> Option<String> {
@@ -49,8 +48,11 @@ pub(super) fn find(text: &str, wanted: [&str; 4]) -> Option<String> {
         .find_map(|fields| fields.into_iter().nth(4))
 }
 
+/// Splits a line at its colons. A backslash escapes the next character.
 fn fields(line: &str) -> Vec<String> {
-    let (mut fields, mut field, mut characters) = (Vec::new(), String::new(), line.chars());
+    let mut fields = Vec::new();
+    let mut field = String::new();
+    let mut characters = line.chars();
     while let Some(character) = characters.next() {
         match character {
             ':' => fields.push(std::mem::take(&mut field)),
@@ -58,6 +60,7 @@ fn fields(line: &str) -> Vec<String> {
             _ => field.push(character),
         }
     }
+
     fields.push(field);
     fields
 }

@@ -18,6 +18,7 @@ pub(super) fn read_limited(path: &Path) -> io::Result<String> {
             "it must have at most {MAX_FILE_BYTES} bytes"
         )));
     }
+
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
@@ -30,21 +31,24 @@ pub(super) fn lookup(
         environment("PGSERVICEFILE").or_else(|| Some(environment("HOME")? + "/.pg_service.conf"));
     let system = environment("PGSYSCONFDIR").map(|directory| directory + "/pg_service.conf");
     let files = Vec::from_iter(own.into_iter().chain(system));
+
     for path in &files {
-        match read_limited(Path::new(path)) {
-            Ok(text) => match section(&text, service) {
-                Some(options) => return options.map_err(|why| format!("{path}: {why}")),
-                None => continue,
-            },
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
+        let text = match read_limited(Path::new(path)) {
+            Ok(text) => text,
+            Err(error) if error.kind() == ErrorKind::NotFound => continue,
             Err(error) => return Err(format!("cannot read {path}: {error}")),
+        };
+        if let Some(options) = section(&text, service) {
+            return options.map_err(|why| format!("{path}: {why}"));
         }
     }
+
     Err(format!(
         "it is not defined in {files:?}; set PGSERVICEFILE or PGSYSCONFDIR"
     ))
 }
 
+/// Parses the section of `service`. Returns `None` if the text has none.
 pub(super) fn section(
     text: &str,
     service: &str,
@@ -54,20 +58,25 @@ pub(super) fn section(
         .map(str::trim)
         .zip(1..)
         .filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
+
     let header = format!("[{service}]");
     lines.find(|(line, _)| line.starts_with(&header))?;
+
     let options = lines
         .take_while(|(line, _)| !line.starts_with('['))
-        .map(|(line, number)| {
-            let option = line
-                .split_once('=')
-                .and_then(|(key, value)| Some((known(key).ok()?, value.to_owned())));
-            let option = option.filter(|(key, _)| *key != "service");
-            option.ok_or_else(|| {
-                format!(
-                    "line {number} must be OPTION=VALUE, with a libpq option other than service"
-                )
-            })
-        });
+        .map(|(line, number)| parse_line(line, number));
     Some(options.collect())
+}
+
+fn parse_line(line: &str, number: i32) -> Result<(&'static str, String), String> {
+    if let Some((key, value)) = line.split_once('=')
+        && let Ok(key) = known(key)
+        && key != "service"
+    {
+        return Ok((key, value.to_owned()));
+    }
+
+    Err(format!(
+        "line {number} must be OPTION=VALUE, with a libpq option other than service"
+    ))
 }

@@ -25,18 +25,23 @@ const QUOTED: &[&str] = &[
 const MISPLACED: &str = "an option is misplaced: begin the options with ?, separate them with &, and write = in a \
                          name or password as %3D";
 
-/// Connection options by their libpq names, each with the variable that it came from, if any. No value is empty.
+/// Connection options by their libpq names. No value is empty.
 #[derive(Default)]
-pub(super) struct Options(SortedMap<&'static str, (String, Option<&'static str>)>);
+pub(super) struct Options(SortedMap<&'static str, Setting>);
+
+struct Setting {
+    value: String,
+    /// The environment variable that the value came from, if any.
+    variable: Option<&'static str>,
+}
 
 /// Returns what follows the scheme of a PostgreSQL URL.
 pub(super) fn strip_scheme(url: &str) -> Option<&str> {
     let (scheme, rest) = url.trim().split_once("://")?;
-    matches!(
-        &*scheme.to_ascii_lowercase(),
-        "postgres" | "postgresql" | "jdbc:postgresql"
-    )
-    .then_some(rest)
+    match &*scheme.to_ascii_lowercase() {
+        "postgres" | "postgresql" | "jdbc:postgresql" => Some(rest),
+        _ => None,
+    }
 }
 
 pub(super) fn assigns_password(text: &str) -> bool {
@@ -45,10 +50,11 @@ pub(super) fn assigns_password(text: &str) -> bool {
 
 /// Decodes the value of an option. Refuses one that has swallowed the next option, which may be the password.
 fn decode_option(key: &str, raw: &str) -> Result<String, String> {
-    let (value, is_identifying) = (decode(raw)?, IDENTIFYING.contains(&key));
-    if (is_identifying && raw.contains('='))
-        || ((is_identifying || QUOTED.contains(&key)) && assigns_password(&value))
-    {
+    let value = decode(raw)?;
+    let is_identifying = IDENTIFYING.contains(&key);
+    let may_be_printed = is_identifying || QUOTED.contains(&key);
+
+    if (is_identifying && raw.contains('=')) || (may_be_printed && assigns_password(&value)) {
         return Err(MISPLACED.into());
     }
     Ok(value)
@@ -63,6 +69,7 @@ impl Options {
         if login.split(['&', ';']).skip(1).any(assigns_password) {
             return Err(MISPLACED.into());
         }
+
         let (user, password) = login.split_once(':').unwrap_or((login, ""));
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (hosts, name) = rest.split_once('/').unwrap_or((rest, ""));
@@ -85,7 +92,15 @@ impl Options {
         ] {
             options.set(key, decode_option(key, value)?);
         }
+
         let is_jdbc = url.trim().to_ascii_lowercase().starts_with("jdbc:");
+        options.add_query(query, is_jdbc)?;
+        options.complete(environment)?;
+        Ok(options)
+    }
+
+    /// Adds the options that follow the `?` of a URL.
+    fn add_query(&mut self, query: &str, is_jdbc: bool) -> Result<(), String> {
         let mut implied_mode = None;
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             match &*pair.to_ascii_lowercase() {
@@ -97,13 +112,13 @@ impl Options {
                     let (key, value) = pair
                         .split_once('=')
                         .ok_or("each option must be NAME=VALUE; write & in a value as %26")?;
-                    options.set(known(key)?, decode_option(key, value)?);
+                    self.set(known(key)?, decode_option(key, value)?);
                 }
             }
         }
-        options.set_default("sslmode", implied_mode.map(String::from), None);
-        options.complete(environment)?;
-        Ok(options)
+
+        self.set_default("sslmode", implied_mode.map(String::from), None);
+        Ok(())
     }
 
     /// Adds what the URL leaves open, from the service and then from the environment, and refuses what is unsupported.
@@ -115,6 +130,7 @@ impl Options {
                 self.set_default(key, Some(value), None);
             }
         }
+
         for &(key, variable, support) in OPTIONS {
             self.set_default(key, variable.and_then(environment), variable);
             match support {
@@ -122,7 +138,8 @@ impl Options {
                     return Err(format!("{} is not supported; remove it", self.name(key)));
                 }
                 Support::Only(values) => {
-                    _ = self.choice(key, &Vec::from_iter(values.iter().map(|name| (*name, ()))))?
+                    let allowed = Vec::from_iter(values.iter().map(|name| (*name, ())));
+                    self.choice(key, &allowed)?;
                 }
                 Support::Honored => {}
             }
@@ -132,7 +149,13 @@ impl Options {
 
     fn set(&mut self, key: &'static str, value: String) {
         if !value.is_empty() {
-            self.0.insert(key, (value, None));
+            self.0.insert(
+                key,
+                Setting {
+                    value,
+                    variable: None,
+                },
+            );
         }
     }
 
@@ -142,20 +165,22 @@ impl Options {
         value: Option<String>,
         variable: Option<&'static str>,
     ) {
-        if let Some(value) = value.filter(|value| !value.is_empty()) {
-            self.0.entry(key).or_insert((value, variable));
+        if let Some(value) = value
+            && !value.is_empty()
+        {
+            self.0.entry(key).or_insert(Setting { value, variable });
         }
     }
 
     pub(super) fn get(&self, key: &str) -> Option<&str> {
-        self.0.get(key).map(|(value, _)| value.as_str())
+        self.0.get(key).map(|setting| setting.value.as_str())
     }
 
     /// Names an option for an error, with the variable that has set it.
     pub(super) fn name(&self, key: &str) -> String {
-        match self.0.get(key) {
-            Some((_, Some(variable))) => format!("{key} (set by {variable})"),
-            _ => key.into(),
+        match self.0.get(key).and_then(|setting| setting.variable) {
+            Some(variable) => format!("{key} (set by {variable})"),
+            None => key.into(),
         }
     }
 
@@ -178,6 +203,7 @@ impl Options {
             .map_err(|_| format!("{} must be a whole number", self.name(key)))
     }
 
+    /// Returns the choice that the option names, ignoring case. Fails if it is set to anything else.
     pub(super) fn choice<T: Copy>(
         &self,
         key: &str,
@@ -186,13 +212,16 @@ impl Options {
         let Some(value) = self.get(key) else {
             return Ok(None);
         };
+
         let found = choices
             .iter()
             .find(|(name, _)| name.eq_ignore_ascii_case(value));
-        let names = || Vec::from_iter(choices.iter().map(|(name, _)| *name)).join(", ");
-        found
-            .map(|(_, choice)| Some(*choice))
-            .ok_or_else(|| format!("{} must be one of {}", self.name(key), names()))
+        if let Some((_, choice)) = found {
+            return Ok(Some(*choice));
+        }
+
+        let names = Vec::from_iter(choices.iter().map(|(name, _)| *name)).join(", ");
+        Err(format!("{} must be one of {names}", self.name(key)))
     }
 }
 
@@ -209,14 +238,16 @@ fn split_login(text: &str) -> (&str, &str) {
             .split_once('=')
             .is_some_and(|(name, _)| is_name(name))
     };
+
     let end = text
         .match_indices('?')
         .map(|(at, _)| at)
         .find(starts_options)
         .unwrap_or(text.len());
-    text[..end]
-        .rfind('@')
-        .map_or(("", text), |at| (&text[..at], &text[at + 1..]))
+    match text[..end].rfind('@') {
+        Some(at) => (&text[..at], &text[at + 1..]),
+        None => ("", text),
+    }
 }
 
 fn split_port(address: &str) -> Result<(&str, &str), String> {
@@ -227,24 +258,25 @@ fn split_port(address: &str) -> Result<(&str, &str), String> {
         None => address.split_at(address.find(':').unwrap_or(address.len())),
     };
     let port = port.strip_prefix(':').unwrap_or(port);
-    parse_port(port).map(|_| (host, port))
+
+    parse_port(port)?;
+    Ok((host, port))
 }
 
 pub(super) fn parse_port(port: &str) -> Result<u16, String> {
-    let number = if port.is_empty() {
-        Some(5432)
-    } else {
-        port.parse().ok().filter(|port| *port > 0)
-    };
-    number.ok_or_else(|| "the port must be a number from 1 to 65535".into())
+    if port.is_empty() {
+        return Ok(5432);
+    }
+
+    match port.parse() {
+        Ok(number) if number > 0 => Ok(number),
+        _ => Err("the port must be a number from 1 to 65535".into()),
+    }
 }
 
 fn decode(text: &str) -> Result<String, String> {
-    let decoded = percent_decode_str(text)
-        .decode_utf8()
-        .ok()
-        .filter(|text| !text.contains('\0'));
-    decoded
-        .map(String::from)
-        .ok_or_else(|| "percent escapes must be UTF-8 without %00; write % itself as %25".into())
+    match percent_decode_str(text).decode_utf8() {
+        Ok(decoded) if !decoded.contains('\0') => Ok(decoded.into_owned()),
+        _ => Err("percent escapes must be UTF-8 without %00; write % itself as %25".into()),
+    }
 }

@@ -17,23 +17,18 @@ struct Warning {
 
 impl LatestWarning {
     pub(super) fn record(&self, message: &str) {
-        let (mut latest, seen) = (
-            self.0.lock().expect("a panic ends the process"),
-            Instant::now(),
-        );
+        let mut latest = self.0.lock().expect("a panic ends the process");
+        let seen = Instant::now();
         let text = format!("the database warns: {message:.500}; see its log");
-        let logged = latest
-            .as_ref()
-            .map(|warning| warning.logged)
-            .filter(|logged| logged.elapsed() < LIFETIME);
-        if logged.is_none() {
-            tracing::warn!("{text}");
-        }
-        *latest = Some(Warning {
-            text,
-            seen,
-            logged: logged.unwrap_or(seen),
-        });
+
+        let logged = match &*latest {
+            Some(previous) if previous.logged.elapsed() < LIFETIME => previous.logged,
+            _ => {
+                tracing::warn!("{text}");
+                seen
+            }
+        };
+        *latest = Some(Warning { text, seen, logged });
     }
 
     pub(super) fn current(&self) -> Option<String> {
