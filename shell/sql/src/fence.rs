@@ -52,11 +52,8 @@ impl Fence {
         params: &[Param<'_>],
         on_full: impl FnMut(bool),
     ) -> Result<(), Error> {
-        self.commit_once(
-            async |fence: &mut Fence, tip| fence.send(tip, sql, params).await,
-            on_full,
-        )
-        .await
+        let send = async |fence: &mut Fence, tip| fence.send(tip, sql, params).await;
+        self.commit_once(send, on_full).await
     }
 
     /// Like [`Fence::commit`], for a block of several statements. `steps` must begin with [`Transaction::pass_fence`].
@@ -89,6 +86,7 @@ impl Fence {
             !self.lease.has_open_block(),
             "an empty block would commit the transaction"
         );
+
         self.has_adopted = true;
         std::mem::replace(&mut self.connection, connection)
     }
@@ -108,6 +106,7 @@ impl Fence {
             let empty = async |fence: &mut Fence, tip| fence.send(tip, EMPTY_BLOCK, &[]).await;
             Box::pin(self.retry_until_durable(empty, &mut on_full)).await?;
         }
+
         self.retry_until_durable(send, on_full).await
     }
 
@@ -116,15 +115,19 @@ impl Fence {
         send: impl AsyncFn(&mut Fence, i64) -> Result<(), Error>,
         mut on_full: impl FnMut(bool),
     ) -> Result<(), Error> {
-        let (mut tip, mut is_full) = (self.lease.confirmed(), false);
+        let mut tip = self.lease.confirmed();
+        let mut is_full = false;
         self.lease.begin_block();
+
         loop {
             self.lease.set_writing(true);
             let result = self.attempt(&send, &mut tip).await;
             self.lease.set_writing(false);
             let Err(error) = result else { break };
+
             self.failures += 1;
-            if error.kind == ErrorKind::Full && !std::mem::replace(&mut is_full, true) {
+            if error.kind == ErrorKind::Full && !is_full {
+                is_full = true;
                 on_full(true);
             }
             tip = self
@@ -132,6 +135,7 @@ impl Fence {
                 .await
                 .inspect_err(|error| self.lease.fail(error.clone()))?;
         }
+
         self.lease.confirm(tip);
         if is_full {
             on_full(false);
@@ -155,9 +159,11 @@ impl Fence {
                 self.send(*tip, EMPTY_BLOCK, &[]).await?;
             }
             *tip += 1;
+
             if self.lease.replication() != Replication::Sync {
                 return Ok(());
             }
+
             let params: [Param<'_>; _] = [(&self.lease.node(), Type::INT4), (&*tip, Type::INT8)];
             let state = match self.replicas.take() {
                 Some(state) => state,
@@ -173,11 +179,10 @@ impl Fence {
 
     /// Commits empty blocks on top of `tip` while another session looks for one that waits for a replica.
     async fn watch_commits(&mut self, tip: &mut i64) -> Result<(), Error> {
-        let (database, started, is_done) = (
-            self.lease.database().clone(),
-            Instant::now(),
-            AtomicBool::new(false),
-        );
+        let database = self.lease.database().clone();
+        let started = Instant::now();
+        let is_done = AtomicBool::new(false);
+
         let watch = async {
             let is_seen = replica::sees_waiting_commit(&database).await;
             is_done.store(true, Relaxed);
@@ -190,6 +195,7 @@ impl Fence {
             }
             Ok::<(), Error>(())
         };
+
         let (is_seen, result) = tokio::join!(watch, commit);
         if is_seen {
             self.wait_seen = Some(started);
@@ -197,6 +203,7 @@ impl Fence {
         result
     }
 
+    /// Sends one statement that passes the fence on top of `tip`, and commits an adopted transaction after it.
     pub(crate) async fn send(
         &mut self,
         tip: i64,
@@ -205,25 +212,34 @@ impl Fence {
     ) -> Result<(), Error> {
         // Any error closes the connection, and so ends the transaction.
         let must_commit = std::mem::take(&mut self.has_adopted);
-        let (node, holder) = (self.lease.node(), self.lease.holder());
+
+        let node = self.lease.node();
+        let holder = self.lease.holder();
         let fence: [Param<'_>; 3] = [
             (&node, Type::INT4),
             (&holder, Type::UUID),
             (&tip, Type::INT8),
         ];
-        let block: [Param<'_>; _] = [fence[0].clone(), (&(tip + 1), Type::INT8)];
-        let check =
-            (self.lease.replication() == Replication::Sync).then_some((replica::STATE, &block[..]));
         let params = [&fence, params].concat();
-        for (sql, params) in check.into_iter().chain([(sql, &params[..])]) {
-            self.connection.prepare(sql, params).await?;
+
+        // With a synchronous replica, the replicas' state is read in the same round trip.
+        let check_params: [Param<'_>; _] = [fence[0].clone(), (&(tip + 1), Type::INT8)];
+        let mut check = None;
+        if self.lease.replication() == Replication::Sync {
+            self.connection
+                .prepare(replica::STATE, &check_params)
+                .await?;
+            check = Some((replica::STATE, &check_params[..]));
         }
-        self.replicas = self.connection.query_ahead(sql, &params, check).await?.1;
+
+        self.connection.prepare(sql, &params).await?;
+        let (_, replicas) = self.connection.query_ahead(sql, &params, check).await?;
+        self.replicas = replicas;
+
         if must_commit {
-            self.connection.commit().await
-        } else {
-            Ok(())
+            self.connection.commit().await?;
         }
+        Ok(())
     }
 
     /// Returns the block to continue from after a failed attempt on top of `tip`.
@@ -236,6 +252,7 @@ impl Fence {
                 ErrorKind::Failed.error(format!("the database refused block {}: {error}", tip + 1))
             );
         }
+
         let found = self.lease.locate(&mut self.connection).await?;
         // The fence also refuses an attempt that an earlier, delayed one has overtaken. The tip has then moved.
         if error.kind == ErrorKind::Fenced && found == tip {
@@ -273,6 +290,7 @@ impl Transaction<'_> {
         } = &mut *self.fence;
         let node: Param<'_> = (&lease.node(), Type::INT4);
         let rows = connection.query(sql, &[&[node], params].concat()).await?;
+
         // A block that makes progress is not stuck, however long it takes.
         lease.set_writing(true);
         Ok(rows)

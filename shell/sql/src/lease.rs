@@ -21,6 +21,7 @@ use uuid::Uuid;
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// A block that takes this long raises an alarm.
 const SLOW_BLOCK_MS: u64 = 5_000;
+/// How long a crashing process waits for the record of its crash to be written.
 const CRASH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A claimed node. A thread renews the lease until it ends or the last clone is dropped.
@@ -49,6 +50,7 @@ struct Claim {
 /// Times are in milliseconds since boot.
 struct Shared {
     claim: Claim,
+    /// The last block that is known to be durable.
     confirmed: AtomicI64,
     /// A block has begun and is not confirmed.
     has_open_block: AtomicBool,
@@ -58,12 +60,16 @@ struct Shared {
     writing_since: AtomicU64,
     /// When all shards were last known to be running, or `u64::MAX`.
     shards_alive_at: AtomicU64,
+    /// A process of the adopted node has returned.
     wanted: AtomicBool,
     is_crashing: AtomicBool,
+    /// The current alarm of each [`Task`].
     problems: Mutex<[Option<String>; 2]>,
     /// The first fatal error, which may be only a symptom of a rewind.
     failure: OnceLock<Error>,
+    /// Wakes the renewing thread after a failure.
     failed: Arc<Notify>,
+    /// Why the lease has ended for good.
     end: OnceLock<Error>,
 }
 
@@ -169,18 +175,15 @@ impl Lease {
     /// Returns what currently keeps blocks or renewals from being committed.
     pub fn alarms(&self) -> Vec<String> {
         let waited_ms = now_ms().saturating_sub(self.0.writing_since.load(SeqCst));
-        let slow = (waited_ms >= SLOW_BLOCK_MS).then(|| {
-            format!(
+        let mut alarms: Vec<String> = self.problems().iter().flatten().cloned().collect();
+
+        if waited_ms >= SLOW_BLOCK_MS {
+            alarms.push(format!(
                 "a commit has waited for {} s; check the database's replicas and locks",
                 waited_ms / 1000
-            )
-        });
-        self.problems()
-            .iter()
-            .flatten()
-            .cloned()
-            .chain(slow)
-            .collect()
+            ));
+        }
+        alarms
     }
 
     /// Records an orderly end and lets a standby take over at once. All blocks must be durable.
@@ -189,14 +192,13 @@ impl Lease {
             .end
             .get_or_init(|| ErrorKind::Fenced.error("the lease was released"));
         self.0.valid_until.store(0, SeqCst);
+
         // Offline commands call this from inside their own runtime.
         let release =
             || block_on(self.give_up(&mut Connection::new(self.database(), "lease"), true));
         std::thread::scope(|scope| {
-            std::thread::Builder::new()
-                .spawn_scoped(scope, release)?
-                .join()
-                .expect("releasing does not panic")
+            let thread = std::thread::Builder::new().spawn_scoped(scope, release)?;
+            thread.join().expect("releasing does not panic")
         })
     }
 
@@ -229,6 +231,7 @@ impl Lease {
         }
     }
 
+    /// Frees the lease in the database, and records whether the run has ended gracefully.
     async fn give_up(&self, connection: &mut Connection, orderly: bool) -> Result<(), Error> {
         // Losing a release only delays the take-over, so it does not wait for a replica.
         let sql = "
@@ -237,20 +240,18 @@ impl Lease {
                 WHERE id = $1 AND holder = $2 RETURNING set_config('synchronous_commit', 'local', true))
             UPDATE packhorse.run SET orderly = $4 FROM released WHERE holder = $2";
         let [node, holder] = self.key();
-        connection
-            .query(
-                sql,
-                &[
-                    node,
-                    holder,
-                    (&self.confirmed(), Type::INT8),
-                    (&orderly, Type::BOOL),
-                ],
-            )
-            .await
-            .map(drop)
+        let params: [Param<'_>; _] = [
+            node,
+            holder,
+            (&self.confirmed(), Type::INT8),
+            (&orderly, Type::BOOL),
+        ];
+
+        connection.query(sql, &params).await?;
+        Ok(())
     }
 
+    /// Returns the node and the holder as parameters.
     fn key(&self) -> [Param<'_>; 2] {
         [
             (&self.0.claim.node, Type::INT4),
@@ -269,7 +270,9 @@ impl Lease {
             Task::Renewing => "renew the lease",
         };
         let problem = error.map(|error| format!("cannot {action}: {error}; retrying"));
-        if std::mem::replace(&mut self.problems()[task as usize], problem.clone()) != problem {
+
+        let previous = std::mem::replace(&mut self.problems()[task as usize], problem.clone());
+        if previous != problem {
             match problem {
                 Some(problem) => tracing::warn!("{problem}"),
                 None => tracing::info!("able to {action} again"),
@@ -278,9 +281,8 @@ impl Lease {
     }
 
     pub(crate) fn set_writing(&self, is_writing: bool) {
-        self.0
-            .writing_since
-            .store(if is_writing { now_ms() } else { u64::MAX }, SeqCst);
+        let since = if is_writing { now_ms() } else { u64::MAX };
+        self.0.writing_since.store(since, SeqCst);
     }
 
     /// Returns whether a writer has stopped during a block, which the database may still commit.
@@ -309,6 +311,7 @@ impl Lease {
         }
     }
 
+    /// Returns the last block of this run. Fails if the database was rewound or the node has another holder.
     async fn try_locate(&self, connection: &mut Connection) -> Result<i64, Error> {
         let sql = "
             SELECT rewound, rewind_accepted, ours.run IS NOT NULL AS has_run, (tip.holder = $2) IS TRUE AS is_holder,
@@ -317,12 +320,15 @@ impl Lease {
             FROM packhorse.meta
             LEFT JOIN packhorse.tip ON tip.node = $1
             LEFT JOIN packhorse.run ours ON ours.holder = $2";
+
         if let Some(end) = self.end() {
             return Err(end.clone());
         }
+
         let confirmed = self.confirmed();
         let row = connection.query_one(sql, &self.key()).await?;
         let last_block = row.get("last_block");
+
         if row.get::<_, SystemTime>("rewind_accepted") > self.0.claim.rewind_accepted {
             Err(ErrorKind::Fenced.error("an operator has accepted a rewind"))
         } else if !row.get::<_, bool>("has_run") || last_block < confirmed {

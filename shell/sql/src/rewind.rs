@@ -29,10 +29,12 @@ pub fn accept_rewind(database: &Database) -> Result<Option<String>, Error> {
         let mut connection = Connection::new(database, "rewind");
         schema::prepare(&mut connection).await?;
         refuse_live_holders(&mut connection).await?;
+
         let loss = connection
             .query_one("SELECT rewound FROM packhorse.meta", &[])
             .await?
             .get(0);
+
         connection.begin().await?;
         connection.batch(ACCEPT).await?;
         connection.commit().await?;
@@ -44,17 +46,22 @@ pub fn accept_rewind(database: &Database) -> Result<Option<String>, Error> {
 async fn refuse_live_holders(connection: &mut Connection) -> Result<(), Error> {
     let sql = "SELECT name, expires FROM packhorse.node, packhorse.meta
                WHERE rewound IS NULL AND holder IS NOT NULL AND expires > clock_timestamp()";
-    let (started, mut first_seen) = (Instant::now(), None);
+    let started = Instant::now();
+    let mut first_seen = None;
+
     loop {
         let rows = connection.query(sql, &[]).await?;
         let leases: Vec<(String, SystemTime)> =
             rows.iter().map(|row| (row.get(0), row.get(1))).collect();
+
+        // A lease that differs from the first poll has been renewed or claimed since.
         let first = first_seen.get_or_insert_with(|| leases.clone());
         if let Some((node, _)) = leases.iter().find(|lease| !first.contains(lease)) {
             return Err(ErrorKind::InUse.error(format!(
                 "node {node:?} is in use and no rewind is recorded; if the database was restored, stop all brokers first"
             )));
         }
+
         if leases.is_empty() || started.elapsed() >= WATCH_TIME {
             return Ok(());
         }
@@ -73,16 +80,17 @@ pub(crate) async fn report(
         "node {node:?} has lost its confirmed blocks {} to {confirmed}",
         (last_kept + 1).min(confirmed)
     );
+
     // The promoted server may have no replica to wait for.
     let sql = "UPDATE packhorse.meta SET rewound = coalesce(rewound, $1)
                RETURNING set_config('synchronous_commit', 'local', true)";
-    connection
-        .query(sql, &[(&loss, Type::TEXT)])
-        .await
-        .err()
-        .unwrap_or_else(|| refusal(&loss))
+    match connection.query(sql, &[(&loss, Type::TEXT)]).await {
+        Ok(_) => refusal(&loss),
+        Err(error) => error,
+    }
 }
 
+/// Returns the error with which a node refuses to serve after `loss`.
 pub(crate) fn refusal(loss: &str) -> Error {
     ErrorKind::Data.error(format!(
         "the database was rewound: {loss}; switch to a server that has them, or run `packhorse store accept-rewind`"

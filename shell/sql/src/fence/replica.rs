@@ -15,6 +15,9 @@ const CHECK_PERIOD: Duration = Duration::from_secs(60);
 /// How long the checkpointer gets to apply a reload, before a waiting commit counts as evidence.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 
+/// The most commits that are judged for one block before the attempt fails.
+const MAX_REPEATS: u32 = 10;
+
 /// Takes the node and the number of the block.
 pub(super) const STATE: &str = "SELECT * FROM packhorse.replica_state($1, $2)";
 
@@ -38,7 +41,9 @@ pub(super) async fn sees_waiting_commit(database: &Database) -> bool {
 
 /// What follows a clean commit. Unless it counts, an empty block is committed next.
 pub(super) enum Verdict {
+    /// The commit has waited for a replica, so the block is durable.
     Counts,
+    /// Wait this long first.
     Pause(Duration),
     /// Look for a waiting commit first.
     Watch,
@@ -72,34 +77,46 @@ impl ReplicaCheck {
             // A pooler can send this statement to another server than the block.
             return unconfirmed("the server has changed during a commit");
         }
+
         // A reload in the future means that the clock was set back since.
         let Ok(reload_age) = Duration::try_from_secs_f64(state.get("reload_age")) else {
             return Ok(Verdict::Counts);
         };
         let needed = *self.commit_position.get_or_insert(state.get("flushed"));
         self.repeats += 1;
-        let (is_hidden, may_repeat) = (positions.contains(&None), self.repeats < 10);
-        match reload_age.checked_sub(sent.elapsed()) {
-            Some(quiet)
-                if quiet >= CHECK_PERIOD || positions.iter().any(|at| *at >= Some(needed)) =>
-            {
-                Ok(Verdict::Counts)
+        let may_repeat = self.repeats < MAX_REPEATS;
+        let backoff = Duration::from_millis((self.repeats - 1).into());
+
+        // The time from the last reload to the commit. There is none if the reload came after the commit was sent.
+        let Some(quiet) = reload_age.checked_sub(sent.elapsed()) else {
+            if may_repeat {
+                return Ok(Verdict::Pause(backoff));
             }
-            Some(quiet) if is_hidden && quiet < SETTLE_TIME => {
-                Ok(Verdict::Pause(SETTLE_TIME - quiet))
+            return unconfirmed("the server reloads its settings during every commit");
+        };
+
+        let is_replicated = positions.iter().any(|position| *position >= Some(needed));
+        if quiet >= CHECK_PERIOD || is_replicated {
+            return Ok(Verdict::Counts);
+        }
+
+        let sees_all_positions = !positions.contains(&None);
+        if sees_all_positions {
+            if may_repeat {
+                return Ok(Verdict::Pause(backoff));
             }
-            Some(_) if is_hidden && wait_seen.is_some_and(|at| at.elapsed() < reload_age) => {
-                Ok(Verdict::Counts)
-            }
-            Some(_) if is_hidden && may_repeat => Ok(Verdict::Watch),
-            _ if may_repeat => Ok(Verdict::Pause(Duration::from_millis(
-                (self.repeats - 1).into(),
-            ))),
-            Some(_) if is_hidden => {
-                unconfirmed("no commit has waited for a replica since the server's last reload")
-            }
-            Some(_) => unconfirmed("no replica has received the last commit"),
-            None => unconfirmed("the server reloads its settings during every commit"),
+            return unconfirmed("no replica has received the last commit");
+        }
+
+        // The role cannot see how far a replica is, so the evidence must be a commit that has waited since the reload.
+        if quiet < SETTLE_TIME {
+            Ok(Verdict::Pause(SETTLE_TIME - quiet))
+        } else if wait_seen.is_some_and(|at| at.elapsed() < reload_age) {
+            Ok(Verdict::Counts)
+        } else if may_repeat {
+            Ok(Verdict::Watch)
+        } else {
+            unconfirmed("no commit has waited for a replica since the server's last reload")
         }
     }
 }

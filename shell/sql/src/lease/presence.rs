@@ -23,12 +23,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 pub(super) fn holder_id(connection: &Connection) -> Uuid {
     let random = Uuid::new_v4();
     let (first, second, third, rest) = random.as_fields();
-    Uuid::from_fields(
-        connection.process_tag().unwrap_or(first),
-        second,
-        third,
-        rest,
-    )
+    let tag = connection.process_tag().unwrap_or(first);
+    Uuid::from_fields(tag, second, third, rest)
 }
 
 /// What must stay the same while the holder's sessions are missing.
@@ -42,9 +38,15 @@ pub(super) struct Viewpoint {
 
 #[derive(Default)]
 pub(super) struct Presence {
+    /// The viewpoint from which a session of the holder was last seen.
     seen_from: Option<Viewpoint>,
-    /// Since when the sessions are missing, and in how many polls.
-    missing: Option<(Instant, u32)>,
+    missing: Option<Absence>,
+}
+
+/// Since when the holder's sessions are missing, and in how many polls.
+struct Absence {
+    since: Instant,
+    misses: u32,
 }
 
 impl Presence {
@@ -56,16 +58,23 @@ impl Presence {
         grace: Duration,
         now: Instant,
     ) -> bool {
-        if has_session || self.seen_from != Some(from) {
-            *self = Presence {
-                seen_from: has_session.then_some(from),
-                missing: None,
-            };
+        if has_session {
+            self.seen_from = Some(from);
+            self.missing = None;
             return false;
         }
-        let (since, misses) = self.missing.get_or_insert((now, 0));
-        *misses += 1;
-        let has_ended = *misses >= MIN_MISSES && now - *since >= grace;
+        if self.seen_from != Some(from) {
+            *self = Presence::default();
+            return false;
+        }
+
+        let absence = self.missing.get_or_insert(Absence {
+            since: now,
+            misses: 0,
+        });
+        absence.misses += 1;
+
+        let has_ended = absence.misses >= MIN_MISSES && now - absence.since >= grace;
         if has_ended {
             *self = Presence::default();
         }
@@ -90,31 +99,42 @@ pub(super) async fn revoke_if_dead(
     let Some(port) = member.get::<_, Option<i32>>(1) else {
         return Ok(false);
     };
-    if answers(member.get(0), port as u16, member.get(2)).await {
+
+    let host = member.get(0);
+    let uses_tls = member.get(2);
+    if answers(host, port as u16, uses_tls).await {
         tracing::warn!("the holder has no database session but is running: waiting for its lease");
         return Ok(false);
     }
+
     tracing::warn!("the holder's database sessions have ended and it does not answer: taking over");
     let sql =
         "UPDATE packhorse.node SET holder = NULL WHERE holder = $1 AND expires = $2 RETURNING id";
-    Ok(!connection
+    let revoked = connection
         .query(sql, &[(&holder, Type::UUID), (&expires, Type::TIMESTAMPTZ)])
-        .await?
-        .is_empty())
+        .await?;
+    Ok(!revoked.is_empty())
 }
 
+/// Returns whether a process is behind the holder's AMQP port.
+///
 /// A port forwarder accepts and then closes for a dead process. A paused process accepts and stays silent.
 async fn answers(host: &str, port: u16, uses_tls: bool) -> bool {
     let Ok(Ok(mut socket)) = timeout(PROBE_TIMEOUT, TcpStream::connect((host, port))).await else {
         return false;
     };
+
     let header = if uses_tls {
         b"AMQP\x02\x01\0\0"
     } else {
         b"AMQP\x03\x01\0\0"
     };
-    socket.write_all(header).await.is_ok()
-        && !matches!(timeout(PROBE_TIMEOUT, socket.read_u8()).await, Ok(Err(_)))
+    if socket.write_all(header).await.is_err() {
+        return false;
+    }
+
+    let is_closed = matches!(timeout(PROBE_TIMEOUT, socket.read_u8()).await, Ok(Err(_)));
+    !is_closed
 }
 
 #[cfg(test)]
@@ -123,7 +143,8 @@ mod tests {
 
     /// Polls every 100 ms. `+` finds a session, `-` finds none, and `r` finds none from a new session of the standby.
     fn ends_at(polls: &str) -> Vec<usize> {
-        let (mut presence, start) = (Presence::default(), Instant::now());
+        let mut presence = Presence::default();
+        let start = Instant::now();
         let mut from = Viewpoint {
             holder: None,
             server_started: SystemTime::UNIX_EPOCH,

@@ -13,7 +13,7 @@ const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 const STUCK_MS: u64 = 60_000;
 
 impl Lease {
-    /// Takes a claim that was sent at `sent_ms` and became `block`.
+    /// Starts to renew a claim that was sent at `sent_ms` and became `block`.
     pub(super) fn start(claim: Claim, block: i64, sent_ms: u64) -> Result<Lease, Error> {
         let connection = Connection::for_heartbeats(&claim.database, "lease");
         let lease = Lease(Arc::new(Shared {
@@ -32,25 +32,26 @@ impl Lease {
             end: Default::default(),
         }));
         lease.extend(sent_ms);
-        let (runtime, shared) = (runtime()?, Arc::downgrade(&lease.0));
+
+        let runtime = runtime()?;
+        let shared = Arc::downgrade(&lease.0);
         std::thread::Builder::new()
             .name("lease".into())
-            .spawn(move || runtime.block_on(keep(shared, connection)))?;
+            .spawn(move || runtime.block_on(renew_until_ended(shared, connection)))?;
         Ok(lease)
     }
 
     /// The last fifth of the lease is the margin in which clients are closed before a standby can claim.
     fn extend(&self, sent_ms: u64) {
-        self.0.valid_until.store(
-            sent_ms + self.0.claim.duration.as_millis() as u64 * 4 / 5,
-            SeqCst,
-        );
+        let valid_ms = self.0.claim.duration.as_millis() as u64 * 4 / 5;
+        self.0.valid_until.store(sent_ms + valid_ms, SeqCst);
     }
 
     async fn renew(&self, connection: &mut Connection) -> Result<(), Error> {
         if let Some(failure) = self.0.failure.get() {
             return Err(failure.clone());
         }
+
         let sent_ms = now_ms();
         for (part, since) in [
             ("the writer", &self.0.writing_since),
@@ -62,32 +63,37 @@ impl Lease {
                     .error(format!("{part} has been stuck for {} s", STUCK_MS / 1000)));
             }
         }
-        let ([node, holder], confirmed) = (self.key(), self.confirmed());
+
+        let [node, holder] = self.key();
+        let confirmed = self.confirmed();
         let params = [node, holder, (&confirmed, Type::INT8)];
         let row = connection
             .query_one("SELECT packhorse.renew($1, $2, $3)", &params)
             .await?;
+
         self.0.wanted.store(row.get(0), SeqCst);
         self.extend(sent_ms);
         Ok(())
     }
 
+    /// Ends the lease after `error`. A rewind or a take-over that the database reveals becomes the cause instead.
     async fn finish(&self, connection: &mut Connection, error: Error) {
         self.fail(error.clone());
+
         let cause = self.locate(connection).await.err();
         if cause.is_none() {
             // If this fails, the lease expires instead.
             let _ = self.give_up(connection, false).await;
         }
+
         self.0.end.get_or_init(|| cause.unwrap_or(error));
     }
 }
 
-async fn keep(shared: Weak<Shared>, mut connection: Connection) {
-    while let Some(lease) = shared
-        .upgrade()
-        .map(Lease)
-        .filter(|lease| lease.end().is_none())
+/// The thread's loop. It holds no strong reference while it sleeps, so dropping the last [`Lease`] ends it.
+async fn renew_until_ended(shared: Weak<Shared>, mut connection: Connection) {
+    while let Some(lease) = shared.upgrade().map(Lease)
+        && lease.end().is_none()
     {
         let interval = (lease.0.claim.duration / 5).min(MAX_RENEWAL_INTERVAL);
         let result = lease.renew(&mut connection).await;
@@ -99,6 +105,7 @@ async fn keep(shared: Weak<Shared>, mut connection: Connection) {
             Err(error) => return lease.finish(&mut connection, error.clone()).await,
         };
         lease.set_problem(Task::Renewing, result.as_ref().err());
+
         let failed = Arc::clone(&lease.0.failed);
         drop(lease);
         let _ = tokio::time::timeout(pause, failed.notified()).await;

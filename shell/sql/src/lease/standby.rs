@@ -75,11 +75,13 @@ impl Default for LeaseOptions {
 /// Measures how long a lease has gone without renewal. It compares no clocks, so any of them may be set.
 #[derive(Default)]
 pub(crate) struct Silence {
+    /// The expiry that the last poll read, and the time of that poll.
     last: Option<(SystemTime, Instant)>,
     length: Duration,
 }
 
 impl Silence {
+    /// Takes the expiry that a poll has read, and returns for how long it has not changed.
     pub(crate) fn observe(&mut self, expires: SystemTime) -> Duration {
         self.length = match self.last.replace((expires, Instant::now())) {
             Some((seen, at)) if seen == expires => self.length + at.elapsed().min(MAX_POLL_GAP),
@@ -93,18 +95,29 @@ impl Silence {
 /// block, so a wrong date would expire messages and remembered outcomes early.
 #[derive(Default)]
 struct LastWrite {
-    /// The block's timestamp in the database, and the time of the last poll.
-    seen: Option<(i64, i64)>,
+    last_poll: Option<PolledBlock>,
     at_ms: i64,
+}
+
+struct PolledBlock {
+    /// The block's timestamp in the database.
+    stamp: i64,
+    polled_ms: i64,
 }
 
 impl LastWrite {
     /// `age_ms` is by the database's clock, which may have been set.
     fn observe(&mut self, stamp: i64, age_ms: i64, now_ms: i64) {
         let reported = now_ms - age_ms.max(0);
-        self.at_ms = match self.seen.replace((stamp, now_ms)) {
-            Some((seen, _)) if seen == stamp => self.at_ms,
-            Some((_, polled_ms)) => reported.max(polled_ms),
+        let poll = PolledBlock {
+            stamp,
+            polled_ms: now_ms,
+        };
+
+        self.at_ms = match self.last_poll.replace(poll) {
+            Some(previous) if previous.stamp == stamp => self.at_ms,
+            // A new block was written after the previous poll.
+            Some(previous) => reported.max(previous.polled_ms),
             None => reported,
         };
     }
@@ -116,6 +129,7 @@ pub struct Standby {
     runtime: Runtime,
 }
 
+/// What a [`Standby`] knows from its polls so far.
 struct Candidate {
     connection: Connection,
     name: String,
@@ -126,11 +140,18 @@ struct Candidate {
     silence: Silence,
     presence: Presence,
     last_write: LastWrite,
+    /// The expiry that the first poll read. Any other shows that the holder is alive.
     first_expiry: Option<SystemTime>,
-    /// The last accepted rewind, and the highest confirmed block that was seen since.
-    seen: (SystemTime, i64),
+    seen: HighWaterMark,
     /// A claim whose outcome is unknown. It has won if it appears as the holder.
     attempt: Option<Uuid>,
+}
+
+/// The last accepted rewind, and the highest confirmed block that was seen since. Marks are ordered by the rewind first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct HighWaterMark {
+    rewind_accepted: SystemTime,
+    confirmed: i64,
 }
 
 impl Standby {
@@ -140,9 +161,10 @@ impl Standby {
         name: &str,
         options: LeaseOptions,
     ) -> Result<Standby, Error> {
-        let (runtime, mut connection) =
-            (runtime()?, Connection::for_heartbeats(database, "standby"));
+        let runtime = runtime()?;
+        let mut connection = Connection::for_heartbeats(database, "standby");
         runtime.block_on(schema::prepare(&mut connection))?;
+
         let sql =
             "SELECT current_setting('synchronous_standby_names') <> '', packhorse.ensure_node($1)";
         let has_replica = runtime
@@ -154,6 +176,7 @@ impl Standby {
             None if has_replica => Replication::Sync,
             None => Replication::Async,
         };
+
         let candidate = Candidate {
             connection,
             name: name.into(),
@@ -164,7 +187,10 @@ impl Standby {
             presence: Presence::default(),
             last_write: LastWrite::default(),
             first_expiry: None,
-            seen: (SystemTime::UNIX_EPOCH, 0),
+            seen: HighWaterMark {
+                rewind_accepted: SystemTime::UNIX_EPOCH,
+                confirmed: 0,
+            },
             attempt: None,
         };
         Ok(Standby { candidate, runtime })
@@ -191,8 +217,12 @@ impl Standby {
     /// An adopter gets [`ErrorKind::InUse`] when the node turns out to have a live holder.
     pub fn poll(&mut self) -> Result<Option<Lease>, Error> {
         let result = self.runtime.block_on(self.candidate.poll());
+        if result.is_err() {
+            // The holder may have been cut off as well, so what was measured so far does not count.
+            self.candidate.silence = Silence::default();
+            self.candidate.presence = Presence::default();
+        }
         result
-            .inspect_err(|_| (self.candidate.silence, self.candidate.presence) = Default::default())
     }
 
     fn acquire(mut self) -> Result<Lease, Error> {
@@ -201,6 +231,7 @@ impl Standby {
             if let Some(lease) = self.poll()? {
                 return Ok(lease);
             }
+
             let pause = self.poll_interval();
             self.runtime
                 .block_on(async { tokio::time::sleep(pause).await });
@@ -220,13 +251,13 @@ impl Lease {
     /// Like [`Lease::acquire`], but takes the node from any holder at once. The fence makes that safe.
     pub fn seize(database: &Database, name: &str) -> Result<Lease, Error> {
         let mut standby = Standby::connect(database, name, LeaseOptions::default())?;
+
         let revoke = "UPDATE packhorse.node SET holder = NULL WHERE name = $1";
-        standby.runtime.block_on(
-            standby
-                .candidate
-                .connection
-                .query(revoke, &[(&name, Type::TEXT)]),
-        )?;
+        let connection = &mut standby.candidate.connection;
+        standby
+            .runtime
+            .block_on(connection.query(revoke, &[(&name, Type::TEXT)]))?;
+
         standby.acquire()
     }
 }
@@ -251,12 +282,15 @@ impl Candidate {
             node.get("age_ms"),
             now_ms() as i64,
         );
-        let (holder, expires): (Option<Uuid>, _) = (node.get("holder"), node.get("expires"));
-        let is_silent =
-            self.silence.observe(expires).as_millis() >= node.get::<_, i32>("lease_ms") as u128;
+
+        let holder: Option<Uuid> = node.get("holder");
+        let expires = node.get("expires");
+        let lease_ms: i32 = node.get("lease_ms");
+        let is_silent = self.silence.observe(expires).as_millis() >= lease_ms as u128;
         if holder.is_none() || holder == self.attempt || is_silent {
             return self.claim(&node).await;
         }
+
         let from = Viewpoint {
             holder,
             server_started: node.get("server_started"),
@@ -270,6 +304,8 @@ impl Candidate {
         {
             return self.claim(&node).await;
         }
+
+        // The node has a holder. An adopter is asked to hand it back, and a process that must not wait gives up.
         if node.get("adopted") && !self.options.adopts {
             let sql = "UPDATE packhorse.node SET wanted = true WHERE name = $1 AND adopted AND NOT wanted";
             self.connection
@@ -292,19 +328,19 @@ impl Candidate {
         if let Some(loss) = node.get("rewound") {
             return Err(rewind::refusal(loss));
         }
+
         let number = |column| node.get::<_, Option<i64>>(column).unwrap_or(0);
-        self.seen = self
-            .seen
-            .max((node.get("rewind_accepted"), number("confirmed")));
-        if number("block") < self.seen.1 {
-            return Err(rewind::report(
-                &mut self.connection,
-                &self.name,
-                number("block"),
-                self.seen.1,
-            )
-            .await);
+        self.seen = self.seen.max(HighWaterMark {
+            rewind_accepted: node.get("rewind_accepted"),
+            confirmed: number("confirmed"),
+        });
+
+        let tip = number("block");
+        let confirmed = self.seen.confirmed;
+        if tip < confirmed {
+            return Err(rewind::report(&mut self.connection, &self.name, tip, confirmed).await);
         }
+
         let problem = match node.get("state") {
             Some("active") => return Ok(()),
             Some(_) if self.is_offline => return Ok(()),
@@ -317,15 +353,18 @@ impl Candidate {
         Err(ErrorKind::Data.error(format!("node {:?} {problem}", self.name)))
     }
 
+    /// Claims the node whose row was just polled. Returns `None` if the claim has lost.
     async fn claim(&mut self, node: &Row) -> Result<Option<Lease>, Error> {
-        let (id, expires): (i32, SystemTime) = (node.get("id"), node.get("expires"));
+        let id: i32 = node.get("id");
+        let expires: SystemTime = node.get("expires");
+
         // A delayed claim cannot win later, because any claim changes the expiry that it names.
-        let holder = self
-            .attempt
-            .filter(|attempt| node.get::<_, Option<Uuid>>("holder") == Some(*attempt));
-        let holder = *self
-            .attempt
-            .insert(holder.unwrap_or_else(|| presence::holder_id(&self.connection)));
+        let holder = match self.attempt {
+            Some(attempt) if node.get::<_, Option<Uuid>>("holder") == Some(attempt) => attempt,
+            _ => presence::holder_id(&self.connection),
+        };
+        self.attempt = Some(holder);
+
         let sql = "
             SELECT won.run, won.first_block, previous.orderly IS NOT FALSE AS orderly, previous.crashed IS TRUE AS crashed,
                 previous.crashed_queue,
@@ -347,10 +386,12 @@ impl Candidate {
             (&replication, Type::TEXT),
             (&self.options.adopts, Type::BOOL),
         ];
+
         let sent_ms = now_ms();
         let Some(won) = self.connection.query(sql, &params).await?.pop() else {
             return Ok(None);
         };
+
         let first_block: i64 = won.get("first_block");
         let wrote_since_poll = first_block > node.get::<_, i64>("block") + 1;
         let claim = Claim {
@@ -383,7 +424,8 @@ impl Candidate {
 mod tests {
     #[test]
     fn a_step_of_the_database_clock_does_not_age_the_last_write() {
-        let (mut last, hour) = (super::LastWrite::default(), 3_600_000);
+        let mut last = super::LastWrite::default();
+        let hour = 3_600_000;
         for (stamp, age_ms, now_ms, expected) in [
             (1, 300, 1000, 700),
             (1, hour, 1500, 700),
