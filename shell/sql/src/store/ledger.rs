@@ -63,6 +63,7 @@ impl Ledger {
     /// Completes the block and begins the next one.
     pub(super) fn take_block(&mut self) -> Block {
         let mut block = std::mem::take(&mut self.block);
+
         self.queues.write(&mut block);
         self.branches.write(&mut block);
         self.history.write(&mut block);
@@ -76,7 +77,9 @@ impl Ledger {
 
     pub(super) fn add_batch(&mut self, ops: Vec<Op>, pieces: Vec<Bytes>) {
         self.bodies.begin_batch(&ops, pieces);
-        ops.into_iter().for_each(|op| self.add_op(op));
+        for op in ops {
+            self.add_op(op);
+        }
         self.bodies.end_batch();
     }
 
@@ -125,20 +128,16 @@ impl Ledger {
                 attempts,
                 overlay,
             } => {
-                let (to_queue, to_sequence, level) = (to.queue.0, to.sequence, head.level());
-                let (head, overlay) = (Hex(head), StoredOverlay::new(*overlay));
-                self.block.change(
-                    from,
-                    Change::Relocate {
-                        to_queue,
-                        to_sequence,
-                        head,
-                        level,
-                        deliveries,
-                        attempts,
-                        overlay,
-                    },
-                );
+                let relocate = Change::Relocate {
+                    to_queue: to.queue.0,
+                    to_sequence: to.sequence,
+                    head: Hex(head),
+                    level: head.level(),
+                    deliveries,
+                    attempts,
+                    overlay: StoredOverlay::new(*overlay),
+                };
+                self.block.change(from, relocate);
             }
             Op::DispatchMark {
                 queue,
@@ -152,11 +151,10 @@ impl Ledger {
                 last,
                 at_ms,
             } => {
+                let marked_ms = at_ms.cast_signed();
                 self.block.change(
                     Span::new(queue, first, last),
-                    Change::ExactMark {
-                        marked_ms: at_ms.cast_signed(),
-                    },
+                    Change::ExactMark { marked_ms },
                 );
             }
             Op::QueueCreate {
@@ -166,8 +164,10 @@ impl Ledger {
                 reserved,
             } => {
                 self.queues.create(id, name, settings, reserved);
-                let next = (!id.is_transient()).then(|| id.serial() + 1);
-                self.block.more.next_queue = self.block.more.next_queue.max(next);
+                if !id.is_transient() {
+                    let next = Some(id.serial() + 1);
+                    self.block.more.next_queue = self.block.more.next_queue.max(next);
+                }
             }
             Op::QueueChange { id, settings } => self.queues.change(id, settings),
             Op::QueueDelete { id } => self.delete_queue(id),
@@ -213,6 +213,7 @@ impl Ledger {
         if self.queues.remove(id) {
             self.block.more.deleted_queues.push(id.0);
         }
+
         self.parts.on_queue_deleted(id, &mut self.block);
         self.history.on_queue_deleted(id);
         self.lanes.on_queue_deleted(id);
@@ -225,7 +226,9 @@ impl Ledger {
                 key: Hex(key),
                 value: Hex(value),
             }),
-            None => drop(self.definitions.remove(&(kind, key))),
+            None => {
+                self.definitions.remove(&(kind, key));
+            }
         }
     }
 }

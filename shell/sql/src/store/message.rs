@@ -29,32 +29,39 @@ struct Details {
     overlay: Option<StoredOverlay>,
 }
 
+/// What a restart can change about a message.
+struct Restarted {
+    deliveries: u32,
+    blame: Option<u32>,
+}
+
 impl Details {
-    /// Returns the delivery count and blame after a restart. `marked` says whether a dispatch mark covers the message.
-    fn after_restart(&self, marked: bool, crashed_ms: Option<u64>) -> (u32, Option<u32>) {
+    /// `marked` says whether a dispatch mark covers the message.
+    fn after_restart(&self, marked: bool, crashed_ms: Option<u64>) -> Restarted {
         // A suspect is only dispatched under an exact mark.
-        let delivered = if self.blame.is_some() {
+        let was_delivered = if self.blame.is_some() {
             self.marked_ms.is_some()
         } else {
             marked
         };
-        let blame = crashed_ms.and_then(|crashed_ms| match self.blame {
-            Some(blame) => Some(
-                Blame(blame)
-                    .after_crash(self.marked_ms.map(i64::cast_unsigned), crashed_ms)
-                    .0,
-            ),
-            None => marked.then_some(0),
-        });
         let interrupted = packhorse_store::after_interruption(self.deliveries, self.attempts);
-        (
-            if delivered {
-                interrupted
-            } else {
-                self.deliveries
-            },
-            blame,
-        )
+        let deliveries = if was_delivered {
+            interrupted
+        } else {
+            self.deliveries
+        };
+
+        let blame = match (crashed_ms, self.blame) {
+            (Some(crashed_ms), Some(blame)) => {
+                let marked_ms = self.marked_ms.map(i64::cast_unsigned);
+                Some(Blame(blame).after_crash(marked_ms, crashed_ms).0)
+            }
+            // A message that may have been out during the crash becomes a suspect.
+            (Some(_), None) if marked => Some(0),
+            _ => None,
+        };
+
+        Restarted { deliveries, blame }
     }
 }
 
@@ -76,9 +83,11 @@ impl Message {
         let key = Message::key_of(row);
         let head = Head::decode(row.get(2))
             .ok_or_else(|| damaged("ref", format_args!("invalid head of {key}")))?;
-        let mut details = row
-            .get::<_, Option<&str>>(4)
-            .map_or_else(|| Ok(Details::default()), |json| parse_row("ref", json))?;
+        let mut details: Details = match row.get::<_, Option<&str>>(4) {
+            Some(json) => parse_row("ref", json)?,
+            None => Details::default(),
+        };
+
         let entry = RecoveredEntry {
             key,
             head,
@@ -99,8 +108,8 @@ impl Message {
         range: RangeInclusive<Sequence>,
         count: u32,
     ) -> Result<Vec<Message>, Error> {
-        let [first, last] =
-            [range.start(), range.end()].map(|bound| i64::try_from(*bound).unwrap_or(i64::MAX));
+        let first = i64::try_from(*range.start()).unwrap_or(i64::MAX);
+        let last = i64::try_from(*range.end()).unwrap_or(i64::MAX);
         let params: [Param<'_>; _] = [
             (&(queue.0 as i64), Type::INT8),
             (&level.map(i16::from), Type::INT2),
@@ -108,12 +117,9 @@ impl Message {
             (&last, Type::INT8),
             (&i64::from(count), Type::INT8),
         ];
-        let rows = reader
-            .query(
-                "SELECT * FROM packhorse.scan_range($1, $4, $5, $6, $7, $8)",
-                &params,
-            )
-            .await?;
+
+        let sql = "SELECT * FROM packhorse.scan_range($1, $4, $5, $6, $7, $8)";
+        let rows = reader.query(sql, &params).await?;
         rows.iter().map(Message::parse).collect()
     }
 
@@ -125,6 +131,7 @@ impl Message {
         self.details.held
     }
 
+    /// Returns whether consumers cannot get the message, because a branch holds it or it is leaving its queue.
     fn is_withheld(&self) -> bool {
         self.details.held
             || self.details.moving
@@ -141,28 +148,37 @@ impl Message {
     }
 
     pub(super) fn origin(&self) -> Option<OriginRun> {
-        let (sequence, Hex(route)) = (self.entry.key.sequence, self.details.route.as_ref()?);
-        Some(Run::single(
-            sequence,
-            sequence.wrapping_add_signed(self.details.origin_offset?),
-            route.clone(),
-        ))
+        let Hex(route) = self.details.route.as_ref()?;
+        let offset = self.details.origin_offset?;
+
+        let sequence = self.entry.key.sequence;
+        let origin_sequence = sequence.wrapping_add_signed(offset);
+        Some(Run::single(sequence, origin_sequence, route.clone()))
     }
 
     /// Applies a restart. Returns the change to the row, if any.
     pub(super) fn restart(&mut self, marked: bool, crashed_ms: Option<u64>) -> Option<Change> {
         let row = &self.details;
-        let (deliveries, blame) = if self.is_withheld() {
-            (row.deliveries, None)
+        let Restarted { deliveries, blame } = if self.is_withheld() {
+            Restarted {
+                deliveries: row.deliveries,
+                blame: None,
+            }
         } else {
             row.after_restart(marked, crashed_ms)
         };
-        let has_changed = (deliveries, blame, None) != (row.deliveries, row.blame, row.marked_ms);
-        (
-            self.entry.deliveries,
-            self.entry.suspect,
-            self.details.blame,
-        ) = (deliveries, blame.map(Blame), blame);
-        has_changed.then_some(Change::Restart { deliveries, blame })
+        // The change also clears an exact mark.
+        let has_changed =
+            deliveries != row.deliveries || blame != row.blame || row.marked_ms.is_some();
+
+        self.entry.deliveries = deliveries;
+        self.entry.suspect = blame.map(Blame);
+        self.details.blame = blame;
+
+        if has_changed {
+            Some(Change::Restart { deliveries, blame })
+        } else {
+            None
+        }
     }
 }

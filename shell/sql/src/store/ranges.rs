@@ -16,27 +16,32 @@ impl Ranges {
     }
 
     pub(super) fn overlaps(&self, first: u64, last: u64) -> bool {
-        self.0
-            .get(self.0.partition_point(|range| range.1 < first))
-            .is_some_and(|range| range.0 <= last)
+        let index = self.0.partition_point(|&(_, high)| high < first);
+        self.0.get(index).is_some_and(|&(low, _)| low <= last)
     }
 
     pub(super) fn insert(&mut self, first: u64, last: u64) {
+        // The ranges at `start..end` overlap or touch the new one, and are merged with it.
         let start = self
             .0
-            .partition_point(|range| range.1.saturating_add(1) < first);
+            .partition_point(|&(_, high)| high.saturating_add(1) < first);
         let end = self
             .0
-            .partition_point(|range| range.0 <= last.saturating_add(1));
-        let merged = self.0[start..end].iter().fold((first, last), |all, range| {
-            (all.0.min(range.0), all.1.max(range.1))
-        });
-        self.0.splice(start..end, [merged]);
+            .partition_point(|&(low, _)| low <= last.saturating_add(1));
+
+        let mut merged_first = first;
+        let mut merged_last = last;
+        for &(low, high) in &self.0[start..end] {
+            merged_first = merged_first.min(low);
+            merged_last = merged_last.max(high);
+        }
+        self.0.splice(start..end, [(merged_first, merged_last)]);
     }
 
     pub(super) fn remove_below(&mut self, floor: u64) {
-        self.0
-            .drain(..self.0.partition_point(|range| range.1 < floor));
+        let below = self.0.partition_point(|&(_, high)| high < floor);
+        self.0.drain(..below);
+
         if let Some((first, _)) = self.0.first_mut() {
             *first = floor.max(*first);
         }

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 /// Entries per page. Each page is freed as soon as its shard has taken it.
 const PAGE_ENTRIES: usize = 4096;
 
-/// Describes stored content, given the column `body`.
+/// Describes stored content, given the column `body`. Only a large message has an id there that is not negative.
 pub(super) fn content(body: Option<i64>, length: u64) -> Content {
     match body.and_then(|id| u64::try_from(id).ok()) {
         Some(id) => Content::Large {
@@ -56,21 +56,22 @@ impl ShardRecovery {
     fn next_entry(&mut self) -> Option<Recovered> {
         self.pages.pop_front_if(|(_, page)| page.is_empty());
         let (queue, page) = self.pages.front_mut()?;
-        Some(Recovered::Entry(match page.pop_front()? {
+
+        let entry = match page.pop_front()? {
             Entry::Plain {
                 sequence,
                 head,
                 length,
-            } => Box::new(plain(
-                EntryKey {
+            } => {
+                let key = EntryKey {
                     queue: *queue,
                     sequence,
-                },
-                head,
-                length,
-            )),
+                };
+                Box::new(plain(key, head, length))
+            }
             Entry::Other(entry) => entry,
-        }))
+        };
+        Some(Recovered::Entry(entry))
     }
 }
 
@@ -105,7 +106,10 @@ impl Recovery {
 
     pub(super) fn push_entry(&mut self, entry: RecoveredEntry) {
         self.messages += 1;
-        let (key, head, length) = (entry.key, entry.head, entry.content.length());
+
+        let key = entry.key;
+        let head = entry.head;
+        let length = entry.content.length();
         let entry = if entry == plain(key, head, length) {
             Entry::Plain {
                 sequence: key.sequence,
@@ -115,6 +119,7 @@ impl Recovery {
         } else {
             Entry::Other(Box::new(entry))
         };
+
         let pages = &mut self.owner(key.queue).pages;
         match pages.back_mut() {
             Some((queue, page)) if *queue == key.queue && page.len() < PAGE_ENTRIES => {
@@ -124,35 +129,38 @@ impl Recovery {
         }
     }
 
-    /// Passes each item to the shards that need it.
     pub(super) fn extend(&mut self, items: impl IntoIterator<Item = Recovered>) {
         for item in items {
-            match item {
-                Recovered::Entry(entry) => self.push_entry(*entry),
-                Recovered::Queue { .. } | Recovered::NextQueueId(_) => {
-                    self.shards
-                        .iter_mut()
-                        .for_each(|shard| shard.queues.push_back(item.clone()));
+            self.push(item);
+        }
+    }
+
+    /// Passes an item to the shards that need it.
+    pub(super) fn push(&mut self, item: Recovered) {
+        match item {
+            Recovered::Entry(entry) => self.push_entry(*entry),
+            Recovered::Queue { .. } | Recovered::NextQueueId(_) => {
+                for shard in &mut self.shards {
+                    shard.queues.push_back(item.clone());
                 }
-                Recovered::Meta(_) => self
-                    .shards
-                    .iter_mut()
-                    .for_each(|shard| shard.rest.push_back(item.clone())),
-                Recovered::Branch(_) | Recovered::Completed { .. } | Recovered::Session(_) => {
-                    self.shards[0].rest.push_back(item);
+            }
+            Recovered::Meta(_) => {
+                for shard in &mut self.shards {
+                    shard.rest.push_back(item.clone());
                 }
-                Recovered::Page(ref page) => {
-                    self.messages += page.count();
-                    self.owner(page.queue).rest.push_back(item);
-                }
-                Recovered::BranchOp(ref op) => self.owner(op.queue).rest.push_back(item),
-                Recovered::Producer(ref producer) => {
-                    self.owner(producer.queue).rest.push_back(item)
-                }
-                Recovered::Lane(ref lane) => self.owner(lane.id.queue).rest.push_back(item),
-                Recovered::DuplicateId { queue, .. } | Recovered::Origins { queue, .. } => {
-                    self.owner(queue).rest.push_back(item);
-                }
+            }
+            Recovered::Branch(_) | Recovered::Completed { .. } | Recovered::Session(_) => {
+                self.shards[0].rest.push_back(item);
+            }
+            Recovered::Page(ref page) => {
+                self.messages += page.count();
+                self.owner(page.queue).rest.push_back(item);
+            }
+            Recovered::BranchOp(ref op) => self.owner(op.queue).rest.push_back(item),
+            Recovered::Producer(ref producer) => self.owner(producer.queue).rest.push_back(item),
+            Recovered::Lane(ref lane) => self.owner(lane.id.queue).rest.push_back(item),
+            Recovered::DuplicateId { queue, .. } | Recovered::Origins { queue, .. } => {
+                self.owner(queue).rest.push_back(item);
             }
         }
     }

@@ -8,6 +8,21 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::ops::RangeBounds;
 
+/// When a row was last used. Older rows sort first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Age {
+    /// In broker time.
+    pub(super) at_ms: u64,
+    /// Orders rows of the same time.
+    pub(super) ordinal: u64,
+}
+
+impl Age {
+    pub(super) fn at(at_ms: u64) -> Age {
+        Age { at_ms, ordinal: 0 }
+    }
+}
+
 /// A row whose fields are named after the table's columns.
 pub(super) trait Row: Serialize + DeserializeOwned {
     const TABLE: &'static str;
@@ -15,8 +30,8 @@ pub(super) trait Row: Serialize + DeserializeOwned {
 
     fn key(&self) -> Self::Key;
 
-    /// For rows that expire: the broker time of the last use, and a number that orders rows of the same time.
-    fn age(&self) -> Option<(u64, u64)> {
+    /// Returns `None` for rows that never expire.
+    fn age(&self) -> Option<Age> {
         None
     }
 }
@@ -30,24 +45,36 @@ pub(super) struct Versioned<R> {
     pub(super) row: R,
 }
 
+struct Slot<R> {
+    /// Meaningless while the row's key is in [`Table::unwritten`].
+    version: u64,
+    row: R,
+}
+
+/// Rows are never updated in the database: a change drops the old version and adds a new one.
 pub(super) struct Table<R: Row> {
     node: i32,
-    /// Each row with its version, which is meaningless while the key is in `unwritten`.
-    rows: SortedMap<R::Key, (u64, R)>,
-    by_age: SortedSet<((u64, u64), R::Key)>,
+    rows: SortedMap<R::Key, Slot<R>>,
+    by_age: SortedSet<(Age, R::Key)>,
+    /// The keys of the rows that the next block adds.
     unwritten: SortedSet<R::Key>,
+    /// The versions that the next block drops.
     dropped: Vec<u64>,
     last_version: u64,
 }
 
 impl<R: Row> Table<R> {
     pub(super) async fn read(reader: &mut Reader) -> Result<Table<R>, Error> {
-        let (mut rows, mut by_age) = (SortedMap::new(), SortedSet::new());
+        let mut rows = SortedMap::new();
+        let mut by_age = SortedSet::new();
         let keep = |version, row: R| {
-            by_age.extend(row.age().map(|age| (age, row.key())));
-            rows.insert(row.key(), (version, row));
+            if let Some(age) = row.age() {
+                by_age.insert((age, row.key()));
+            }
+            rows.insert(row.key(), Slot { version, row });
         };
         let last_version = reader.read_table(R::TABLE, keep).await?;
+
         Ok(Table {
             node: reader.node(),
             rows,
@@ -59,11 +86,11 @@ impl<R: Row> Table<R> {
     }
 
     pub(super) fn get(&self, key: &R::Key) -> Option<&R> {
-        self.rows.get(key).map(|(_, row)| row)
+        self.rows.get(key).map(|slot| &slot.row)
     }
 
     pub(super) fn range(&self, keys: impl RangeBounds<R::Key>) -> impl Iterator<Item = &R> {
-        self.rows.range(keys).map(|(_, (_, row))| row)
+        self.rows.range(keys).map(|(_, slot)| &slot.row)
     }
 
     pub(super) fn oldest_first(&self) -> impl Iterator<Item = &R> {
@@ -71,8 +98,10 @@ impl<R: Row> Table<R> {
     }
 
     pub(super) fn remove(&mut self, key: &R::Key) -> Option<R> {
-        let (version, row) = self.rows.remove(key)?;
-        if !self.unwritten.remove(key) {
+        let Slot { version, row } = self.rows.remove(key)?;
+
+        let was_written = !self.unwritten.remove(key);
+        if was_written {
             self.dropped.push(version);
         }
         if let Some(age) = row.age() {
@@ -86,11 +115,15 @@ impl<R: Row> Table<R> {
         keys.iter().filter_map(|key| self.remove(key)).collect()
     }
 
+    /// Adds a row, or replaces the one with the same key.
     pub(super) fn insert(&mut self, row: R) {
         self.remove(&row.key());
-        self.by_age.extend(row.age().map(|age| (age, row.key())));
+
+        if let Some(age) = row.age() {
+            self.by_age.insert((age, row.key()));
+        }
         self.unwritten.insert(row.key());
-        self.rows.insert(row.key(), (0, row));
+        self.rows.insert(row.key(), Slot { version: 0, row });
     }
 
     /// Changes a row if it exists.
@@ -111,9 +144,10 @@ impl<R: Row> Table<R> {
         self.remove_oldest_while(|_, count| count > max as usize);
     }
 
+    /// `condition` gets the time of the oldest row and the number of rows.
     fn remove_oldest_while(&mut self, condition: impl Fn(u64, usize) -> bool) {
-        while let Some(((at_ms, _), key)) = self.by_age.first()
-            && condition(*at_ms, self.rows.len())
+        while let Some((age, key)) = self.by_age.first()
+            && condition(age.at_ms, self.rows.len())
         {
             self.remove(&key.clone());
         }
@@ -131,30 +165,35 @@ impl<R: Row> Table<R> {
         if self.unwritten.is_empty() && self.dropped.is_empty() {
             return;
         }
+
         let keys = std::mem::take(&mut self.unwritten);
         for key in &keys {
             self.last_version += 1;
-            self.rows.get_mut(key).expect("an unwritten row exists").0 = self.last_version;
+            self.rows
+                .get_mut(key)
+                .expect("an unwritten row exists")
+                .version = self.last_version;
         }
-        let rows = keys.iter().map(|key| &self.rows[key]);
-        let added = Vec::from_iter(rows.map(|(version, row)| Versioned {
+
+        let slots = keys.iter().map(|key| &self.rows[key]);
+        let added = Vec::from_iter(slots.map(|slot| Versioned {
             node: self.node,
-            version: *version,
-            row,
+            version: slot.version,
+            row: &slot.row,
         }));
         let dropped = std::mem::take(&mut self.dropped);
         block.more.table_rows += added.len() + dropped.len();
-        let (mut added, mut dropped) = (added.chunks(STEP_ROWS), dropped.chunks(STEP_ROWS));
+
+        // Each entry must fit into one statement, in case the block is applied in steps.
+        let mut added = added.chunks(STEP_ROWS);
+        let mut dropped = dropped.chunks(STEP_ROWS);
         for _ in 0..added.len().max(dropped.len()) {
-            let (added, dropped) = (
-                added.next().unwrap_or_default(),
-                dropped.next().unwrap_or_default(),
-            );
-            block.more.tables.push(json(&Changes {
+            let changes = Changes {
                 name: R::TABLE,
-                dropped,
-                added,
-            }));
+                dropped: dropped.next().unwrap_or_default(),
+                added: added.next().unwrap_or_default(),
+            };
+            block.more.tables.push(json(&changes));
         }
     }
 }

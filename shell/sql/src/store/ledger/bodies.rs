@@ -9,11 +9,16 @@ use packhorse_store::{Body, Op, Stored, TxnOp};
 const SHARE_FROM_BYTES: u32 = 256;
 
 /// Identifies content by its place in memory, because several pieces of a batch may be the same buffer.
-type Address = (usize, u32);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Address {
+    start: usize,
+    length: u32,
+}
 
 pub(super) struct Bodies {
     /// Ids count down from -1. Those from 0 up belong to large messages.
     lowest_id: i64,
+    /// The buffers of the current batch.
     pieces: Vec<Bytes>,
     /// Content that the batch uses more than once, with its id once it is stored.
     shared: SortedMap<Address, Option<i64>>,
@@ -28,19 +33,24 @@ impl Bodies {
         }
     }
 
+    /// Takes the batch's buffers, and finds the content that it uses more than once.
     pub(super) fn begin_batch(&mut self, ops: &[Op], pieces: Vec<Bytes>) {
         self.pieces = pieces;
+
         let mut addresses = Vec::new();
-        for_each_content(ops, |content| match content {
-            Stored::Body(body) if body.length >= SHARE_FROM_BYTES => {
-                addresses.push(self.address(body))
+        for_each_content(ops, |content| {
+            if let Stored::Body(body) = content
+                && body.length >= SHARE_FROM_BYTES
+            {
+                addresses.push(self.address(body));
             }
-            _ => {}
         });
+
         addresses.sort_unstable();
         self.shared = addresses
             .chunk_by(|a, b| a == b)
-            .filter_map(|uses| Some((*uses.get(1)?, None)))
+            .filter(|uses| uses.len() > 1)
+            .map(|uses| (uses[0], None))
             .collect();
     }
 
@@ -49,10 +59,11 @@ impl Bodies {
     }
 
     fn address(&self, body: Body) -> Address {
-        (
-            self.pieces[body.piece as usize].as_ptr().addr() + body.offset as usize,
-            body.length,
-        )
+        let piece = &self.pieces[body.piece as usize];
+        Address {
+            start: piece.as_ptr().addr() + body.offset as usize,
+            length: body.length,
+        }
     }
 
     fn bytes(&self, body: Body) -> Bytes {
@@ -78,16 +89,20 @@ impl Bodies {
             Stored::Body(body) => body,
             Stored::Large { id, length } => return (id.0 as i64, length),
         };
-        let (address, bytes) = (self.address(body), self.bytes(body));
-        let id = *self
-            .shared
-            .get_mut(&address)
-            .unwrap_or(&mut None)
-            .get_or_insert_with(|| {
-                self.lowest_id -= 1;
-                block.add_body(self.lowest_id, Some(bytes));
-                self.lowest_id
-            });
+
+        let address = self.address(body);
+        let shared = self.shared.get_mut(&address);
+        if let Some(Some(id)) = shared {
+            return (*id, body.length.into());
+        }
+
+        self.lowest_id -= 1;
+        let id = self.lowest_id;
+        if let Some(shared_id) = shared {
+            *shared_id = Some(id);
+        }
+
+        block.add_body(id, Some(self.bytes(body)));
         (id, body.length.into())
     }
 }
@@ -115,16 +130,16 @@ fn for_each_content(ops: &[Op], mut visit: impl FnMut(Stored)) {
         match op {
             Op::Enqueue { content, .. } | Op::Reinsert { content, .. } => visit(*content),
             Op::TxOps(ahead) => added(&ahead.ops).for_each(&mut visit),
-            Op::Commit(commit) => commit
-                .parts
-                .iter()
-                .flat_map(|part| added(&part.1.ops))
-                .for_each(&mut visit),
-            Op::Prepare(prepare) => prepare
-                .parts
-                .iter()
-                .flat_map(|part| added(&part.1.ops))
-                .for_each(&mut visit),
+            Op::Commit(commit) => {
+                for (_, part) in &commit.parts {
+                    added(&part.ops).for_each(&mut visit);
+                }
+            }
+            Op::Prepare(prepare) => {
+                for (_, part, _) in &prepare.parts {
+                    added(&part.ops).for_each(&mut visit);
+                }
+            }
             _ => {}
         }
     }

@@ -40,8 +40,8 @@ enum StoredOutcome {
 struct StoredQueueId(u64);
 
 impl Decision {
-    fn new(
-        Heuristic {
+    fn new(heuristic: Heuristic) -> Decision {
+        let Heuristic {
             outcome,
             commit,
             numbers,
@@ -50,12 +50,12 @@ impl Decision {
             wall_ms,
             at_ms,
             ..
-        }: Heuristic,
-    ) -> Decision {
+        } = heuristic;
         let numbers = numbers
             .iter()
             .map(|(queue, numbers)| (queue.0, numbers.first, numbers.count))
             .collect();
+
         Decision {
             outcome,
             commit,
@@ -80,6 +80,7 @@ impl Decision {
         let numbers = numbers
             .into_iter()
             .map(|(queue, first, count)| (QueueId(queue), Numbers { first, count }));
+
         Box::new(Heuristic {
             xid,
             outcome,
@@ -96,6 +97,7 @@ impl Decision {
         let HeuristicOutcome::PartRolledBack(queue) = self.outcome else {
             return None;
         };
+
         Some(LostPart {
             queue,
             who: self.who.0,
@@ -114,7 +116,9 @@ pub(super) struct Branch {
     at_ms: u64,
     /// Operations on non-persistent messages.
     pub(super) volatile: u64,
+    /// The decisions that have rolled back single parts.
     lost: Vec<Decision>,
+    /// The decision about the whole branch.
     decision: Option<Decision>,
 }
 
@@ -153,51 +157,54 @@ impl Branch {
 
 impl Ledger {
     /// Returns whether the queue exists. If not, the operations are discarded.
-    fn accepts(&mut self, queue: QueueId, ops: &[TxnOp]) -> bool {
-        let exists = self.queues.contains(queue);
-        if !exists {
-            bodies::added(ops).for_each(|content| bodies::discard(content, &mut self.block));
+    fn accept_or_discard(&mut self, queue: QueueId, ops: &[TxnOp]) -> bool {
+        if self.queues.contains(queue) {
+            return true;
         }
-        exists
+
+        for content in bodies::added(ops) {
+            bodies::discard(content, &mut self.block);
+        }
+        false
     }
 
     pub(super) fn write_work(&mut self, txn: TxnId, queue: QueueId, ops: Vec<TxnOp>) {
-        if self.accepts(queue, &ops) {
-            for op in ops {
-                let work = Work::new(op, &mut self.bodies, &mut self.block);
-                self.parts.add(
-                    WorkRow {
-                        txn: Hex(txn),
-                        queue: queue.0,
-                        work,
-                    },
-                    &mut self.block,
-                );
-            }
+        if !self.accept_or_discard(queue, &ops) {
+            return;
+        }
+
+        for op in ops {
+            let row = WorkRow {
+                txn: Hex(txn),
+                queue: queue.0,
+                work: Work::new(op, &mut self.bodies, &mut self.block),
+            };
+            self.parts.add(row, &mut self.block);
         }
     }
 
     /// Operations that come with the commit bypass the table `work`.
-    pub(super) fn commit(
-        &mut self,
-        Commit {
+    pub(super) fn commit(&mut self, commit: Commit) {
+        let Commit {
             txn,
             parts,
             token,
             xid,
             at_ms,
-        }: Commit,
-    ) {
+        } = commit;
+
         for (queue, part) in parts {
-            if !self.accepts(queue, &part.ops) {
+            if !self.accept_or_discard(queue, &part.ops) {
                 continue;
             }
+
             let mut stored = self.parts.take(txn, queue, &mut self.block);
             assert_eq!(
                 stored.messages(),
                 part.ahead.ops,
                 "everything that {txn} wrote ahead is stored"
             );
+
             for op in part.ops {
                 if let TxnOp::Enqueue {
                     index,
@@ -205,17 +212,17 @@ impl Ledger {
                     content,
                 } = op
                 {
-                    let sequence =
-                        part.numbers.expect("a commit numbers its adds").first + u64::from(index);
+                    let numbers = part.numbers.expect("a commit numbers its adds");
+                    let sequence = numbers.first + u64::from(index);
                     self.enqueue(EntryKey { queue, sequence }, &head, content, false);
                 } else {
-                    stored
-                        .others
-                        .push(Work::new(op, &mut self.bodies, &mut self.block));
+                    let work = Work::new(op, &mut self.bodies, &mut self.block);
+                    stored.others.push(work);
                 }
             }
             self.commit_part(queue, stored, part.numbers, at_ms);
         }
+
         self.parts.drop_open(txn, ALL_QUEUES, &mut self.block);
         if let Some(xid) = xid {
             self.history.record_outcome(xid, true, at_ms);
@@ -225,22 +232,23 @@ impl Ledger {
         }
     }
 
-    pub(super) fn prepare(
-        &mut self,
-        Prepare {
+    /// Stores the branch and its work, and holds the messages that it removes.
+    pub(super) fn prepare(&mut self, prepare: Prepare) {
+        let Prepare {
             txn,
             xid,
             client,
             parts,
             wall_ms,
             at_ms,
-        }: Prepare,
-    ) {
+        } = prepare;
+
         let mut volatile = 0;
         for (queue, part, figures) in parts {
-            if !self.accepts(queue, &part.ops) {
+            if !self.accept_or_discard(queue, &part.ops) {
                 continue;
             }
+
             let ahead = self
                 .parts
                 .get_mut(txn, queue)
@@ -250,11 +258,14 @@ impl Ledger {
                 "everything that {txn} wrote ahead is stored"
             );
             self.write_work(txn, queue, part.ops);
+
+            // The operations that the figures count and that were not stored are those on non-persistent messages.
             volatile += figures.adds + figures.removes;
             let Some(stored) = self.parts.get_mut(txn, queue) else {
                 continue;
             };
             volatile -= stored.messages();
+
             stored.prepared = true;
             for work in &stored.others {
                 if let Work::Remove { sequence, .. } = *work {
@@ -263,12 +274,12 @@ impl Ledger {
                 }
             }
         }
+
         self.parts.drop_open(txn, ALL_QUEUES, &mut self.block);
-        let (xid, txn, client) = (Hex(xid), Hex(txn), Hex(client.to_string()));
         self.branches.insert(Branch {
-            xid,
-            txn,
-            client,
+            xid: Hex(xid),
+            txn: Hex(txn),
+            client: Hex(client.to_string()),
             wall_ms,
             at_ms,
             volatile,
@@ -277,19 +288,18 @@ impl Ledger {
         });
     }
 
-    pub(super) fn decide(
-        &mut self,
-        Decide {
+    pub(super) fn decide(&mut self, decide: Decide) {
+        let Decide {
             xid,
             commit,
             numbers,
             at_ms,
-        }: Decide,
-    ) {
+        } = decide;
         let branch = self
             .branches
             .remove(&xid)
             .expect("a decided branch was prepared");
+
         self.end_branch(branch.txn.0, commit, &numbers, at_ms);
         self.history.record_outcome(xid, commit, at_ms);
     }
@@ -299,6 +309,7 @@ impl Ledger {
             .branches
             .remove(&heuristic.xid)
             .expect("a decided branch was prepared");
+
         if let HeuristicOutcome::PartRolledBack(queue) = heuristic.outcome {
             self.roll_back_part(branch.txn.0, queue);
             branch.lost.push(Decision::new(heuristic));
@@ -311,6 +322,7 @@ impl Ledger {
             );
             branch.decision = Some(Decision::new(heuristic));
         }
+
         self.branches.insert(branch);
     }
 
@@ -318,15 +330,11 @@ impl Ledger {
         for (queue, _) in self.parts.figures(txn) {
             if commit {
                 let part = self.parts.take(txn, queue, &mut self.block);
-                self.commit_part(
-                    queue,
-                    part,
-                    numbers
-                        .iter()
-                        .find(|drawn| drawn.0 == queue)
-                        .map(|drawn| drawn.1),
-                    at_ms,
-                );
+                let part_numbers = numbers
+                    .iter()
+                    .find(|(id, _)| *id == queue)
+                    .map(|(_, numbers)| *numbers);
+                self.commit_part(queue, part, part_numbers, at_ms);
             } else {
                 self.roll_back_part(txn, queue);
             }
@@ -336,14 +344,12 @@ impl Ledger {
     fn commit_part(&mut self, queue: QueueId, part: Part, numbers: Option<Numbers>, at_ms: u64) {
         if part.figures.adds > 0 {
             let span = numbers
-                .and_then(|Numbers { first, count }| Span::counted(queue, first, count.into()));
-            self.block.change(
-                span.expect("a commit numbers its adds"),
-                Change::Commit {
-                    versions: part.versions,
-                },
-            );
+                .and_then(|Numbers { first, count }| Span::counted(queue, first, count.into()))
+                .expect("a commit numbers its adds");
+            let versions = part.versions;
+            self.block.change(span, Change::Commit { versions });
         }
+
         for work in part.others {
             match work {
                 Work::Remove {
@@ -369,8 +375,10 @@ impl Ledger {
         }
     }
 
+    /// Discards a part, and returns the messages that it holds to their queue.
     fn roll_back_part(&mut self, txn: TxnId, queue: QueueId) {
-        for work in self.parts.take(txn, queue, &mut self.block).others {
+        let part = self.parts.take(txn, queue, &mut self.block);
+        for work in part.others {
             if let Work::Remove {
                 sequence,
                 deliveries,

@@ -5,13 +5,14 @@ use crate::error::Error;
 use crate::store::block::Block;
 use crate::store::ranges::Ranges;
 use crate::store::reader::Reader;
-use crate::store::table::{Row, Table};
+use crate::store::table::{Age, Row, Table};
 use packhorse_model::{ClientSession, DuplicateId, ProducerId, QueueId, Token, Xid};
 use packhorse_store::{Recovered, RecoveredProducer, RecoveredSession, Remember};
 use serde::{Deserialize, Serialize};
 
 type Id = [u8; 16];
 
+/// The numbers that a queue has stored of one producer.
 #[derive(Serialize, Deserialize)]
 struct Producer {
     queue: u64,
@@ -29,11 +30,12 @@ impl Row for Producer {
         (self.queue, self.id.0)
     }
 
-    fn age(&self) -> Option<(u64, u64)> {
-        Some((self.used_ms, 0))
+    fn age(&self) -> Option<Age> {
+        Some(Age::at(self.used_ms))
     }
 }
 
+/// A duplicate id that a queue has seen.
 #[derive(Serialize, Deserialize)]
 struct Duplicate {
     queue: u64,
@@ -49,11 +51,12 @@ impl Row for Duplicate {
         (self.queue, self.id.0)
     }
 
-    fn age(&self) -> Option<(u64, u64)> {
-        Some((self.at_ms, 0))
+    fn age(&self) -> Option<Age> {
+        Some(Age::at(self.at_ms))
     }
 }
 
+/// The numbers of the transactions that a client session has committed.
 #[derive(Serialize, Deserialize)]
 struct Session {
     id: Hex<Id>,
@@ -70,11 +73,12 @@ impl Row for Session {
         self.id.0
     }
 
-    fn age(&self) -> Option<(u64, u64)> {
-        Some((self.used_ms, 0))
+    fn age(&self) -> Option<Age> {
+        Some(Age::at(self.used_ms))
     }
 }
 
+/// The outcome of a branch that has ended.
 #[derive(Serialize, Deserialize)]
 struct Completed {
     xid: Hex<Xid>,
@@ -91,8 +95,11 @@ impl Row for Completed {
         self.xid.0.clone()
     }
 
-    fn age(&self) -> Option<(u64, u64)> {
-        Some((self.at_ms, self.ordinal))
+    fn age(&self) -> Option<Age> {
+        Some(Age {
+            at_ms: self.at_ms,
+            ordinal: self.ordinal,
+        })
     }
 }
 
@@ -125,6 +132,7 @@ impl History {
             completed,
             last_ordinal,
         };
+
         history.producers.expire(now_ms, bounds.producers_ms);
         history.duplicates.expire(now_ms, bounds.ids_ms);
         history.expire_outcomes(now_ms);
@@ -148,26 +156,29 @@ impl History {
         at_ms: u64,
     ) {
         self.producers.expire(at_ms, self.bounds.producers_ms);
-        let new = || Producer {
-            queue: queue.0,
-            id: Hex(id),
-            floor,
-            numbers: Ranges::default(),
-            used_ms: at_ms,
+
+        let mut producer = match self.producers.remove(&(queue.0, id)) {
+            Some(producer) => producer,
+            // One number of a forgotten producer says nothing about its other numbers.
+            None if stored.is_some() => return,
+            None => Producer {
+                queue: queue.0,
+                id: Hex(id),
+                floor,
+                numbers: Ranges::default(),
+                used_ms: at_ms,
+            },
         };
-        // One number of a forgotten producer says nothing about its other numbers.
-        let known = self
-            .producers
-            .remove(&(queue.0, id))
-            .or_else(|| stored.is_none().then(new));
-        let Some(mut producer) = known else { return };
+
         if let Some(number) = stored {
             producer.numbers.insert(number, number);
         }
         let floor = floor.max(producer.floor);
         producer.numbers.remove_below(floor);
-        producer.floor = floor.max(producer.numbers.limit_gaps(self.bounds.gaps_max));
+        let forgotten_below = producer.numbers.limit_gaps(self.bounds.gaps_max);
+        producer.floor = floor.max(forgotten_below);
         producer.used_ms = producer.used_ms.max(at_ms);
+
         self.producers.insert(producer);
         self.producers.truncate(self.bounds.producers_max);
     }
@@ -182,16 +193,11 @@ impl History {
         self.duplicates.truncate(self.bounds.ids_max);
     }
 
-    pub(super) fn record_commit(
-        &mut self,
-        Token {
-            session: ClientSession(id),
-            counter,
-            ..
-        }: Token,
-        at_ms: u64,
-    ) {
+    pub(super) fn record_commit(&mut self, token: Token, at_ms: u64) {
         self.expire_outcomes(at_ms);
+
+        let ClientSession(id) = token.session;
+        let counter = token.counter;
         let new = Session {
             id: Hex(id),
             floor: counter,
@@ -199,11 +205,12 @@ impl History {
             used_ms: at_ms,
         };
         let mut session = self.sessions.remove(&id).unwrap_or(new);
+
         session.numbers.insert(counter, counter);
-        session.floor = session
-            .floor
-            .max(session.numbers.limit_gaps(self.bounds.gaps_max));
+        let forgotten_below = session.numbers.limit_gaps(self.bounds.gaps_max);
+        session.floor = session.floor.max(forgotten_below);
         session.used_ms = session.used_ms.max(at_ms);
+
         self.sessions.insert(session);
         self.sessions.truncate(self.bounds.sessions_max);
     }
@@ -237,62 +244,43 @@ impl History {
 
     /// Producers, then duplicate ids.
     pub(super) fn recover_identities(&self) -> impl Iterator<Item = Recovered> {
-        let producers = self.producers.range(..).map(
-            |&Producer {
-                 queue,
-                 id,
-                 floor,
-                 ref numbers,
-                 used_ms,
-             }| {
-                let (queue, producer, runs) = (
-                    QueueId(queue),
-                    ProducerId(id.0),
-                    numbers.as_slice().to_vec(),
-                );
-                Recovered::Producer(Box::new(RecoveredProducer {
-                    queue,
-                    producer,
-                    floor,
-                    runs,
-                    used_ms,
-                }))
-            },
-        );
-        producers.chain(
-            self.duplicates
-                .range(..)
-                .map(|&Duplicate { queue, id, at_ms }| Recovered::DuplicateId {
-                    queue: QueueId(queue),
-                    id: DuplicateId(id.0),
-                    at_ms,
-                }),
-        )
+        let producers = self.producers.range(..).map(|row| {
+            Recovered::Producer(Box::new(RecoveredProducer {
+                queue: QueueId(row.queue),
+                producer: ProducerId(row.id.0),
+                floor: row.floor,
+                runs: row.numbers.as_slice().to_vec(),
+                used_ms: row.used_ms,
+            }))
+        });
+        let duplicates = self.duplicates.range(..).map(|row| Recovered::DuplicateId {
+            queue: QueueId(row.queue),
+            id: DuplicateId(row.id.0),
+            at_ms: row.at_ms,
+        });
+
+        producers.chain(duplicates)
     }
 
     /// Completed branches, then client sessions.
     pub(super) fn recover_outcomes(&self) -> impl Iterator<Item = Recovered> {
-        let completed = self.completed.oldest_first();
-        let completed = completed.map(|row| Recovered::Completed {
-            xid: row.key(),
-            committed: row.committed,
-            at_ms: row.at_ms,
+        let completed = self
+            .completed
+            .oldest_first()
+            .map(|row| Recovered::Completed {
+                xid: row.key(),
+                committed: row.committed,
+                at_ms: row.at_ms,
+            });
+        let sessions = self.sessions.range(..).map(|row| {
+            Recovered::Session(Box::new(RecoveredSession {
+                session: ClientSession(row.id.0),
+                floor: row.floor,
+                runs: row.numbers.as_slice().to_vec(),
+                used_ms: row.used_ms,
+            }))
         });
-        completed.chain(self.sessions.range(..).map(
-            |&Session {
-                 id,
-                 floor,
-                 ref numbers,
-                 used_ms,
-             }| {
-                let (session, runs) = (ClientSession(id.0), numbers.as_slice().to_vec());
-                Recovered::Session(Box::new(RecoveredSession {
-                    session,
-                    floor,
-                    runs,
-                    used_ms,
-                }))
-            },
-        ))
+
+        completed.chain(sessions)
     }
 }

@@ -8,11 +8,15 @@ use crate::store::table::{Row, Table};
 use bytes::Bytes;
 use packhorse_model::{BrokerId, LaneId, LaneRole, QueueId};
 use packhorse_store::{
-    Handover, HandoverRun, LaneOp, Recovered, RecoveredEpoch, RecoveredLane, Run, Runs,
+    Handover, HandoverRun, LaneOp, OriginRun, Recovered, RecoveredEpoch, RecoveredLane, Run, Runs,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Range;
+
+/// The values of the column `state` for a message that is moving to another broker, and for one that no longer is.
+const STATE_MOVING: char = 'S';
+const STATE_AT_REST: char = 'C';
 
 /// First number, count, first sequence number, and whether the messages are moving rather than in doubt.
 type StoredRun = (u64, u64, u64, bool);
@@ -25,15 +29,16 @@ impl From<Vec<StoredRun>> for Handovers {
     fn from(stored: Vec<StoredRun>) -> Handovers {
         let mut runs = Runs::default();
         for (first, count, value, moving) in stored {
+            let tag = if moving {
+                Handover::Moving
+            } else {
+                Handover::InDoubt
+            };
             runs.insert(Run {
                 first,
                 count,
                 value,
-                tag: if moving {
-                    Handover::Moving
-                } else {
-                    Handover::InDoubt
-                },
+                tag,
             });
         }
         Handovers(runs)
@@ -57,17 +62,18 @@ struct Epoch {
 impl Epoch {
     fn hand_over(&mut self, run: HandoverRun, states: &mut Runs<char>) {
         self.release(run.keys(), states);
-        set_state(states, &run, 'S');
+        set_state(states, &run, STATE_MOVING);
         self.handovers.0.insert(run);
     }
 
     fn release(&mut self, numbers: Range<u64>, states: &mut Runs<char>) {
         while let Some(run) = self.handovers.0.take_first(numbers.clone()) {
-            set_state(states, &run, 'C');
+            set_state(states, &run, STATE_AT_REST);
         }
     }
 }
 
+/// Records a new state for the messages of a run. Those of a run that is in doubt keep theirs.
 fn set_state(states: &mut Runs<char>, run: &HandoverRun, state: char) {
     if run.tag == Handover::Moving {
         states.insert(Run {
@@ -111,17 +117,31 @@ impl Row for Lane {
 
 impl Lane {
     /// Returns an open epoch after raising its floor.
-    fn raise(&mut self, epoch: u64, floor: u64) -> &mut Epoch {
+    fn raise_floor(&mut self, epoch: u64, floor: u64) -> &mut Epoch {
         let open = self.epochs.get_mut(&epoch).expect("the epoch is open");
         open.floor = open.floor.max(floor);
         open
     }
 
+    /// Removes the epochs through `up_to`, and releases their handovers.
     fn close(&mut self, up_to: u64, states: &mut Runs<char>) {
-        self.epochs
-            .extract_if(..=up_to, |_, _| true)
-            .for_each(|(_, mut epoch)| epoch.release(0..u64::MAX, states));
+        for (_, mut epoch) in self.epochs.extract_if(..=up_to, |_, _| true) {
+            epoch.release(0..u64::MAX, states);
+        }
     }
+}
+
+/// Stores where the messages of a run came from, as their route and the offset to their numbers there.
+fn record_origin(queue: QueueId, run: OriginRun, block: &mut Block) {
+    let Some(span) = Span::counted(queue, run.first, run.count) else {
+        return;
+    };
+
+    let origin = Change::Origin {
+        route: Hex(run.tag),
+        origin_offset: run.value.wrapping_sub(run.first).cast_signed(),
+    };
+    block.change(span, origin);
 }
 
 pub(super) struct Lanes {
@@ -140,12 +160,11 @@ impl Lanes {
 
     pub(super) fn write(&mut self, block: &mut Block) {
         self.lanes.write(block);
+
         for (queue, states) in std::mem::take(&mut self.states) {
             for run in states.iter_from(0) {
-                block.change(
-                    Span::new(queue, run.first, run.keys().end - 1),
-                    Change::State { state: run.tag },
-                );
+                let span = Span::new(queue, run.first, run.keys().end - 1);
+                block.change(span, Change::State { state: run.tag });
             }
         }
     }
@@ -153,68 +172,32 @@ impl Lanes {
     pub(super) fn apply(&mut self, id: LaneId, op: LaneOp, block: &mut Block) {
         let states = self.states.entry(id.queue).or_default();
         match op {
-            LaneOp::Open { epoch, label } => {
-                let mut epochs = self
-                    .lanes
-                    .remove(&id)
-                    .map(|lane| lane.epochs)
-                    .unwrap_or_default();
-                epochs.entry(epoch).or_default();
-                let LaneId {
-                    queue: QueueId(queue),
-                    role,
-                    peer,
-                    peer_queue: QueueId(peer_queue),
-                } = id;
-                let (outgoing, peer, label) = (role == LaneRole::Source, Hex(peer.0), Hex(label));
-                self.lanes.insert(Lane {
-                    queue,
-                    outgoing,
-                    peer,
-                    peer_queue,
-                    epoch,
-                    label,
-                    epochs,
-                });
-            }
+            LaneOp::Open { epoch, label } => self.open(id, epoch, label),
             LaneOp::Leave {
                 epoch,
                 floor,
                 handovers,
             } => self.lanes.update(&id, |lane| {
-                let open = lane.raise(epoch, floor);
-                handovers
-                    .into_iter()
-                    .for_each(|run| open.hand_over(run, states));
+                let open = lane.raise_floor(epoch, floor);
+                for run in handovers {
+                    open.hand_over(run, states);
+                }
             }),
             LaneOp::Release { epoch, numbers } => {
-                self.lanes
-                    .update(&id, |lane| lane.raise(epoch, 0).release(numbers, states));
+                self.lanes.update(&id, |lane| {
+                    lane.raise_floor(epoch, 0).release(numbers, states)
+                });
             }
             LaneOp::Arrive {
                 epoch,
                 floor,
                 origins,
             } => {
-                self.lanes.update(&id, |lane| _ = lane.raise(epoch, floor));
-                for Run {
-                    first,
-                    count,
-                    value,
-                    tag,
-                } in origins
-                {
-                    let Some(span) = Span::counted(id.queue, first, count) else {
-                        continue;
-                    };
-                    let origin_offset = value.wrapping_sub(first).cast_signed();
-                    block.change(
-                        span,
-                        Change::Origin {
-                            route: Hex(tag),
-                            origin_offset,
-                        },
-                    );
+                self.lanes.update(&id, |lane| {
+                    lane.raise_floor(epoch, floor);
+                });
+                for run in origins {
+                    record_origin(id.queue, run, block);
                 }
             }
             LaneOp::Close { up_to } => self.lanes.update(&id, |lane| lane.close(up_to, states)),
@@ -226,15 +209,32 @@ impl Lanes {
         }
     }
 
+    /// Makes `epoch` the lane's current one, creating the lane if necessary. Its other epochs stay open.
+    fn open(&mut self, id: LaneId, epoch: u64, label: Bytes) {
+        let mut epochs = match self.lanes.remove(&id) {
+            Some(lane) => lane.epochs,
+            None => BTreeMap::new(),
+        };
+        epochs.entry(epoch).or_default();
+
+        self.lanes.insert(Lane {
+            queue: id.queue.0,
+            outgoing: id.role == LaneRole::Source,
+            peer: Hex(id.peer.0),
+            peer_queue: id.peer_queue.0,
+            epoch,
+            label: Hex(label),
+            epochs,
+        });
+    }
+
     /// Ends the queue's handovers. Its lanes keep their epochs and floors.
     pub(super) fn on_queue_deleted(&mut self, queue: QueueId) {
-        for mut lane in self
-            .lanes
-            .remove_range(LaneId::first_of(queue)..LaneId::first_of(QueueId(queue.0 + 1)))
-        {
-            lane.epochs
-                .values_mut()
-                .for_each(|epoch| epoch.handovers = Handovers::default());
+        let ids = LaneId::first_of(queue)..LaneId::first_of(QueueId(queue.0 + 1));
+        for mut lane in self.lanes.remove_range(ids) {
+            for epoch in lane.epochs.values_mut() {
+                epoch.handovers = Handovers::default();
+            }
             self.lanes.insert(lane);
         }
     }
@@ -246,11 +246,11 @@ impl Lanes {
                 floor: open.floor,
                 handovers: open.handovers.0.iter_from(0).cloned().collect(),
             });
-            let label = lane.label.0.clone();
+
             Recovered::Lane(Box::new(RecoveredLane {
                 id: lane.key(),
                 epoch: lane.epoch,
-                label,
+                label: lane.label.0.clone(),
                 open: open.collect(),
             }))
         })

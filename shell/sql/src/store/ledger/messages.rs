@@ -27,8 +27,17 @@ pub(super) struct Scan {
 
 impl Scan {
     fn add_origins(&mut self, queue: QueueId, runs: impl IntoIterator<Item = OriginRun>) {
-        runs.into_iter()
-            .for_each(|run| run.append_to(self.origins.entry(queue).or_default()));
+        for run in runs {
+            run.append_to(self.origins.entry(queue).or_default());
+        }
+    }
+}
+
+/// Returns the lowest key of the queue with this id.
+fn start_of_queue(queue: u64) -> EntryKey {
+    EntryKey {
+        queue: QueueId(queue),
+        sequence: 0,
     }
 }
 
@@ -45,38 +54,30 @@ impl Ledger {
             Some(pages) => pages.recover(reader, is_usable).await?,
             None => Vec::new(),
         };
-        let (mut scan, mut from) = (
-            Scan::default(),
-            EntryKey {
-                queue: QueueId(0),
-                sequence: 0,
-            },
-        );
+
+        // Only the rows between the summaries are read.
+        let mut scan = Scan::default();
+        let mut from = start_of_queue(0);
         for summary in summaries {
+            let (queue, sequence) = summary.key;
             let first = EntryKey {
-                queue: QueueId(summary.key.0),
-                sequence: summary.key.1,
+                queue: QueueId(queue),
+                sequence,
             };
             self.scan_rows(reader, from..first, start, &mut scan, out)
                 .await?;
+
             scan.add_origins(first.queue, summary.origins());
-            out.extend([Recovered::Page(Box::new(summary.into_page()))]);
+            out.push(Recovered::Page(Box::new(summary.into_page())));
             from = EntryKey {
                 sequence: first.sequence + self.page_span(),
                 ..first
             };
         }
-        self.scan_rows(
-            reader,
-            from..EntryKey {
-                queue: QueueId(u64::MAX),
-                sequence: 0,
-            },
-            start,
-            &mut scan,
-            out,
-        )
-        .await?;
+
+        let end = start_of_queue(u64::MAX);
+        self.scan_rows(reader, from..end, start, &mut scan, out)
+            .await?;
         Ok(scan)
     }
 
@@ -84,18 +85,21 @@ impl Ledger {
         self.pages.as_ref().map_or(1, |pages| pages.span())
     }
 
+    /// Reads the messages in `range` row by row, and applies the restart to each.
     async fn scan_rows(
         &mut self,
         reader: &mut Reader,
-        Range {
-            start: mut next,
-            end,
-        }: Range<EntryKey>,
+        range: Range<EntryKey>,
         start: &Start,
         scan: &mut Scan,
         out: &mut Recovery,
     ) -> Result<(), Error> {
+        let Range {
+            start: mut next,
+            end,
+        } = range;
         let mut count = FIRST_ROWS;
+
         while next < end {
             let params: [Param<'_>; _] = [
                 (&(next.queue.0 as i64), Type::INT8),
@@ -105,6 +109,7 @@ impl Ledger {
             let rows = reader
                 .query("SELECT * FROM packhorse.scan($1, $4, $5, $6)", &params)
                 .await?;
+
             for row in &rows {
                 let key = Message::key_of(row);
                 if key < end && self.queues.contains(key.queue) {
@@ -115,17 +120,16 @@ impl Ledger {
                     self.restart_message(Message::parse(row)?, start, scan, out);
                 } else {
                     // The rest of a deleted queue is left to the sweeper.
-                    next = EntryKey {
-                        queue: QueueId(key.queue.0 + 1),
-                        sequence: 0,
-                    };
+                    next = start_of_queue(key.queue.0 + 1);
                 }
             }
+
             if rows.len() < count as usize {
                 break;
             }
             count = (count * 2).min(PAGE_ROWS);
         }
+
         self.finish_page(&mut scan.page, out);
         Ok(())
     }
@@ -139,28 +143,32 @@ impl Ledger {
     ) {
         let key = message.entry.key;
         if message.is_volatile() {
-            return self.block.delete(key);
+            self.block.delete(key);
+            return;
         }
-        if let Some(change) = message.restart(
-            self.queues
-                .is_marked(key.queue, key.sequence..=key.sequence),
-            start.crashed_ms,
-        ) {
+
+        let is_marked = self
+            .queues
+            .is_marked(key.queue, key.sequence..=key.sequence);
+        if let Some(change) = message.restart(is_marked, start.crashed_ms) {
             self.block.change(key, change);
         }
-        scan.held.extend(message.is_held().then_some(key));
+
+        if message.is_held() {
+            scan.held.insert(key);
+        }
         scan.add_origins(key.queue, message.origin());
+
         let page = |key: EntryKey| (key.queue, key.sequence / self.page_span());
-        if scan
-            .page
-            .first()
-            .is_some_and(|first| page(first.entry.key) != page(key))
+        if let Some(first) = scan.page.first()
+            && page(first.entry.key) != page(key)
         {
             self.finish_page(&mut scan.page, out);
         }
         scan.page.push(message);
     }
 
+    /// Hands over the messages of one page: as a summary if it is full enough, and all others one by one.
     fn finish_page(&mut self, messages: &mut Vec<Message>, out: &mut Recovery) {
         if let Some(pages) = &mut self.pages
             && let Some(key) = messages.first().map(|first| first.entry.key)
@@ -169,10 +177,11 @@ impl Ledger {
         {
             pages.note_scanned(key, page.count());
             messages.retain(|message| !message.is_pageable());
-            out.extend([Recovered::Page(Box::new(page))]);
+            out.push(Recovered::Page(Box::new(page)));
         }
-        messages
-            .drain(..)
-            .for_each(|message| out.push_entry(message.entry));
+
+        for message in messages.drain(..) {
+            out.push_entry(message.entry);
+        }
     }
 }

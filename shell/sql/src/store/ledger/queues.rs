@@ -34,19 +34,19 @@ struct Settings {
 }
 
 impl Settings {
-    fn new(
-        QueueSettings {
+    fn new(settings: QueueSettings) -> Settings {
+        let QueueSettings {
             default_durable,
             delivery_limit,
             dead_letter,
             limits,
-        }: QueueSettings,
-    ) -> Settings {
+        } = settings;
         let QueueLimits {
             max_messages,
             max_bytes,
             on_full,
         } = limits;
+
         Settings {
             default_durable,
             delivery_limit,
@@ -71,6 +71,7 @@ impl Settings {
             max_bytes,
             on_full,
         };
+
         QueueSettings {
             default_durable,
             delivery_limit,
@@ -97,6 +98,7 @@ impl Row for Queue {
     }
 }
 
+/// The sequence numbers of a queue that may have been delivered.
 #[derive(Serialize, Deserialize)]
 struct Marks {
     queue: u64,
@@ -169,6 +171,7 @@ impl Queues {
         if count == 0 || !self.contains(id) {
             return;
         }
+
         let mut ranges = self
             .marks
             .remove(&id)
@@ -176,8 +179,11 @@ impl Queues {
             .unwrap_or_default();
         ranges.insert(first, first.saturating_add(u64::from(count) - 1));
         if ranges.as_slice().len() > MAX_MARKS {
-            ranges.insert(ranges.as_slice()[0].1, ranges.as_slice()[1].0);
+            let (_, end_of_lowest) = ranges.as_slice()[0];
+            let (start_of_next, _) = ranges.as_slice()[1];
+            ranges.insert(end_of_lowest, start_of_next);
         }
+
         self.marks.insert(Marks {
             queue: id.0,
             ranges,
@@ -197,20 +203,26 @@ impl Queues {
     /// Begins a run: clears the marks and reserves new sequence numbers for every queue.
     pub(super) fn restart(&mut self) -> Vec<Recovered> {
         self.marks.remove_range(..);
-        let queues = self.queues.remove_range(..).into_iter().map(|queue| {
-            let (next, reserved) = (queue.reserved, queue.reserved + RESERVE);
+        let queues = self.queues.remove_range(..);
+
+        let mut recovered = Vec::with_capacity(queues.len());
+        for queue in queues {
+            // The previous run may have used any number that it had reserved.
+            let next = queue.reserved;
+            let reserved = next + RESERVE;
             self.queues.insert(Queue {
                 reserved,
                 ..queue.clone()
             });
-            Recovered::Queue {
+
+            recovered.push(Recovered::Queue {
                 id: queue.key(),
                 name: queue.name.0,
                 settings: queue.settings.recover(),
                 next,
                 reserved,
-            }
-        });
-        queues.collect()
+            });
+        }
+        recovered
     }
 }

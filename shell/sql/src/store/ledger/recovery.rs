@@ -32,11 +32,8 @@ impl Ledger {
         start: &Start,
         out: &mut Recovery,
     ) -> Result<Ledger, Error> {
-        let lowest_body = reader
-            .query("SELECT least(min(id), 0) FROM packhorse.body", &[])
-            .await?
-            .remove(0)
-            .get(0);
+        let sql = "SELECT least(min(id), 0) FROM packhorse.body";
+        let lowest_body = reader.query(sql, &[]).await?.remove(0).get(0);
         let mut ledger = Ledger {
             block: Block::default(),
             pages: start.page_entries.map(Pages::new),
@@ -48,20 +45,22 @@ impl Ledger {
             lanes: Lanes::read(reader).await?,
             definitions: Table::read(reader).await?,
         };
+
         // This removes large bodies whose upload was interrupted.
         ledger.block.more.released = large_bodies(reader).await?;
+
         let Scan { held, origins, .. } = ledger.recover_messages(reader, start, out).await?;
         out.extend(ledger.queues.restart());
-        out.extend([Recovered::NextQueueId(start.next_queue)]);
+        out.push(Recovered::NextQueueId(start.next_queue));
+
         ledger.recover_work(reader, &held, out).await?;
         out.extend(ledger.history.recover_identities());
-        out.extend(
-            ledger
-                .branches
-                .range(..)
-                .map(|branch| branch.recover(ledger.parts.figures(branch.txn.0))),
-        );
+        for branch in ledger.branches.range(..) {
+            let parts = ledger.parts.figures(branch.txn.0);
+            out.push(branch.recover(parts));
+        }
         out.extend(ledger.history.recover_outcomes());
+
         for (queue, runs) in origins {
             out.extend(
                 runs.into_iter()
@@ -76,6 +75,7 @@ impl Ledger {
                 value: Some(row.value.0.clone()),
             }))
         }));
+
         Ok(ledger)
     }
 
@@ -91,27 +91,35 @@ impl Ledger {
             .range(..)
             .map(|branch| (branch.txn.0, branch.key()))
             .collect();
+
         let recover = |version, row: WorkRow| {
-            let (txn, queue) = (row.txn.0, QueueId(row.queue));
-            match (xids.get(&txn), &row.work) {
-                (None, _) => self.block.more.dropped_work.insert(version, version),
-                (Some(xid), &Work::Remove { sequence, .. })
-                    if !held.contains(&EntryKey { queue, sequence }) =>
-                {
-                    self.block.more.dropped_work.insert(version, version);
-                    self.branches.update(xid, |branch| branch.volatile += 1);
-                }
-                (Some(_), work) => {
-                    out.extend([Recovered::BranchOp(Box::new(RecoveredOp {
-                        txn,
-                        queue,
-                        op: work.clone().recover(),
-                    }))]);
-                    self.parts.track(version, row).prepared = true;
-                }
+            let txn = row.txn.0;
+            let queue = QueueId(row.queue);
+            let Some(xid) = xids.get(&txn) else {
+                // The transaction was still open, and has ended with the previous run.
+                self.block.more.dropped_work.insert(version, version);
+                return;
+            };
+
+            if let Work::Remove { sequence, .. } = row.work
+                && !held.contains(&EntryKey { queue, sequence })
+            {
+                self.block.more.dropped_work.insert(version, version);
+                self.branches.update(xid, |branch| branch.volatile += 1);
+                return;
             }
+
+            let op = row.work.clone().recover();
+            out.push(Recovered::BranchOp(Box::new(RecoveredOp {
+                txn,
+                queue,
+                op,
+            })));
+            self.parts.track(version, row).prepared = true;
         };
-        reader.read_table("work", recover).await.map(drop)
+
+        reader.read_table("work", recover).await?;
+        Ok(())
     }
 }
 
@@ -124,6 +132,7 @@ async fn large_bodies(reader: &mut Reader) -> Result<Vec<i64>, Error> {
         let rows = reader
             .query(sql, &[(&after, Type::INT8), (&PAGE_ROWS, Type::INT8)])
             .await?;
+
         ids.extend(rows.iter().map(|row| row.get::<_, i64>(0)));
         if rows.len() < PAGE_ROWS as usize {
             return Ok(ids);

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 pub(super) const ALL_QUEUES: RangeInclusive<QueueId> = QueueId(0)..=QueueId(u64::MAX);
 
+/// The stored form of a [`TxnOp`].
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(tag = "mark", rename_all = "snake_case")]
 pub(super) enum Work {
@@ -135,6 +136,7 @@ pub(super) struct WorkRow {
 /// A transaction's stored work in one queue.
 #[derive(Default)]
 pub(super) struct Part {
+    /// The part's rows in the table.
     pub(super) versions: Ranges,
     /// Everything but the adds, which a commit copies inside the database.
     pub(super) others: Vec<Work>,
@@ -148,13 +150,13 @@ impl Part {
     }
 
     fn delete_rows(&self, block: &mut Block) {
-        self.versions
-            .as_slice()
-            .iter()
-            .for_each(|&(first, last)| block.more.dropped_work.insert(first, last));
+        for &(first, last) in self.versions.as_slice() {
+            block.more.dropped_work.insert(first, last);
+        }
     }
 }
 
+/// The parts of all transactions that have stored work.
 pub(super) struct Parts {
     node: i32,
     parts: SortedMap<(TxnId, QueueId), Part>,
@@ -171,20 +173,23 @@ impl Parts {
     }
 
     /// Records a row that the database has, or is about to get. Versions must ascend.
-    pub(super) fn track(
-        &mut self,
-        version: u64,
-        WorkRow { txn, queue, work }: WorkRow,
-    ) -> &mut Part {
+    pub(super) fn track(&mut self, version: u64, row: WorkRow) -> &mut Part {
+        let WorkRow { txn, queue, work } = row;
         self.last_version = version;
+
         let part = self.parts.entry((txn.0, QueueId(queue))).or_default();
         part.versions.insert(version, version);
-        part.figures.removes += u64::from(matches!(work, Work::Remove { .. }));
-        if let Work::Add { length, .. } = work {
-            part.figures.adds += 1;
-            part.figures.bytes += length;
-        } else {
-            part.others.push(work);
+
+        match work {
+            Work::Add { length, .. } => {
+                part.figures.adds += 1;
+                part.figures.bytes += length;
+            }
+            Work::Remove { .. } => {
+                part.figures.removes += 1;
+                part.others.push(work);
+            }
+            Work::Number { .. } | Work::Id { .. } => part.others.push(work),
         }
         part
     }
@@ -224,15 +229,18 @@ impl Parts {
         queues: RangeInclusive<QueueId>,
         block: &mut Block,
     ) {
-        self.parts
+        for (_, part) in self
+            .parts
             .extract_if(keys(txn, queues), |_, part| !part.prepared)
-            .for_each(|(_, part)| part.delete_rows(block));
+        {
+            part.delete_rows(block);
+        }
     }
 
     pub(super) fn on_queue_deleted(&mut self, queue: QueueId, block: &mut Block) {
-        self.parts
-            .extract_if(.., |key, _| key.1 == queue)
-            .for_each(|(_, part)| part.delete_rows(block));
+        for (_, part) in self.parts.extract_if(.., |&(_, id), _| id == queue) {
+            part.delete_rows(block);
+        }
     }
 }
 
