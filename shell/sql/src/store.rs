@@ -76,8 +76,13 @@ impl OpenOptions {
 pub struct SqlStore {
     shared: Arc<Shared>,
     alarms: Alarms,
-    /// The thread runs until the sender is dropped.
-    thread: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
+    thread: Option<StoreThread>,
+}
+
+struct StoreThread {
+    /// The thread runs until this is dropped.
+    running: oneshot::Sender<()>,
+    handle: JoinHandle<()>,
 }
 
 impl SqlStore {
@@ -92,12 +97,10 @@ impl SqlStore {
         options: OpenOptions,
         wake: Wake,
     ) -> Result<(SqlStore, Vec<ShardStore>, u64), Error> {
-        let (shared, alarms) = (
-            Arc::new(Shared::new(options.shards, wake)),
-            Alarms::default(),
-        );
-        let ((writes, write_queue), (reads, read_queue)) =
-            (unbounded_channel(), unbounded_channel());
+        let shared = Arc::new(Shared::new(options.shards, wake));
+        let alarms = Alarms::default();
+        let (writes, write_queue) = unbounded_channel();
+        let (reads, read_queue) = unbounded_channel();
         let (outbox, outbox_queue) = unbounded_channel();
         let is_paged = options.page_entries.is_some();
         let tasks = Tasks {
@@ -107,9 +110,11 @@ impl SqlStore {
             alarms: alarms.clone(),
             writes: writes.clone(),
         };
-        let ((opened, opening), (running, stopped), runtime) =
-            (mpsc::channel(), oneshot::channel(), runtime()?);
-        let thread = std::thread::Builder::new().name("store".into()).spawn(move || {
+
+        let (opened, opening) = mpsc::channel();
+        let (running, stopped) = oneshot::channel();
+        let runtime = runtime()?;
+        let handle = std::thread::Builder::new().name("store".into()).spawn(move || {
             runtime.block_on(async {
                 tokio::select! {
                     Err(error) = tasks.run(write_queue, read_queue, outbox_queue, &opened) => tasks.fail(error),
@@ -120,14 +125,15 @@ impl SqlStore {
         let store = SqlStore {
             shared: Arc::clone(&shared),
             alarms,
-            thread: Some((running, thread)),
+            thread: Some(StoreThread { running, handle }),
         };
-        let (Recovery { shards, messages }, clock) = opening.recv().map_err(|_| {
-            shared
-                .check()
-                .err()
-                .unwrap_or_else(|| ErrorKind::Failed.error("recovery has stopped"))
-        })?;
+
+        // The thread closes the channel without an answer if recovery fails.
+        let Ok((Recovery { shards, messages }, clock)) = opening.recv() else {
+            shared.check()?;
+            return Err(ErrorKind::Failed.error("recovery has stopped"));
+        };
+
         let handles = shards
             .into_iter()
             .zip(0..)
@@ -176,10 +182,10 @@ impl SqlStore {
 
 impl Drop for SqlStore {
     fn drop(&mut self) {
-        if let Some((running, thread)) = self.thread.take() {
+        if let Some(StoreThread { running, handle }) = self.thread.take() {
             drop(running);
             // A panic of the thread has been reported already.
-            let _ = thread.join();
+            let _ = handle.join();
         }
     }
 }
@@ -202,16 +208,17 @@ impl Tasks {
         outbox: UnboundedReceiver<(Arc<str>, OutboxRequest)>,
         opened: &mpsc::Sender<(Recovery, BrokerClock)>,
     ) -> Result<(), Error> {
-        let (mut reader, mut recovery) =
-            (Reader::new(&self.lease), Recovery::new(self.options.shards));
+        let mut reader = Reader::new(&self.lease);
+        let mut recovery = Recovery::new(self.options.shards);
         let writer = Writer::start(self, &mut reader, &mut recovery).await?;
         let _ = opened.send((recovery, writer.clock));
+
         tokio::try_join!(
             writer.run(writes),
             loader::run(reader, reads, &self.shared),
             maintenance::run(self, outbox)
-        )
-        .map(drop)
+        )?;
+        Ok(())
     }
 
     fn fail(&self, error: Error) {
@@ -261,6 +268,7 @@ impl Store for ShardStore {
             ticket,
             batch,
         };
+
         self.shared.begin_request(submitted.bytes());
         let _ = self.writes.send(Write::Batch(submitted));
         ticket
@@ -294,10 +302,13 @@ impl Store for ShardStore {
     fn recover(&mut self, limit: usize, out: &mut Vec<Recovered>) -> bool {
         let end = out.len().saturating_add(limit);
         out.extend(self.recovery.by_ref().take(limit));
-        if out.len() < end {
+
+        let may_have_more = out.len() == end;
+        if !may_have_more {
+            // This frees the memory of the emptied lists.
             self.recovery = ShardRecovery::default();
         }
-        out.len() == end
+        may_have_more
     }
 
     fn broker(&self) -> BrokerId {

@@ -32,7 +32,9 @@ enum Step {
     Delete,
 }
 
+/// The steps of one round.
 const STEPS: i32 = 3;
+/// A block takes no further batch once it has this many rounds, or [`MAX_ROWS`] changes to messages.
 const MAX_ROUNDS: i32 = 16;
 const MAX_ROWS: u64 = 32_768;
 
@@ -46,6 +48,7 @@ pub(super) struct Span {
 
 impl Span {
     pub(super) fn new(queue: QueueId, first: Sequence, last: Sequence) -> Span {
+        // Sequence numbers are stored as `bigint`.
         let max = i64::MAX as u64;
         Span {
             queue: queue.0,
@@ -56,11 +59,8 @@ impl Span {
 
     /// Returns the span of `count` messages, unless that is 0.
     pub(super) fn counted(queue: QueueId, first: Sequence, count: u64) -> Option<Span> {
-        Some(Span::new(
-            queue,
-            first,
-            first.saturating_add(count.checked_sub(1)?),
-        ))
+        let last = first.saturating_add(count.checked_sub(1)?);
+        Some(Span::new(queue, first, last))
     }
 
     /// Appends `next` if it follows directly.
@@ -141,6 +141,12 @@ pub(super) struct Insert {
     bytes: Option<Bytes>,
 }
 
+/// Rows of `ref` to delete.
+struct Delete {
+    round: i32,
+    span: Span,
+}
+
 /// A new row of `body` (without a start) or `chunk`.
 struct Piece {
     body: i64,
@@ -182,6 +188,7 @@ pub(super) fn json(value: &impl Serialize) -> Box<RawValue> {
     serde_json::value::to_raw_value(value).expect("rows have only string keys")
 }
 
+/// The row changes that one transaction commits.
 #[derive(Default)]
 pub(super) struct Block {
     /// By queue, the last step that touches each message, counted over all rounds.
@@ -190,7 +197,7 @@ pub(super) struct Block {
     /// An upper bound for the changes to messages.
     rows: u64,
     inserts: Vec<Insert>,
-    deletes: Vec<(i32, Span)>,
+    deletes: Vec<Delete>,
     pieces: Vec<Piece>,
     pub(super) more: More,
 }
@@ -212,18 +219,12 @@ impl Block {
 
     /// Returns the first round whose `step` follows everything that has touched `spans`.
     fn schedule(&mut self, step: Step, spans: &[Span]) -> i32 {
-        let earlier = spans.iter().flat_map(|span| {
-            let runs = self
-                .touched
-                .get(&span.queue)
-                .into_iter()
-                .flat_map(|runs| runs.iter_from(span.first));
-            runs.take_while(|run| run.first <= span.last)
-                .map(|run| run.tag)
-        });
-        let round = earlier
-            .max()
-            .map_or(0, |last| (last + STEPS - step as i32) / STEPS);
+        let last_step = spans.iter().filter_map(|span| self.last_step(span)).max();
+        let round = match last_step {
+            Some(last) => (last + STEPS - step as i32) / STEPS,
+            None => 0,
+        };
+
         for &Span { queue, first, last } in spans {
             let run = Run {
                 first,
@@ -234,8 +235,18 @@ impl Block {
             self.rows = self.rows.saturating_add(run.count);
             self.touched.entry(queue).or_default().insert(run);
         }
+
         self.rounds = self.rounds.max(round + 1);
         round
+    }
+
+    /// Returns the last step that touches a message of `span`, counted over all rounds.
+    fn last_step(&self, span: &Span) -> Option<i32> {
+        let runs = self.touched.get(&span.queue)?;
+        runs.iter_from(span.first)
+            .take_while(|run| run.first <= span.last)
+            .map(|run| run.tag)
+            .max()
     }
 
     pub(super) fn insert(&mut self, key: EntryKey, head: &Head, content: Location, volatile: bool) {
@@ -244,15 +255,13 @@ impl Block {
             Location::Inline(bytes) => (bytes.len() as i64, None, Some(bytes)),
             Location::Body { id, length } => (length as i64, Some(id), None),
         };
-        let (queue, sequence, level) =
-            (key.queue.0 as i64, key.sequence as i64, head.level().into());
-        let head = head_bytes(head);
+
         self.inserts.push(Insert {
             round,
-            queue,
-            sequence,
-            head,
-            level,
+            queue: key.queue.0 as i64,
+            sequence: key.sequence as i64,
+            head: head_bytes(head),
+            level: head.level().into(),
             volatile,
             length,
             body,
@@ -267,34 +276,37 @@ impl Block {
                 to_queue,
                 to_sequence,
                 ..
-            } => self.schedule(
-                Step::Change,
-                &[span, Span::new(QueueId(to_queue), to_sequence, to_sequence)],
-            ),
+            } => {
+                let target = Span::new(QueueId(to_queue), to_sequence, to_sequence);
+                self.schedule(Step::Change, &[span, target])
+            }
             _ => self.schedule(Step::Change, &[span]),
         };
+
         self.more
             .changes
             .resize_with(self.rounds as usize, Vec::new);
         let changes = &mut self.more.changes[round as usize];
-        if !changes
-            .last_mut()
-            .is_some_and(|last| last.change == change && last.span.try_extend(span))
+        if let Some(last) = changes.last_mut()
+            && last.change == change
+            && last.span.try_extend(span)
         {
-            changes.push(SpanChange { span, change });
+            return;
         }
+        changes.push(SpanChange { span, change });
     }
 
     pub(super) fn delete(&mut self, span: impl Into<Span>) {
         let span = span.into();
         let round = self.schedule(Step::Delete, &[span]);
-        if !self
-            .deletes
-            .last_mut()
-            .is_some_and(|last| last.0 == round && last.1.try_extend(span))
+
+        if let Some(last) = self.deletes.last_mut()
+            && last.round == round
+            && last.span.try_extend(span)
         {
-            self.deletes.push((round, span));
+            return;
         }
+        self.deletes.push(Delete { round, span });
     }
 
     /// Adds a row to `body`. A large body has no bytes there.
@@ -328,13 +340,17 @@ impl Block {
             };
             return fence.commit_in_steps(steps, on_full).await;
         }
+
         let send = async |fence: &mut Fence, tip| {
-            let inserts = &self.inserts[if fence.has_adopted() { inserted } else { 0 }..];
-            self.send(fence, tip, broker_ms, inserts).await
+            // Only the first attempt has the adopted transaction. Any later one sends all rows.
+            let first = if fence.has_adopted() { inserted } else { 0 };
+            self.send(fence, tip, broker_ms, &self.inserts[first..])
+                .await
         };
         fence.commit_once(send, on_full).await
     }
 
+    /// Sends the block as one call of `packhorse.apply`.
     async fn send(
         &self,
         fence: &mut Fence,
@@ -349,15 +365,18 @@ impl Block {
             more,
             ..
         } = self;
-        let with_pages = more
-            .pages
-            .as_ref()
-            .map(|_| format!("{APPLY}, packhorse.update_pages($1, $6::jsonb -> 'pages')"));
+        let sql = if more.pages.is_some() {
+            &format!("{APPLY}, packhorse.update_pages($1, $6::jsonb -> 'pages')")
+        } else {
+            APPLY
+        };
+
         let more = json(more);
         let params: [Param<'_>; _] = [
             (&(broker_ms as i64), Type::INT8),
             (rounds, Type::INT4),
             (&more.get(), Type::TEXT),
+            // New messages.
             (&column(inserts, |row| row.round), Type::INT4_ARRAY),
             (&column(inserts, |row| row.queue), Type::INT8_ARRAY),
             (&column(inserts, |row| row.sequence), Type::INT8_ARRAY),
@@ -377,19 +396,21 @@ impl Block {
                 &column(inserts, |row| row.bytes.as_deref()),
                 Type::BYTEA_ARRAY,
             ),
-            (&column(deletes, |(round, _)| *round), Type::INT4_ARRAY),
+            // Deleted messages.
+            (&column(deletes, |row| row.round), Type::INT4_ARRAY),
             (
-                &column(deletes, |(_, span)| span.queue as i64),
+                &column(deletes, |row| row.span.queue as i64),
                 Type::INT8_ARRAY,
             ),
             (
-                &column(deletes, |(_, span)| span.first as i64),
+                &column(deletes, |row| row.span.first as i64),
                 Type::INT8_ARRAY,
             ),
             (
-                &column(deletes, |(_, span)| span.last as i64),
+                &column(deletes, |row| row.span.last as i64),
                 Type::INT8_ARRAY,
             ),
+            // Bodies and chunks.
             (&column(pieces, |row| row.body), Type::INT8_ARRAY),
             (&column(pieces, |row| row.start), Type::INT8_ARRAY),
             (
@@ -401,9 +422,7 @@ impl Block {
                 Type::BYTEA_ARRAY,
             ),
         ];
-        fence
-            .send(tip, with_pages.as_deref().unwrap_or(APPLY), &params)
-            .await
+        fence.send(tip, sql, &params).await
     }
 }
 

@@ -12,6 +12,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
+/// A shard's request to the loader.
 pub(super) enum Read {
     Bodies(Load),
     Entries(LoadEntries),
@@ -19,6 +20,7 @@ pub(super) enum Read {
     Large(LoadLarge),
 }
 
+/// Answers the shards' reads, one at a time.
 pub(super) async fn run(
     mut reader: Reader,
     mut reads: UnboundedReceiver<(ShardId, Read)>,
@@ -26,32 +28,21 @@ pub(super) async fn run(
 ) -> Result<(), Error> {
     while let Some((shard, read)) = reads.recv().await {
         let event = match read {
-            Read::Bodies(load) => loaded(
-                load,
-                &read_bodies(&mut reader, load, Some(load.level.into()), None).await?,
-            ),
-            Read::Entries(
-                load @ LoadEntries {
-                    queue,
-                    level,
-                    first,
-                    last,
-                    count,
-                },
-            ) => {
-                let messages =
-                    Message::read(&mut reader, queue, Some(level), first..=last, count).await?;
-                let entries = messages.into_iter().map(|message| message.entry).collect();
-                Event::EntriesLoaded(Box::new(LoadedEntries { load, entries }))
+            Read::Bodies(load) => {
+                let rows = read_bodies(&mut reader, load, Some(load.level.into()), None).await?;
+                loaded_event(load, &rows)
             }
+            Read::Entries(load) => read_entries(&mut reader, load).await?,
             Read::Export(load, txn) => {
-                loaded(load, &read_bodies(&mut reader, load, None, txn).await?)
+                let rows = read_bodies(&mut reader, load, None, txn).await?;
+                loaded_event(load, &rows)
             }
             Read::Large(load) => Event::LargeLoaded {
                 token: load.token,
                 bytes: read_large(&mut reader, load).await?,
             },
         };
+
         shared.complete(Completion {
             requests: 1,
             bytes: 0,
@@ -61,10 +52,25 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Takes a row of key, checksum and content.
-fn verified(row: &Row) -> Option<&[u8]> {
-    row.get::<_, Option<&[u8]>>(2)
-        .filter(|bytes| row.get::<_, Option<i32>>(1) == Some(checksum(bytes)))
+async fn read_entries(reader: &mut Reader, load: LoadEntries) -> Result<Event, Error> {
+    let range = load.first..=load.last;
+    let messages = Message::read(reader, load.queue, Some(load.level), range, load.count).await?;
+
+    let entries = messages.into_iter().map(|message| message.entry).collect();
+    Ok(Event::EntriesLoaded(Box::new(LoadedEntries {
+        load,
+        entries,
+    })))
+}
+
+/// Takes a row of key, checksum and content. Returns the content, unless it is missing or fails the checksum.
+fn verified_content(row: &Row) -> Option<&[u8]> {
+    let bytes = row.get::<_, Option<&[u8]>>(2)?;
+    let stored_checksum = row.get::<_, Option<i32>>(1)?;
+    if stored_checksum != checksum(bytes) {
+        return None;
+    }
+    Some(bytes)
 }
 
 async fn read_bodies(
@@ -81,58 +87,67 @@ async fn read_bodies(
         (&i64::from(load.bytes), Type::INT8),
         (&txn.map(|txn| txn.to_bytes().to_vec()), Type::BYTEA),
     ];
-    reader
-        .query(
-            "SELECT * FROM packhorse.load($1, $4, $5, $6, $7, $8, $9)",
-            &params,
-        )
-        .await
+
+    let sql = "SELECT * FROM packhorse.load($1, $4, $5, $6, $7, $8, $9)";
+    reader.query(sql, &params).await
 }
 
-fn loaded(load: Load, rows: &[Row]) -> Event {
-    let contents: Vec<Option<&[u8]>> = rows.iter().map(verified).collect();
-    let mut buffer = Vec::with_capacity(contents.iter().flatten().map(|bytes| bytes.len()).sum());
-    let bodies = rows.iter().zip(contents).map(|(row, content)| {
-        let range = content.map(|bytes| (buffer.len() as u32, bytes.len() as u32));
-        buffer.extend_from_slice(content.unwrap_or_default());
-        LoadedBody {
-            sequence: row.get::<_, i64>(0) as u64,
-            range,
+/// Copies the contents into one buffer. A damaged body gets no range.
+fn loaded_event(load: Load, rows: &[Row]) -> Event {
+    let contents: Vec<Option<&[u8]>> = rows.iter().map(verified_content).collect();
+    let total_bytes = contents.iter().flatten().map(|bytes| bytes.len()).sum();
+
+    let mut buffer = Vec::with_capacity(total_bytes);
+    let mut bodies = Vec::with_capacity(rows.len());
+    for (row, content) in rows.iter().zip(contents) {
+        let mut range = None;
+        if let Some(bytes) = content {
+            range = Some((buffer.len() as u32, bytes.len() as u32));
+            buffer.extend_from_slice(bytes);
         }
-    });
+
+        let sequence = row.get::<_, i64>(0) as u64;
+        bodies.push(LoadedBody { sequence, range });
+    }
+
     Event::Loaded(Box::new(Loaded {
         load,
-        bodies: bodies.collect(),
+        bodies,
         buffer: buffer.into(),
     }))
 }
 
 async fn read_large(reader: &mut Reader, load: LoadLarge) -> Result<Option<Bytes>, Error> {
-    let (id, from) = (load.id.0 as i64, load.offset as i64);
+    let id = load.id.0 as i64;
+    let from = load.offset as i64;
     let params: [Param<'_>; _] = [
         (&id, Type::INT8),
         (&from, Type::INT8),
         (&(from + i64::from(load.length)), Type::INT8),
     ];
-    let chunks = reader
-        .query(
-            "SELECT * FROM packhorse.load_chunks($1, $4, $5, $6)",
-            &params,
-        )
-        .await?;
-    Ok(join(&chunks, from, load.length as usize))
+
+    let sql = "SELECT * FROM packhorse.load_chunks($1, $4, $5, $6)";
+    let chunks = reader.query(sql, &params).await?;
+    Ok(join_chunks(&chunks, from, load.length as usize))
 }
 
 /// Returns up to `length` bytes from offset `from`, or `None` if the body is gone or a chunk is damaged or missing.
-fn join(chunks: &[Row], from: i64, length: usize) -> Option<Bytes> {
+fn join_chunks(chunks: &[Row], from: i64, length: usize) -> Option<Bytes> {
+    // A row without a start says that the body exists and has no chunk in the range.
     if chunks.first()?.get::<_, Option<i64>>(0).is_none() {
         return Some(Bytes::new());
     }
-    let mut joined = Vec::with_capacity(length.min(chunks.iter().map(Row::raw_size_bytes).sum()));
+
+    let available: usize = chunks.iter().map(Row::raw_size_bytes).sum();
+    let mut joined = Vec::with_capacity(length.min(available));
     for chunk in chunks {
-        let skip = usize::try_from(from + joined.len() as i64 - chunk.get::<_, i64>(0)).ok()?;
-        let bytes = verified(chunk)?.get(skip..)?;
-        joined.extend_from_slice(&bytes[..bytes.len().min(length - joined.len())]);
+        // A chunk that starts after `position` means that one is missing.
+        let position = from + joined.len() as i64;
+        let skip = usize::try_from(position - chunk.get::<_, i64>(0)).ok()?;
+        let bytes = verified_content(chunk)?.get(skip..)?;
+
+        let count = bytes.len().min(length - joined.len());
+        joined.extend_from_slice(&bytes[..count]);
     }
     Some(joined.into())
 }

@@ -41,9 +41,12 @@ impl Alarms {
     /// Raises, updates or clears an alarm.
     pub(super) fn set(&self, code: &'static str, text: Option<String>) {
         let Some(text) = text else {
-            return drop(self.lock().remove(code));
+            self.lock().remove(code);
+            return;
         };
-        if self.lock().insert(code, text.clone()).is_none() {
+
+        let is_new = self.lock().insert(code, text.clone()).is_none();
+        if is_new {
             tracing::warn!("{text}");
         }
     }
@@ -64,24 +67,28 @@ pub(super) async fn run(
         pages::summarize(tasks, &reader),
         outbox::run(tasks, &reader, requests),
         outbox::watch_refusals(tasks, &reader)
-    )
-    .map(drop)
+    )?;
+    Ok(())
 }
 
 /// The writer does the sweeping, because it alone knows when a shared body loses its last reference.
 async fn sweep(tasks: &Tasks, reader: &AsyncMutex<Reader>) -> Result<(), Error> {
-    let (mut has_garbage, mut checked_at_block) = (false, None);
+    let mut has_garbage = false;
+    let mut checked_at_block = None;
     loop {
-        sleep(if has_garbage {
+        let pause = if has_garbage {
             SWEEP_INTERVAL
         } else {
             GARBAGE_INTERVAL
-        })
-        .await;
+        };
+        sleep(pause).await;
+
+        // Only a block can create or remove garbage.
         let block = Some(tasks.lease.confirmed());
         if block == checked_at_block {
             continue;
         }
+
         let sql = "SELECT 1 FROM packhorse.garbage WHERE node = $1 LIMIT 1";
         has_garbage = !reader.lock().await.query(sql, &[]).await?.is_empty();
         checked_at_block = block;
@@ -91,20 +98,31 @@ async fn sweep(tasks: &Tasks, reader: &AsyncMutex<Reader>) -> Result<(), Error> 
     }
 }
 
+/// Keeps an alarm raised while one transaction id or snapshot has been the oldest for too long.
 async fn watch_vacuum(tasks: &Tasks, reader: &AsyncMutex<Reader>) -> Result<(), Error> {
     let limit = tasks.options.vacuum_alarm_after;
-    let (mut oldest_id, mut since) = (None, Instant::now());
+    let mut oldest_id = None;
+    let mut since = Instant::now();
     loop {
         sleep(limit / 60).await;
+
         let oldest = reader.lock().await.query(OLDEST_SNAPSHOT, &[]).await?.pop();
         let id: Option<String> = oldest.as_ref().map(|row| row.get(1));
         if id != oldest_id {
-            (oldest_id, since) = (id, Instant::now());
+            oldest_id = id;
+            since = Instant::now();
         }
-        let alarm = oldest.filter(|_| since.elapsed() >= limit).map(|row| {
-            let (holder, seconds) = (row.get::<_, &str>(0), since.elapsed().as_secs());
-            format!("{holder} has held back vacuum for {seconds} s, so consumed messages still use disk space; end it")
-        });
+
+        let mut alarm = None;
+        if let Some(row) = oldest
+            && since.elapsed() >= limit
+        {
+            let holder: &str = row.get(0);
+            let seconds = since.elapsed().as_secs();
+            alarm = Some(format!(
+                "{holder} has held back vacuum for {seconds} s, so consumed messages still use disk space; end it"
+            ));
+        }
         tasks.alarms.set("vacuum-blocked", alarm);
     }
 }

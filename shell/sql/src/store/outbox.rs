@@ -17,6 +17,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{Mutex, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
+use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 use uuid::Uuid;
 
@@ -73,6 +74,7 @@ impl Settlement {
             .refused
             .iter()
             .partition(|refusal| refusal.id.is_some());
+
         let taken = self
             .taken
             .chunks(STEP_ROWS)
@@ -81,39 +83,49 @@ impl Settlement {
             .chunks(STEP_ROWS)
             .map(|refused| serde_json::json!({ "taken": [], "refused": refused }));
         for part in taken.chain(refused) {
+            let sql = "SELECT packhorse.settle_outbox($2::jsonb)";
             transaction
-                .query(
-                    "SELECT packhorse.settle_outbox($2::jsonb)",
-                    &[(&json(&part).get(), Type::TEXT)],
-                )
+                .query(sql, &[(&json(&part).get(), Type::TEXT)])
                 .await?;
         }
-        for Refusal { address, error, .. } in addresses {
-            let (mut after, limit) = (i64::MIN, STEP_ROWS as i64);
-            loop {
-                let params: [Param<'_>; 4] = [
-                    (address, Type::TEXT),
-                    (error, Type::TEXT),
-                    (&after, Type::INT8),
-                    (&limit, Type::INT8),
-                ];
-                let row = transaction.query(REFUSE_ROWS, &params).await?.remove(0);
-                if row.get::<_, i64>(0) < limit {
-                    break;
-                }
-                after = row.get(1);
-            }
+
+        for refusal in addresses {
+            refuse_address(transaction, refusal).await?;
         }
         Ok(())
     }
 }
 
+/// Refuses all rows of an address, [`STEP_ROWS`] at a time.
+async fn refuse_address(transaction: &mut Transaction<'_>, refusal: &Refusal) -> Result<(), Error> {
+    let limit = STEP_ROWS as i64;
+    let mut after = i64::MIN;
+    loop {
+        let params: [Param<'_>; 4] = [
+            (&refusal.address, Type::TEXT),
+            (&refusal.error, Type::TEXT),
+            (&after, Type::INT8),
+            (&limit, Type::INT8),
+        ];
+        let row = transaction.query(REFUSE_ROWS, &params).await?.remove(0);
+
+        let refused: i64 = row.get(0);
+        if refused < limit {
+            return Ok(());
+        }
+        after = row.get(1);
+    }
+}
+
+/// What the poller tells the writer.
 pub(super) enum Update {
+    /// The id and UUID of each row that the broker has fetched.
     Fetched(Vec<(u64, Uuid)>),
     /// The sender is dropped once a new query can no longer return a row that is taken or refused.
     Finished(Finished, oneshot::Sender<()>),
 }
 
+/// What became of the rows of a fetch.
 pub(super) struct Finished {
     confirmed: Vec<u64>,
     unused: Vec<u64>,
@@ -128,29 +140,37 @@ pub(super) struct InFlight {
 }
 
 impl InFlight {
-    pub(super) fn take(&mut self, row: u64, block: &mut Settlement) {
-        block
-            .taken
-            .extend(self.rows.remove(&row).map(|uuid| (row, uuid.to_string())));
+    pub(super) fn take(&mut self, row: u64, settlement: &mut Settlement) {
+        if let Some(uuid) = self.rows.remove(&row) {
+            settlement.taken.push((row, uuid.to_string()));
+        }
     }
 
-    pub(super) fn update(&mut self, update: Update, block: &mut Settlement) {
+    pub(super) fn update(&mut self, update: Update, settlement: &mut Settlement) {
         match update {
             Update::Fetched(rows) => self.rows.extend(rows),
-            Update::Finished(
-                Finished {
-                    confirmed,
-                    unused,
-                    refused,
-                },
-                waiter,
-            ) => {
-                unused.iter().for_each(|row| _ = self.rows.remove(row));
-                // These are still here if nothing was stored for them, as for a topic without subscribers.
-                confirmed.into_iter().for_each(|row| self.take(row, block));
-                block.refused.extend(refused);
-                self.waiters.extend((!block.is_empty()).then_some(waiter));
-            }
+            Update::Finished(finished, waiter) => self.finish(finished, waiter, settlement),
+        }
+    }
+
+    fn finish(
+        &mut self,
+        finished: Finished,
+        waiter: oneshot::Sender<()>,
+        settlement: &mut Settlement,
+    ) {
+        for row in &finished.unused {
+            self.rows.remove(row);
+        }
+        // These are still here if nothing was stored for them, as for a topic without subscribers.
+        for row in finished.confirmed {
+            self.take(row, settlement);
+        }
+        settlement.refused.extend(finished.refused);
+
+        // With nothing to commit, the waiter is dropped at once.
+        if !settlement.is_empty() {
+            self.waiters.push(waiter);
         }
     }
 
@@ -190,7 +210,7 @@ pub(super) async fn run(
 }
 
 impl Poller<'_> {
-    fn tell(&self, address: Arc<str>, event: OutboxEvent) {
+    fn notify_shard(&self, address: Arc<str>, event: OutboxEvent) {
         let events = vec![(ShardId(0), Event::Outbox(Box::new((address, event))))];
         self.tasks.shared.complete(Completion {
             events,
@@ -198,31 +218,40 @@ impl Poller<'_> {
         });
     }
 
+    async fn query(&self, sql: &str, params: &[Param<'_>]) -> Result<Vec<Row>, Error> {
+        self.reader.lock().await.query(sql, params).await
+    }
+
+    fn notify_writer(&self, update: Update) {
+        let _ = self.tasks.writes.send(Write::Outbox(update));
+    }
+
+    /// Offers the addresses that have new rows.
+    ///
     /// Returns the time of the next poll. Polls slow down while dead rows cannot be vacuumed, and then get rarer.
     async fn poll(&mut self) -> Result<Instant, Error> {
-        let (started, after) = (Instant::now(), std::mem::take(&mut self.last_address));
+        let started = Instant::now();
+        let after = std::mem::take(&mut self.last_address);
         let sql = "SELECT packhorse.outbox_addresses($1, $4, $5)";
-        let rows = self
-            .reader
-            .lock()
-            .await
-            .query(
-                sql,
-                &[(&after, Type::TEXT), (&ADDRESSES_PER_POLL, Type::INT4)],
-            )
-            .await?;
+        let params: [Param<'_>; _] = [(&after, Type::TEXT), (&ADDRESSES_PER_POLL, Type::INT4)];
+        let rows = self.query(sql, &params).await?;
         let Some(addresses) = rows[0].get::<_, Option<Vec<&str>>>(0) else {
             return Ok(Instant::now() + MAX_POLL_INTERVAL);
         };
-        self.last_address
-            .extend(addresses.get(ADDRESSES_PER_POLL as usize - 1).copied());
+
+        // After a full list the next poll continues behind it, and otherwise it starts over.
+        if let Some(last) = addresses.get(ADDRESSES_PER_POLL as usize - 1) {
+            self.last_address.push_str(last);
+        }
         for address in addresses {
             if !self.offered.contains_key(address) {
                 self.offered.insert(address.into(), Vec::new());
-                self.tell(address.into(), OutboxEvent::Offer);
+                self.notify_shard(address.into(), OutboxEvent::Offer);
             }
         }
-        Ok(Instant::now() + (started.elapsed() * 10).clamp(POLL_INTERVAL, MAX_POLL_INTERVAL))
+
+        let pause = (started.elapsed() * 10).clamp(POLL_INTERVAL, MAX_POLL_INTERVAL);
+        Ok(Instant::now() + pause)
     }
 
     async fn handle(&mut self, address: Arc<str>, request: OutboxRequest) -> Result<(), Error> {
@@ -231,6 +260,7 @@ impl Poller<'_> {
             id,
             error: error.replace('\0', ""),
         };
+
         let finished = match request {
             OutboxRequest::Fetch(count) => return self.fetch(address, count, None).await,
             OutboxRequest::FetchForTopic(count, topic) => {
@@ -238,18 +268,13 @@ impl Poller<'_> {
             }
             OutboxRequest::LookUp(name) => {
                 let rows = self
-                    .reader
-                    .lock()
-                    .await
                     .query(other_nodes::LOOK_UP, &[(&name, Type::TEXT)])
                     .await?;
-                self.tell(
-                    address,
-                    OutboxEvent::Found {
-                        queue: rows[0].get("queue"),
-                        topic: rows[0].get("topic"),
-                    },
-                );
+                let found = OutboxEvent::Found {
+                    queue: rows[0].get("queue"),
+                    topic: rows[0].get("topic"),
+                };
+                self.notify_shard(address, found);
                 return Ok(());
             }
             OutboxRequest::Finish(failed) => Finished {
@@ -272,15 +297,15 @@ impl Poller<'_> {
                     .collect(),
             },
         };
+
+        // No query runs before the outcome is durable, or it could return the same rows again.
         let (waiter, settled) = oneshot::channel();
-        let _ = self
-            .tasks
-            .writes
-            .send(Write::Outbox(Update::Finished(finished, waiter)));
+        self.notify_writer(Update::Finished(finished, waiter));
         let _ = settled.await;
         Ok(())
     }
 
+    /// Reads rows of `address` for the broker. With a `topic`, the other nodes' subscriptions go along.
     async fn fetch(
         &mut self,
         address: Arc<str>,
@@ -290,39 +315,38 @@ impl Poller<'_> {
         while self.tasks.shared.unflushed_bytes() > MAX_UNFLUSHED_BYTES {
             sleep(POLL_INTERVAL).await;
         }
-        let (sql, count) = (
-            "SELECT * FROM packhorse.read_outbox($1, $4, $5)",
-            i64::from(count.min(ROWS_PER_FETCH)),
-        );
+
+        let sql = "SELECT * FROM packhorse.read_outbox($1, $4, $5)";
+        let count = i64::from(count.min(ROWS_PER_FETCH));
         let rows = self
-            .reader
-            .lock()
-            .await
             .query(sql, &[(&&*address, Type::TEXT), (&count, Type::INT8)])
             .await?;
-        let rows = rows.iter().map(|row| (row.get::<_, i64>(0) as u64, row));
-        let (ids, uuids, messages): (_, _, Vec<_>) = rows
-            .map(|(id, row)| (id, (id, row.get::<_, Uuid>(1)), (id, message::encode(row))))
-            .collect();
+
+        let mut ids = Vec::with_capacity(rows.len());
+        let mut uuids = Vec::with_capacity(rows.len());
+        let mut messages = Vec::with_capacity(rows.len());
+        for row in &rows {
+            let id = row.get::<_, i64>(0) as u64;
+            ids.push(id);
+            uuids.push((id, row.get::<_, Uuid>(1)));
+            messages.push((id, message::encode(row)));
+        }
         self.offered.insert(address.clone(), ids);
-        let _ = self
-            .tasks
-            .writes
-            .send(Write::Outbox(Update::Fetched(uuids)));
-        let Some(topic) = topic.filter(|_| !messages.is_empty()) else {
-            self.tell(address, OutboxEvent::Rows(messages));
+        self.notify_writer(Update::Fetched(uuids));
+
+        let topic = if messages.is_empty() { None } else { topic };
+        let Some(topic) = topic else {
+            self.notify_shard(address, OutboxEvent::Rows(messages));
             return Ok(());
         };
-        // Reading them after the rows finds every subscription that was acknowledged before one of those was sent.
+
+        // Reading the other nodes after the rows finds every subscription that was acknowledged before one of those was sent.
         let may_match = "position($4 IN value) + position('*'::bytea IN value) + position('#'::bytea IN value) > 0";
         let sql = other_nodes::query("id <> $1", may_match);
         let nodes = self
-            .reader
-            .lock()
-            .await
             .query(&sql, &[(&topic.as_bytes(), Type::BYTEA)])
             .await?;
-        self.tell(
+        self.notify_shard(
             address,
             OutboxEvent::TopicRows(messages, other_nodes::parse(&nodes)),
         );
@@ -330,12 +354,15 @@ impl Poller<'_> {
     }
 }
 
+/// Keeps an alarm raised while the outbox has refused rows.
 pub(super) async fn watch_refusals(tasks: &Tasks, reader: &Mutex<Reader>) -> Result<(), Error> {
     let sql = "SELECT address, error FROM packhorse.outbox WHERE error IS NOT NULL ORDER BY created LIMIT 1";
     loop {
         sleep(ALARM_INTERVAL).await;
+
         let alarm = reader.lock().await.query(sql, &[]).await?.pop().map(|row| {
-            let [address, error]: [&str; 2] = [row.get(0), row.get(1)];
+            let address: &str = row.get(0);
+let error: &str = row.get(1);
             format!(
                 "rows of packhorse.outbox were refused, the oldest for {address:?}: {error}; set their error to NULL \
                  to send them again, or delete them"

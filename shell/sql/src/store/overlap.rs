@@ -25,6 +25,7 @@ pub(super) struct Begun {
 
 #[derive(Default)]
 pub(super) struct Overlap {
+    /// The second connection, while it has no transaction.
     spare: Option<Connection>,
     begun: Option<Begun>,
     paused_until: Option<Instant>,
@@ -38,14 +39,12 @@ impl Overlap {
         block: &Block,
         broker_ms: u64,
     ) -> Result<(), Error> {
-        let rows = block.independent_inserts(self.begun.as_ref().map_or(0, |begun| begun.rows));
-        if rows.len() < MIN_ROWS
-            || self
-                .paused_until
-                .is_some_and(|until| Instant::now() < until)
-        {
+        let inserted = self.begun.as_ref().map_or(0, |begun| begun.rows);
+        let rows = block.independent_inserts(inserted);
+        if rows.len() < MIN_ROWS || self.is_paused() {
             return Ok(());
         }
+
         let mut begun = match self.begun.take() {
             Some(begun) => begun,
             None => {
@@ -61,6 +60,7 @@ impl Overlap {
                 }
             }
         };
+
         let send = async |params: &[Param<'_>]| {
             let node: Param<'_> = (&lease.node(), Type::INT4);
             let params = [&[node], params].concat();
@@ -68,9 +68,15 @@ impl Overlap {
             begun.connection.query(INSERT_REFS, &params).await
         };
         with_insert_params(&rows, send).await?;
+
         begun.rows += rows.len();
         self.begun = Some(begun);
         Ok(())
+    }
+
+    fn is_paused(&self) -> bool {
+        self.paused_until
+            .is_some_and(|until| Instant::now() < until)
     }
 
     pub(super) fn take(&mut self) -> Option<Begun> {

@@ -1,6 +1,6 @@
 //! Keeps the table `page` true: a block that touches a message also deletes the summary that covers it.
 //!
-//! The writer chooses pages that have come to rest, and the maintenance task reads them. The result is stored unless a
+//! The writer chooses pages that have been idle for a while, and the maintenance task reads them. The result is stored unless a
 //! block has touched the page meanwhile.
 
 use super::Tasks;
@@ -18,9 +18,10 @@ use tokio::sync::{Mutex, oneshot};
 use tokio::time::{Instant, sleep};
 use tokio_postgres::types::Type;
 
-/// How long a page must be untouched before it is read, if at least half of it is new, and otherwise.
-const SHORT_REST: Duration = Duration::from_secs(1);
-const LONG_REST: Duration = Duration::from_secs(60);
+/// How long a page must be untouched before it is read, if at least half of it is new.
+const SHORT_IDLE_TIME: Duration = Duration::from_secs(1);
+/// How long any other page must be untouched before it is read.
+const LONG_IDLE_TIME: Duration = Duration::from_secs(60);
 const PAGES_PER_ROUND: usize = 64;
 /// A range that spans more pages names few rows, if any.
 const MAX_PAGES_PER_RANGE: usize = 1 << 14;
@@ -45,9 +46,12 @@ struct Pending {
 #[derive(Default)]
 pub(super) struct Pages {
     span: u64,
+    /// The pages that have a summary.
     stored: SortedSet<PageKey>,
+    /// The pages of the current round that no block has touched since it began.
     reading: SortedSet<PageKey>,
     pending: SortedMap<PageKey, Pending>,
+    /// What the next block changes in the table.
     changes: Option<PageChanges>,
 }
 
@@ -72,15 +76,18 @@ impl Pages {
     ) -> Result<Vec<PageSummary>, Error> {
         let sql = "SELECT 1 FROM packhorse.paged_run WHERE node = $1 AND span = $4 \
                    AND run = (SELECT max(run) FROM packhorse.run WHERE node = $1 AND holder <> $2)";
-        let are_current = !reader
+        // Summaries are current only if the previous run maintained them, with the same span.
+        let runs = reader
             .query(sql, &[(&(self.span as i64), Type::INT8)])
-            .await?
-            .is_empty();
+            .await?;
+        let are_current = !runs.is_empty();
         let changes = self.changes.insert(PageChanges {
             span: Some(self.span),
             ..PageChanges::default()
         });
-        let (mut summaries, mut next) = (Vec::new(), Some((-1i64, 0i64)));
+
+        let mut summaries = Vec::new();
+        let mut next = Some((-1i64, 0i64));
         while let Some((queue, first)) = next {
             let sql = "SELECT queue, first, summary::text FROM packhorse.page \
                        WHERE node = $1 AND (queue, first) > ($4, $5) ORDER BY 1, 2 LIMIT $6";
@@ -90,15 +97,20 @@ impl Pages {
                 (&PAGE_ROWS, Type::INT8),
             ];
             let rows = reader.query(sql, &params).await?;
+
+            // Only a full result is followed by another query.
             next = rows
                 .get(PAGE_ROWS as usize - 1)
                 .map(|row| (row.get(0), row.get(1)));
             for row in rows {
-                let key = (row.get::<_, i64>(0) as u64, row.get::<_, i64>(1) as u64);
+                let queue = row.get::<_, i64>(0) as u64;
+                let first = row.get::<_, i64>(1) as u64;
+                let key = (queue, first);
+
                 match parse_row("page", row.get(2)) {
                     Ok(summary)
                         if are_current
-                            && is_usable(QueueId(key.0), key.1..=key.1 + self.span - 1) =>
+                            && is_usable(QueueId(queue), first..=first + self.span - 1) =>
                     {
                         self.stored.insert(key);
                         summaries.push(summary);
@@ -112,8 +124,8 @@ impl Pages {
 
     /// Notes that a start has found so many messages in the page of `key`.
     pub(super) fn note_scanned(&mut self, key: EntryKey, messages: u64) {
-        self.touch((key.queue.0, key.sequence / self.span * self.span))
-            .growth += messages;
+        let first = key.sequence / self.span * self.span;
+        self.touch((key.queue.0, first)).growth += messages;
     }
 
     fn touch(&mut self, key: PageKey) -> &mut Pending {
@@ -134,14 +146,13 @@ impl Pages {
         for (queue, range, is_deleted) in block.touched() {
             let start = range.start / span * span;
             self.invalidate((queue, start)..=(queue, range.end - 1));
+
             for first in (start..range.end)
                 .step_by(span as usize)
                 .take(MAX_PAGES_PER_RANGE)
             {
-                let (rows, page) = (
-                    range.end.min(first + span) - range.start.max(first),
-                    self.touch((queue, first)),
-                );
+                let rows = range.end.min(first + span) - range.start.max(first);
+                let page = self.touch((queue, first));
                 page.growth = if is_deleted {
                     page.growth.saturating_sub(rows)
                 } else {
@@ -152,15 +163,18 @@ impl Pages {
                 }
             }
         }
+
         for &queue in &block.more.deleted_queues {
             self.invalidate((queue, 0)..=(queue, u64::MAX));
             self.pending
                 .extract_if((queue, 0)..=(queue, u64::MAX), |_, _| true)
                 .for_each(drop);
         }
+
         block.more.pages = self.changes.take();
     }
 
+    /// Drops the summaries of these pages, whether stored or being read, and makes the pages pending again.
     fn invalidate(&mut self, keys: RangeInclusive<PageKey>) {
         let stored = self
             .stored
@@ -181,37 +195,40 @@ impl Pages {
     /// Takes the results of a round. Returns whether the next block has one to store.
     pub(super) fn finish_round(&mut self, summaries: Vec<PageSummary>) -> bool {
         let untouched = std::mem::take(&mut self.reading);
-        for summary in summaries
-            .into_iter()
-            .filter(|summary| untouched.contains(&summary.key))
-        {
-            self.stored.insert(summary.key);
-            self.changes.get_or_insert_default().added.push(summary);
+        for summary in summaries {
+            if untouched.contains(&summary.key) {
+                self.stored.insert(summary.key);
+                self.changes.get_or_insert_default().added.push(summary);
+            }
         }
+
         self.changes.is_some()
     }
 
     /// Returns the pages to read next.
     pub(super) fn begin_round(&mut self, now: Instant) -> Vec<PageKey> {
-        let rest = |page: &Pending| {
+        let idle_time = |page: &Pending| {
             if page.growth * 2 >= self.span {
-                SHORT_REST
+                SHORT_IDLE_TIME
             } else {
-                LONG_REST
+                LONG_IDLE_TIME
             }
         };
-        let rested = self
+        let idle = self
             .pending
-            .extract_if(.., |_, page| page.touched + rest(page) <= now);
-        self.reading = rested.take(PAGES_PER_ROUND).map(|(key, _)| key).collect();
+            .extract_if(.., |_, page| page.touched + idle_time(page) <= now);
+
+        self.reading = idle.take(PAGES_PER_ROUND).map(|(key, _)| key).collect();
         self.reading.iter().copied().collect()
     }
 }
 
+/// Reads the pages that the writer chooses, and sends their summaries back with the request for the next round.
 pub(super) async fn summarize(tasks: &Tasks, reader: &Mutex<Reader>) -> Result<(), Error> {
     let Some(span) = tasks.options.page_entries.map(|span| span.max(1)) else {
         return Ok(());
     };
+
     let mut summaries = Vec::new();
     loop {
         let (reply, next) = oneshot::channel();
@@ -219,6 +236,7 @@ pub(super) async fn summarize(tasks: &Tasks, reader: &Mutex<Reader>) -> Result<(
             .writes
             .send(Write::Summaries(std::mem::take(&mut summaries), reply));
         let keys = next.await.unwrap_or_default();
+
         for &(queue, first) in &keys {
             let messages = Message::read(
                 &mut *reader.lock().await,
@@ -230,8 +248,9 @@ pub(super) async fn summarize(tasks: &Tasks, reader: &Mutex<Reader>) -> Result<(
             .await?;
             summaries.extend(PageSummary::new((queue, first), &messages));
         }
+
         if keys.len() < PAGES_PER_ROUND {
-            sleep(SHORT_REST / 2).await;
+            sleep(SHORT_IDLE_TIME / 2).await;
         }
     }
 }
@@ -242,10 +261,11 @@ mod tests {
 
     #[test]
     fn a_page_that_changes_while_it_is_read_keeps_no_summary() {
-        let (mut pages, key) = (Pages::new(10), |sequence| EntryKey {
+        let mut pages = Pages::new(10);
+        let key = |sequence| EntryKey {
             queue: QueueId(1),
             sequence,
-        });
+        };
         let delete = |pages: &mut Pages, sequence| {
             let mut block = Block::default();
             block.delete(key(sequence));
@@ -255,11 +275,12 @@ mod tests {
                 .pages
                 .map(|changes| (changes.added.len(), changes.dropped))
         };
-        [0, 10, 20]
-            .into_iter()
-            .for_each(|first| pages.note_scanned(key(first), 10));
+
+        for first in [0, 10, 20] {
+            pages.note_scanned(key(first), 10);
+        }
         let summaries = pages
-            .begin_round(Instant::now() + SHORT_REST)
+            .begin_round(Instant::now() + SHORT_IDLE_TIME)
             .into_iter()
             .map(|key| {
                 serde_json::from_value(
@@ -267,12 +288,13 @@ mod tests {
                 )
                 .unwrap()
             });
+
         assert_eq!(delete(&mut pages, 9), None);
         assert!(pages.finish_round(summaries.collect()));
         assert_eq!(delete(&mut pages, 10), Some((2, vec![(1, 10)])));
         assert_eq!(pages.stored, SortedSet::from_iter([(1, 20)]));
         assert_eq!(
-            pages.begin_round(Instant::now() + LONG_REST),
+            pages.begin_round(Instant::now() + LONG_IDLE_TIME),
             [(1, 0), (1, 10)]
         );
     }

@@ -7,6 +7,7 @@ use std::fmt::Display;
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
+/// The most rows that one query of a long scan returns.
 pub(super) const PAGE_ROWS: i64 = 10_000;
 
 pub(super) struct Reader {
@@ -34,18 +35,18 @@ impl Reader {
         params: &[Param<'_>],
     ) -> Result<Vec<Row>, Error> {
         let sql = format!("SELECT * FROM ({sql}) query WHERE packhorse.holds($1, $2, $3)");
-        let (node, holder, confirmed) = (self.node(), self.lease.holder(), self.lease.confirmed());
+        let node = self.node();
+        let holder = self.lease.holder();
+        let confirmed = self.lease.confirmed();
         let check: [Param<'_>; 3] = [
             (&node, Type::INT4),
             (&holder, Type::UUID),
             (&confirmed, Type::INT8),
         ];
+
         loop {
-            match self
-                .connection
-                .query(&sql, &[&check, params].concat())
-                .await
-            {
+            let params = [&check, params].concat();
+            match self.connection.query(&sql, &params).await {
                 Err(error) if error.is_transient() => {
                     tracing::debug!("cannot read from the database: {error}")
                 }
@@ -64,16 +65,13 @@ impl Reader {
         let mut version = 0i64;
         loop {
             let sql = "SELECT * FROM packhorse.read_rows($1, $4, $5, $6)";
-            let rows = self
-                .query(
-                    sql,
-                    &[
-                        (&table, Type::TEXT),
-                        (&version, Type::INT8),
-                        (&PAGE_ROWS, Type::INT8),
-                    ],
-                )
-                .await?;
+            let params: [Param<'_>; _] = [
+                (&table, Type::TEXT),
+                (&version, Type::INT8),
+                (&PAGE_ROWS, Type::INT8),
+            ];
+            let rows = self.query(sql, &params).await?;
+
             for row in &rows {
                 version = row.get(0);
                 visit(version as u64, parse_row(table, row.get(1))?);

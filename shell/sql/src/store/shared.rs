@@ -9,6 +9,9 @@ pub(super) type Wake = Arc<dyn Fn(ShardId) + Send + Sync>;
 
 const POISONED: &str = "a panic ends the process";
 
+/// With more unflushed bytes than this, a commit wakes all shards.
+const BACKLOG_BYTES: u64 = 1 << 20;
+
 /// Finished requests and their answers.
 #[derive(Default)]
 pub(super) struct Completion {
@@ -22,10 +25,20 @@ pub(super) struct Completion {
 struct State {
     /// By shard.
     events: Vec<Vec<Event>>,
+    /// Requests that have begun and are not complete.
     requests: usize,
     unflushed_bytes: u64,
     status: StoreStatus,
     failure: Option<Error>,
+}
+
+impl State {
+    fn check(&self) -> Result<(), Error> {
+        match &self.failure {
+            Some(error) => Err(error.clone()),
+            None => Ok(()),
+        }
+    }
 }
 
 pub(super) struct Shared {
@@ -59,36 +72,38 @@ impl Shared {
         state.unflushed_bytes += bytes;
     }
 
-    pub(super) fn complete(
-        &self,
-        Completion {
+    /// Ends requests, passes their events to the shards, and wakes those.
+    pub(super) fn complete(&self, completion: Completion) {
+        let Completion {
             requests,
             bytes,
             events,
-        }: Completion,
-    ) {
+        } = completion;
         let mut state = self.lock();
+
         // A shard that has submitted nothing may still be withholding credit because of the backlog.
-        let wakes_all = bytes > 0 && state.unflushed_bytes > 1 << 20;
+        let wakes_all = bytes > 0 && state.unflushed_bytes > BACKLOG_BYTES;
         state.requests -= requests;
         state.unflushed_bytes -= bytes;
+
         for (shard, event) in events {
             let events = &mut state.events[usize::from(shard.0)];
-            events.pop_if(|last| {
-                matches!(
-                    (last, &event),
-                    (Event::Durable { .. }, Event::Durable { .. })
-                )
-            });
+            // A durable ticket implies the earlier ones.
+            if let Event::Durable { .. } = event {
+                events.pop_if(|last| matches!(last, Event::Durable { .. }));
+            }
             events.push(event);
         }
+
         let due: Vec<u16> = (0..self.shards)
             .filter(|&shard| wakes_all || !state.events[usize::from(shard)].is_empty())
             .collect();
         let is_idle = state.requests == 0;
         drop(state);
-        due.into_iter()
-            .for_each(|shard| (self.wake)(ShardId(shard)));
+
+        for shard in due {
+            (self.wake)(ShardId(shard));
+        }
         if is_idle {
             self.idle.notify_all();
         }
@@ -111,20 +126,24 @@ impl Shared {
                 what: error.text.clone(),
             }));
         }
+
         self.lock().failure = Some(error);
         self.idle.notify_all();
-        (0..self.shards).for_each(|shard| (self.wake)(ShardId(shard)));
+        for shard in 0..self.shards {
+            (self.wake)(ShardId(shard));
+        }
     }
 
     pub(super) fn check(&self) -> Result<(), Error> {
-        self.lock().failure.clone().map_or(Ok(()), Err)
+        self.lock().check()
     }
 
+    /// Waits until all requests are complete or the store has failed.
     pub(super) fn settle(&self) -> Result<(), Error> {
         let state = self.idle.wait_while(self.lock(), |state| {
             state.requests > 0 && state.failure.is_none()
         });
-        state.expect(POISONED).failure.clone().map_or(Ok(()), Err)
+        state.expect(POISONED).check()
     }
 
     pub(super) fn poll(&self, shard: ShardId, out: &mut Vec<Event>) {

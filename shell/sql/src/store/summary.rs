@@ -16,14 +16,14 @@ pub(super) struct PageSummary {
     pub(super) key: PageKey,
     /// Half-open ranges.
     sequences: Vec<(Sequence, Sequence)>,
-    /// Each level with its [`figures`].
+    /// Each level with its [`stored_fields`].
     levels: Vec<(u8, [u64; 9])>,
     /// The first sequence number, count, first number at the origin, and route of each run.
     origins: Vec<(Sequence, u64, Sequence, Hex<Bytes>)>,
 }
 
 /// Returns the fields of a summary in their stored order.
-fn figures(summary: &mut Summary) -> [&mut u64; 9] {
+fn stored_fields(summary: &mut Summary) -> [&mut u64; 9] {
     let Summary {
         first,
         last,
@@ -61,27 +61,30 @@ pub(super) fn page_of(queue: QueueId, messages: &[Message]) -> RecoveredPage {
 impl PageSummary {
     /// Returns `None` if there are no messages, or if a start must read one of them.
     pub(super) fn new(key: PageKey, messages: &[Message]) -> Option<PageSummary> {
-        let (page, mut origins) = (page_of(QueueId(key.0), messages), Vec::new());
-        messages
-            .iter()
-            .filter_map(Message::origin)
-            .for_each(|run| run.append_to(&mut origins));
-        (!messages.is_empty() && page.count() == messages.len() as u64).then(|| PageSummary {
+        let (queue, _) = key;
+        let page = page_of(QueueId(queue), messages);
+        if messages.is_empty() || page.count() != messages.len() as u64 {
+            return None;
+        }
+
+        let mut origins = Vec::new();
+        for run in messages.iter().filter_map(Message::origin) {
+            run.append_to(&mut origins);
+        }
+
+        let sequences = page.sequences.iter().map(|range| (range.start, range.end));
+        let levels = page.levels.into_iter().map(|mut summary| {
+            let values = stored_fields(&mut summary).map(|field| *field);
+            (summary.level, values)
+        });
+        let origins = origins
+            .into_iter()
+            .map(|run| (run.first, run.count, run.value, Hex(run.tag)));
+        Some(PageSummary {
             key,
-            sequences: page
-                .sequences
-                .iter()
-                .map(|range| (range.start, range.end))
-                .collect(),
-            levels: page
-                .levels
-                .into_iter()
-                .map(|mut level| (level.level, figures(&mut level).map(|figure| *figure)))
-                .collect(),
-            origins: origins
-                .into_iter()
-                .map(|run| (run.first, run.count, run.value, Hex(run.tag)))
-                .collect(),
+            sequences: sequences.collect(),
+            levels: levels.collect(),
+            origins: origins.collect(),
         })
     }
 
@@ -104,12 +107,12 @@ impl PageSummary {
             .into_iter()
             .map(|(start, end)| start..end)
             .collect();
-        let levels = self.levels.into_iter().map(|(level, stored)| {
+
+        let levels = self.levels.into_iter().map(|(level, values)| {
             let mut summary = Summary::new(level);
-            figures(&mut summary)
-                .into_iter()
-                .zip(stored)
-                .for_each(|(figure, stored)| *figure = stored);
+            for (field, value) in stored_fields(&mut summary).into_iter().zip(values) {
+                *field = value;
+            }
             summary
         });
         page.levels = levels.collect();

@@ -30,6 +30,7 @@ impl Uploads {
     pub(super) fn write(&mut self, block: &mut Block, completion: &mut Completion) -> u64 {
         let mut added = 0;
         while let Some((shard, op)) = self.waiting.front_mut() {
+            // A chunk stays at the front until all its bytes have become rows.
             if let LargeOp::Chunk { id, bytes } = op
                 && !bytes.is_empty()
                 && let Some(length) = self.lengths.get_mut(id)
@@ -38,11 +39,13 @@ impl Uploads {
                 if added + size > BYTES_PER_BLOCK {
                     break;
                 }
+
                 block.add_chunk(id.0 as i64, *length, bytes.split_to(size));
                 *length += size as u64;
                 added += size;
                 continue;
             }
+
             let event = match *op {
                 LargeOp::Begin { id } => {
                     self.lengths.insert(id, 0);
@@ -63,7 +66,10 @@ impl Uploads {
                     None
                 }
             };
-            completion.events.extend(event.map(|event| (*shard, event)));
+
+            if let Some(event) = event {
+                completion.events.push((*shard, event));
+            }
             completion.requests += 1;
             self.waiting.pop_front();
         }

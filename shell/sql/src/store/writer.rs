@@ -26,6 +26,7 @@ const LINGER: Duration = Duration::from_millis(5);
 /// The database dates a block when it gets it, so the broker time in a block that took this long may be stale.
 const SLOW_BLOCK: Duration = Duration::from_millis(250);
 
+/// A shard's batch on its way to the writer.
 pub(super) struct Submitted {
     pub(super) shard: ShardId,
     pub(super) ticket: Ticket,
@@ -33,11 +34,13 @@ pub(super) struct Submitted {
 }
 
 impl Submitted {
+    /// Estimates how much the batch adds to a block.
     pub(super) fn bytes(&self) -> u64 {
         (self.batch.content_bytes() + self.batch.ops().len() * OP_BYTES) as u64
     }
 }
 
+/// A request to the writer.
 pub(super) enum Write {
     Batch(Submitted),
     Large(ShardId, LargeOp),
@@ -46,6 +49,20 @@ pub(super) enum Write {
     Outbox(Update),
     /// Stores summaries, and asks which pages to read next.
     Summaries(Vec<PageSummary>, oneshot::Sender<Vec<PageKey>>),
+}
+
+impl Write {
+    /// Returns whether this may join the next block during a commit. Other writes rely on all earlier blocks being durable.
+    fn can_run_ahead(&self) -> bool {
+        let Write::Batch(submitted) = self else {
+            return false;
+        };
+        submitted
+            .batch
+            .ops()
+            .iter()
+            .all(|op| op.taken_outbox_row().is_none())
+    }
 }
 
 pub(super) struct Writer<'a> {
@@ -83,7 +100,9 @@ impl<'a> Writer<'a> {
         let Tasks { lease, options, .. } = tasks;
         let sql = "SELECT broker_ms, next_queue FROM packhorse.tip WHERE node = $1 AND block >= $3";
         let tip = reader.query(sql, &[]).await?.remove(0);
-        let [last_ms, next_queue]: [i64; 2] = [0, 1].map(|column| tip.get(column));
+        let last_ms: i64 = tip.get(0);
+        let next_queue: i64 = tip.get(1);
+
         let has_crashed = options.exit == UncleanExit::Crash && !lease.previous_run_orderly();
         let start = Start {
             remember: options.remember,
@@ -92,6 +111,7 @@ impl<'a> Writer<'a> {
             now_ms: last_ms as u64 + lease.downtime_ms(),
             crashed_ms: has_crashed.then_some(last_ms as u64),
         };
+
         let now = Instant::now();
         let origin = options.origin.map_or(now, Instant::from_std);
         let mut writer = Writer {
@@ -110,10 +130,12 @@ impl<'a> Writer<'a> {
             origin,
             status: StoreStatus::default(),
         };
+
         writer.commit(None).await?;
         Ok(writer)
     }
 
+    /// Collects writes into a block and commits it, until an error occurs.
     pub(super) async fn run(mut self, mut writes: UnboundedReceiver<Write>) -> Result<(), Error> {
         loop {
             while let Some(write) = self.next_write(&mut writes).await {
@@ -128,6 +150,7 @@ impl<'a> Writer<'a> {
         if self.deferred.is_some() || self.is_block_full() {
             return self.deferred.take();
         }
+
         match self.due {
             None => writes.recv().await,
             Some(due) if due <= Instant::now() => writes.try_recv().ok(),
@@ -144,6 +167,7 @@ impl<'a> Writer<'a> {
             .broker_ms(self.origin.elapsed().as_micros() as u64)
     }
 
+    /// Makes the next block due after `delay` at the latest.
     fn send_within(&mut self, delay: Duration) {
         let due = Instant::now() + delay;
         self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
@@ -173,19 +197,20 @@ impl<'a> Writer<'a> {
                 }
             }
         }
-        self.send_within(if may_linger { LINGER } else { Duration::ZERO });
+
+        let delay = if may_linger { LINGER } else { Duration::ZERO };
+        self.send_within(delay);
     }
 
     fn add_batch(&mut self, submitted: Submitted) {
         self.completion.requests += 1;
         self.completion.bytes += submitted.bytes();
-        self.completion.events.push((
-            submitted.shard,
-            Event::Durable {
-                up_to: submitted.ticket,
-            },
-        ));
+        let durable = Event::Durable {
+            up_to: submitted.ticket,
+        };
+        self.completion.events.push((submitted.shard, durable));
         self.status.content_bytes += submitted.batch.content_bytes() as u64;
+
         let (ops, pieces) = submitted.batch.into_parts();
         if ops.iter().any(|op| matches!(op, Op::ExactMark { .. })) {
             self.heartbeat_until = Instant::now() + Duration::from_millis(BLAME_MS);
@@ -208,13 +233,13 @@ impl<'a> Writer<'a> {
                 _ = &mut committed => return Ok(()),
                 Some(write) = writes.recv(), if self.deferred.is_none() && !self.is_block_full() => write,
             };
-            // Other writes rely on all earlier blocks being durable.
-            if matches!(&write, Write::Batch(next) if next.batch.ops().iter().all(|op| op.taken_outbox_row().is_none()))
-            {
+
+            if write.can_run_ahead() {
                 self.add(write);
             } else {
                 self.deferred = Some(write);
             }
+
             if writes.is_empty() || self.is_block_full() {
                 let broker_ms = self.broker_ms();
                 self.overlap
@@ -224,30 +249,45 @@ impl<'a> Writer<'a> {
         }
     }
 
+    /// Sends the block and returns when it is durable. Meanwhile it builds the next one from `writes`, if they are given.
     async fn commit(&mut self, writes: Option<&mut UnboundedReceiver<Write>>) -> Result<(), Error> {
         let Tasks { lease, shared, .. } = self.tasks;
         let mut fence = self.fence.take().expect("one block is in flight");
+
         let chunk_bytes = self
             .uploads
             .write(&mut self.ledger.block, &mut self.completion);
-        let (block, completion) = (
-            self.ledger.take_block(),
-            std::mem::take(&mut self.completion),
-        );
-        let (sent, mut time, mut inserted) = (Instant::now(), self.broker_ms(), 0);
-        if let Some(begun) = self.overlap.take().filter(|_| !block.needs_steps()) {
+        let block = self.ledger.take_block();
+        let completion = std::mem::take(&mut self.completion);
+
+        // If the block's first rows were inserted ahead, it continues their transaction.
+        let sent = Instant::now();
+        let mut broker_ms = self.broker_ms();
+        let mut inserted = 0;
+        if let Some(begun) = self.overlap.take()
+            && !block.needs_steps()
+        {
             self.overlap.set_spare(fence.adopt(begun.connection));
-            (time, inserted) = (begun.broker_ms, begun.rows);
+            broker_ms = begun.broker_ms;
+            inserted = begun.rows;
         }
-        self.due = self.uploads.has_waiting().then_some(sent);
-        let (writes, failures) = (writes.filter(|_| fence.allows_overlap()), fence.failures());
-        let (mut status, (in_flight, committed)) = (self.status, oneshot::channel());
+
+        self.due = if self.uploads.has_waiting() {
+            Some(sent)
+        } else {
+            None
+        };
+        let writes = if fence.allows_overlap() { writes } else { None };
+        let failures = fence.failures();
+        let mut status = self.status;
+        let (in_flight, committed) = oneshot::channel();
+
         let commit = async {
+            let on_full = |full| shared.broadcast(&Event::Space { full });
             block
-                .commit(&mut fence, time, inserted, |full| {
-                    shared.broadcast(&Event::Space { full })
-                })
+                .commit(&mut fence, broker_ms, inserted, on_full)
                 .await?;
+
             let elapsed_us = sent.elapsed().as_micros() as u64;
             status.durable_block = lease.confirmed() as u64;
             status.flushes += 1;
@@ -255,41 +295,49 @@ impl<'a> Writer<'a> {
             status.flush_us_max = status.flush_us_max.max(elapsed_us);
             status.written_bytes += completion.bytes + chunk_bytes;
             shared.set_status(status);
+
             shared.complete(completion);
             drop(in_flight);
             Ok::<(), Error>(())
         };
         let ahead = async {
-            if let Some(writes) = writes
-                && !matches!(
-                    timeout_at(sent + TIME_LIMIT, self.work_ahead(writes, committed)).await,
-                    Ok(Ok(()))
-                )
-            {
-                self.overlap.abandon();
+            if let Some(writes) = writes {
+                let result =
+                    timeout_at(sent + TIME_LIMIT, self.work_ahead(writes, committed)).await;
+                if !matches!(result, Ok(Ok(()))) {
+                    self.overlap.abandon();
+                }
             }
             Ok(())
         };
         tokio::try_join!(biased; commit, ahead)?;
+
         if fence.failures() > failures {
             self.overlap.abandon();
         }
-        (self.fence, self.status) = (
-            Some(fence),
-            StoreStatus {
-                content_bytes: self.status.content_bytes,
-                ..status
-            },
-        );
+        self.fence = Some(fence);
+        // The batches that were added during the commit have counted their content in `self.status`.
+        self.status = StoreStatus {
+            content_bytes: self.status.content_bytes,
+            ..status
+        };
         self.outbox.on_durable();
+
+        self.schedule_clock_update(sent);
+        Ok(())
+    }
+
+    /// Makes another block due if the broker time in the one that was `sent` must be brought up to date.
+    fn schedule_clock_update(&mut self, sent: Instant) {
         // A successor continues from the last block's time. One more block corrects it, but never a chain of them.
         let is_slow = sent.elapsed() >= SLOW_BLOCK;
-        if !std::mem::replace(&mut self.was_slow, is_slow) && is_slow {
+        if is_slow && !self.was_slow {
             self.send_within(Duration::ZERO);
         }
+        self.was_slow = is_slow;
+
         if sent < self.heartbeat_until {
             self.send_within(Duration::from_secs(1));
         }
-        Ok(())
     }
 }

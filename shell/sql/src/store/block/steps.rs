@@ -6,6 +6,7 @@ use crate::fence::Transaction;
 use crate::{Error, Param};
 use bytes::Bytes;
 use serde_json::json;
+use serde_json::value::RawValue;
 use std::iter::from_fn;
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;
@@ -44,6 +45,7 @@ impl Span {
     }
 }
 
+/// Returns how many rows a row with this content counts as.
 fn weight(content: &Option<Bytes>) -> u64 {
     1 + (content.as_ref().map_or(0, Bytes::len) / ROW_BYTES) as u64
 }
@@ -56,8 +58,14 @@ fn groups<T>(mut items: &[T], weight: impl Fn(&T) -> u64) -> impl Iterator<Item 
             total = total.saturating_add(weight(item));
             total <= STEP_ROWS as u64
         });
-        items.split_off(..fitting.count().max(1))
+        let count = fitting.count().max(1);
+        items.split_off(..count)
     })
+}
+
+/// Returns how many numbers the closed ranges cover.
+fn count_numbers(ranges: &[(u64, u64)]) -> u64 {
+    ranges.iter().map(|(first, last)| last - first + 1).sum()
 }
 
 /// Splits closed ranges into lists that cover at most [`STEP_ROWS`] numbers each.
@@ -98,12 +106,14 @@ pub(in crate::store) async fn with_insert_params<T>(
 impl Block {
     /// Returns the inserts from position `from` on that follow no other change, if the block fits into one statement.
     pub(in crate::store) fn independent_inserts(&self, from: usize) -> Vec<&Insert> {
-        let rows = if self.needs_steps() {
-            &[]
-        } else {
-            &self.inserts[from..]
-        };
-        rows.iter().take_while(|row| row.round == 0).collect()
+        if self.needs_steps() {
+            return Vec::new();
+        }
+
+        self.inserts[from..]
+            .iter()
+            .take_while(|row| row.round == 0)
+            .collect()
     }
 
     /// Returns whether the block is too much work for one statement.
@@ -114,27 +124,24 @@ impl Block {
             .iter()
             .map(|row| &row.bytes)
             .chain(self.pieces.iter().map(|row| &row.bytes));
-        let content: usize = contents.flatten().map(Bytes::len).sum();
-        let dropped_work: u64 = more
-            .dropped_work
-            .as_slice()
-            .iter()
-            .map(|(first, last)| last - first + 1)
-            .sum();
+        let content_bytes: usize = contents.flatten().map(Bytes::len).sum();
+        let dropped_work = count_numbers(more.dropped_work.as_slice());
         let pages = more.pages.as_ref().map_or(0, |pages| pages.dropped.len());
         let others = more.table_rows
             + more.work.len()
             + more.released.len()
             + more.deleted_queues.len()
             + pages;
-        [
+
+        let row_counts = [
             self.rows,
             dropped_work,
             others as u64,
-            (content / ROW_BYTES) as u64,
-        ]
-        .into_iter()
-        .any(|rows| rows > SINGLE_STATEMENT_ROWS)
+            (content_bytes / ROW_BYTES) as u64,
+        ];
+        row_counts
+            .into_iter()
+            .any(|rows| rows > SINGLE_STATEMENT_ROWS)
             || more.outbox.needs_steps()
     }
 
@@ -144,6 +151,7 @@ impl Block {
         broker_ms: u64,
     ) -> Result<(), Error> {
         transaction.pass_fence(broker_ms as i64).await?;
+
         // Bodies are released last, because a later step may refer to one again.
         let mut steps = Steps {
             transaction,
@@ -154,20 +162,23 @@ impl Block {
         for rows in self.more.work.chunks(STEP_ROWS) {
             steps.send_json(INSERT_WORK, &rows).await?;
         }
+
         for round in 0..self.rounds {
             steps.insert_refs(round).await?;
-            steps
-                .change_refs(
-                    self.more
-                        .changes
-                        .get(round as usize)
-                        .map_or(&[], Vec::as_slice),
-                )
-                .await?;
+            if let Some(changes) = self.more.changes.get(round as usize) {
+                steps.change_refs(changes).await?;
+            }
             steps.delete_refs(round).await?;
         }
+
         steps.finish().await
     }
+}
+
+/// A change to messages that is small enough for one statement.
+struct SmallChange {
+    rows: u64,
+    json: Box<RawValue>,
 }
 
 struct Steps<'a, 'b> {
@@ -188,12 +199,13 @@ impl Steps<'_, '_> {
             .await
     }
 
+    /// Takes rows whose first column lists bodies that have lost a reference.
     fn note_released(&mut self, rows: &[Row]) {
-        self.released.extend(
-            rows.iter()
-                .filter_map(|row| row.get::<_, Option<Vec<i64>>>(0))
-                .flatten(),
-        );
+        for row in rows {
+            if let Some(bodies) = row.get::<_, Option<Vec<i64>>>(0) {
+                self.released.extend(bodies);
+            }
+        }
     }
 
     async fn insert_pieces(&mut self) -> Result<(), Error> {
@@ -227,16 +239,15 @@ impl Steps<'_, '_> {
     async fn narrow(&mut self, mut rest: Span) -> Result<Vec<Span>, Error> {
         let mut spans = Vec::new();
         while rest.rows() > STEP_ROWS as u64 {
-            let [queue, first, last] =
-                [rest.queue, rest.first, rest.last].map(|number| number as i64);
             let params: [Param<'_>; _] = [
-                (&queue, Type::INT8),
-                (&first, Type::INT8),
-                (&last, Type::INT8),
+                (&(rest.queue as i64), Type::INT8),
+                (&(rest.first as i64), Type::INT8),
+                (&(rest.last as i64), Type::INT8),
             ];
             let Some(row) = self.transaction.query(NEXT_SEQUENCE, &params).await?.pop() else {
                 return Ok(spans);
             };
+
             let first = row.get::<_, i64>(0) as u64;
             let last = rest.last.min(first + STEP_ROWS as u64 - 1);
             spans.push(Span {
@@ -246,7 +257,10 @@ impl Steps<'_, '_> {
             });
             rest.first = last + 1;
         }
-        spans.extend((rest.rows() > 0).then_some(rest));
+
+        if rest.rows() > 0 {
+            spans.push(rest);
+        }
         Ok(spans)
     }
 
@@ -255,21 +269,26 @@ impl Steps<'_, '_> {
         for SpanChange { span, change } in changes {
             if let Change::Commit { versions } = change {
                 // Its rows are chosen by version, and their sequence numbers count from the start of the span.
-                small.extend(range_groups(versions.as_slice()).into_iter().map(|versions| {
-                    let rows = versions.iter().map(|(first, last)| last - first + 1).sum();
-                    (rows, json(&json!({ "kind": "commit", "first": span.first, "versions": versions })))
-                }));
+                for versions in range_groups(versions.as_slice()) {
+                    let change =
+                        json!({ "kind": "commit", "first": span.first, "versions": versions });
+                    small.push(SmallChange {
+                        rows: count_numbers(&versions),
+                        json: json(&change),
+                    });
+                }
             } else {
-                let spans = self.narrow(*span).await?;
-                small.extend(
-                    spans
-                        .into_iter()
-                        .map(|span| (span.rows(), json(&SpanChange { span, change }))),
-                );
+                for span in self.narrow(*span).await? {
+                    small.push(SmallChange {
+                        rows: span.rows(),
+                        json: json(&SpanChange { span, change }),
+                    });
+                }
             }
         }
-        for group in groups(&small, |(rows, _)| *rows) {
-            let changes = Vec::from_iter(group.iter().map(|(_, change)| change));
+
+        for group in groups(&small, |change| change.rows) {
+            let changes = Vec::from_iter(group.iter().map(|change| &change.json));
             self.send_json("SELECT packhorse.change_refs($1, $2::jsonb)", &changes)
                 .await?;
         }
@@ -278,18 +297,17 @@ impl Steps<'_, '_> {
 
     async fn delete_refs(&mut self, round: i32) -> Result<(), Error> {
         let mut spans = Vec::new();
-        for (_, span) in self.block.deletes.iter().filter(|delete| delete.0 == round) {
-            spans.extend(self.narrow(*span).await?);
+        for delete in &self.block.deletes {
+            if delete.round == round {
+                spans.extend(self.narrow(delete.span).await?);
+            }
         }
+
         for group in groups(&spans, Span::rows) {
-            let (queue, first, last): (Vec<i64>, Vec<i64>, Vec<i64>) = group
-                .iter()
-                .map(|span| (span.queue as i64, span.first as i64, span.last as i64))
-                .collect();
             let params: [Param<'_>; _] = [
-                (&queue, Type::INT8_ARRAY),
-                (&first, Type::INT8_ARRAY),
-                (&last, Type::INT8_ARRAY),
+                (&column(group, |span| span.queue as i64), Type::INT8_ARRAY),
+                (&column(group, |span| span.first as i64), Type::INT8_ARRAY),
+                (&column(group, |span| span.last as i64), Type::INT8_ARRAY),
             ];
             let rows = self.transaction.query(DELETE_REFS, &params).await?;
             self.note_released(&rows);
@@ -297,7 +315,20 @@ impl Steps<'_, '_> {
         Ok(())
     }
 
+    /// Applies everything that follows the changes to messages.
     async fn finish(mut self) -> Result<(), Error> {
+        self.finish_block().await?;
+        self.block
+            .more
+            .outbox
+            .apply_in_steps(self.transaction)
+            .await?;
+        self.release_bodies().await?;
+        self.update_pages().await
+    }
+
+    /// Calls `packhorse.finish_block` once for each part of its argument.
+    async fn finish_block(&mut self) -> Result<(), Error> {
         let more = &self.block.more;
         let tables = more.tables.iter().map(|table| json!({ "tables": [table] }));
         let work = range_groups(more.dropped_work.as_slice())
@@ -311,34 +342,39 @@ impl Steps<'_, '_> {
             more.next_queue.map(|id| json!({ "next_queue": id })),
             more.sweep.then(|| json!({ "sweep": true })),
         ];
-        for part in tables
+
+        let parts = tables
             .chain(work)
             .chain(queues)
-            .chain(others.into_iter().flatten())
-        {
+            .chain(others.into_iter().flatten());
+        for part in parts {
             let rows = self.send_json(FINISH, &part).await?;
             self.note_released(&rows);
         }
-        more.outbox.apply_in_steps(self.transaction).await?;
+        Ok(())
+    }
+
+    async fn release_bodies(&mut self) -> Result<(), Error> {
+        let sql = "SELECT packhorse.release_bodies($1, $2)";
         for ids in self.released.chunks(STEP_ROWS) {
             self.transaction
-                .query(
-                    "SELECT packhorse.release_bodies($1, $2)",
-                    &[(&ids, Type::INT8_ARRAY)],
-                )
+                .query(sql, &[(&ids, Type::INT8_ARRAY)])
                 .await?;
         }
-        let Some(pages) = &more.pages else {
+        Ok(())
+    }
+
+    async fn update_pages(&mut self) -> Result<(), Error> {
+        let Some(pages) = &self.block.more.pages else {
             return Ok(());
         };
+
+        let added = json!({ "span": pages.span, "added": pages.added });
         let dropped = pages
             .dropped
             .chunks(STEP_ROWS)
             .map(|keys| json!({ "dropped": keys }));
-        for part in [json!({ "span": pages.span, "added": pages.added })]
-            .into_iter()
-            .chain(dropped)
-        {
+        for part in [added].into_iter().chain(dropped) {
             self.send_json("SELECT packhorse.update_pages($1, $2::jsonb)", &part)
                 .await?;
         }

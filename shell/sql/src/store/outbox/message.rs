@@ -10,20 +10,23 @@ use uuid::Uuid;
 pub(super) fn encode(row: &Row) -> Result<Vec<u8>, String> {
     let properties: Map<String, Value> = serde_json::from_str(row.get("properties"))
         .map_err(|error| format!("invalid properties: {error}"))?;
-    let (id, body): (String, &[u8]) = (row.get::<_, Uuid>("uuid").to_string(), row.get("body"));
+    let id = row.get::<_, Uuid>("uuid").to_string();
+    let body: &[u8] = row.get("body");
     let mut out = Vec::with_capacity(row.raw_size_bytes() + 64);
-    Header {
+
+    let header = Header {
         durable: Some(true),
         ..Header::default()
-    }
-    .encode(&mut out);
-    let (message_id, creation_time) = (Some(MessageId::String(&id)), row.get("created_ms"));
-    Properties {
-        message_id,
-        creation_time,
+    };
+    header.encode(&mut out);
+
+    let standard_properties = Properties {
+        message_id: Some(MessageId::String(&id)),
+        creation_time: row.get("created_ms"),
         ..Properties::default()
-    }
-    .encode(&mut out);
+    };
+    standard_properties.encode(&mut out);
+
     if !properties.is_empty() {
         codec::put_descriptor(&mut out, Section::ApplicationProperties.code().into());
         ValueWriter::map(&mut out, |map| {
@@ -33,6 +36,7 @@ pub(super) fn encode(row: &Row) -> Result<Vec<u8>, String> {
             }
         });
     }
+
     if row.get("is_text") {
         let text = str::from_utf8(body).map_err(|error| format!("invalid text body: {error}"))?;
         write_value(&mut out, |out| codec::put_string(out, text));
@@ -44,14 +48,18 @@ pub(super) fn encode(row: &Row) -> Result<Vec<u8>, String> {
 
 /// A whole number is an int if it fits, because JMS can read an int as a long but not the reverse.
 fn put_property(out: &mut Vec<u8>, value: &Value) {
-    match (value, value.as_i64(), value.as_f64()) {
-        (Value::String(text), ..) => codec::put_string(out, text),
-        (Value::Bool(flag), ..) => codec::put_boolean(out, *flag),
-        (_, Some(long), _) => match i32::try_from(long) {
+    if let Value::String(text) = value {
+        codec::put_string(out, text);
+    } else if let Value::Bool(flag) = value {
+        codec::put_boolean(out, *flag);
+    } else if let Some(long) = value.as_i64() {
+        match i32::try_from(long) {
             Ok(int) => codec::put_int(out, int),
             Err(_) => codec::put_long(out, long),
-        },
-        (.., Some(double)) => codec::put_double(out, double),
-        _ => codec::put_null(out),
+        }
+    } else if let Some(double) = value.as_f64() {
+        codec::put_double(out, double);
+    } else {
+        codec::put_null(out);
     }
 }
