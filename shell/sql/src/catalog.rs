@@ -31,18 +31,19 @@ impl CatalogReader {
         own_name: &str,
     ) -> Result<(), Error> {
         for node in connection.query(ENDS, &[(&own_name, Type::TEXT)]).await? {
-            let (id, broker): (i32, _) = (
-                node.get("id"),
-                BrokerId(node.get::<_, Uuid>("broker").into_bytes()),
-            );
+            let id: i32 = node.get("id");
+            let broker = BrokerId(node.get::<_, Uuid>("broker").into_bytes());
+            let last_key: &[u8] = node.get("key");
+
             let cursor = self.cursors.entry(broker).or_default();
-            while cursor[..] < *node.get::<_, &[u8]>("key") {
+            while cursor[..] < *last_key {
                 let params: [Param<'_>; 2] = [(&id, Type::INT4), (&*cursor, Type::BYTEA)];
                 let rows = connection.query(PAGE, &params).await?;
                 let Some(last) = rows.last() else { break };
+
                 *cursor = last.get("key");
-                self.pages
-                    .push((broker, rows.iter().map(|row| row.get("value")).collect()));
+                let records = rows.iter().map(|row| row.get("value")).collect();
+                self.pages.push((broker, records));
             }
         }
         Ok(())

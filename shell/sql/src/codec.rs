@@ -23,26 +23,30 @@ impl<T: Binary> Serialize for Hex<T> {
         let digits = bytes
             .as_ref()
             .iter()
-            .flat_map(|byte| [byte >> 4, byte & 15]);
-        let digits = digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]));
-        serializer.serialize_str(&"\\x".chars().chain(digits).collect::<String>())
+            .flat_map(|byte| [byte >> 4, byte & 15])
+            .map(|nibble| char::from(b"0123456789abcdef"[usize::from(nibble)]));
+
+        let text: String = "\\x".chars().chain(digits).collect();
+        serializer.serialize_str(&text)
     }
 }
 
 impl<'de, T: Binary> Deserialize<'de> for Hex<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Hex<T>, D::Error> {
         let text = String::deserialize(deserializer)?;
-        let bytes: Option<Vec<u8>> = text.strip_prefix("\\x").and_then(|digits| {
-            (0..digits.len())
-                .step_by(2)
-                .map(|at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok())
-                .collect()
-        });
-        bytes
+        parse_bytea(&text)
             .and_then(|bytes| T::decode(&bytes))
             .map(Hex)
             .ok_or_else(|| D::Error::custom("invalid bytea value"))
     }
+}
+
+fn parse_bytea(text: &str) -> Option<Vec<u8>> {
+    let digits = text.strip_prefix("\\x")?;
+    (0..digits.len())
+        .step_by(2)
+        .map(|at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok())
+        .collect()
 }
 
 impl Binary for bytes::Bytes {
@@ -99,6 +103,7 @@ impl Binary for Xid {
     }
 }
 
+/// Encodes the format id, the length of the global id, the global id and the branch qualifier.
 pub(crate) fn xid_bytes(xid: &Xid) -> Vec<u8> {
     [
         &xid.format_id().to_be_bytes()[..],
@@ -120,6 +125,7 @@ pub(crate) fn head_bytes(head: &Head) -> HeadBytes {
         flags,
         format,
     } = *head;
+
     let mut bytes = [0; 19];
     bytes[..8].copy_from_slice(&arrived_ms.to_be_bytes());
     bytes[8..12].copy_from_slice(&ttl_ms.to_be_bytes());
@@ -139,6 +145,7 @@ impl Binary for Head {
         let (message_format, &[priority, flags, format]) = rest.split_first_chunk()? else {
             return None;
         };
+
         Some(Head {
             arrived_ms: u64::from_be_bytes(*arrived_ms),
             ttl_ms: u32::from_be_bytes(*ttl_ms),
@@ -197,12 +204,11 @@ pub(crate) struct StoredOverlay {
 }
 
 impl StoredOverlay {
-    pub(crate) fn new(
-        Overlay {
+    pub(crate) fn new(overlay: Overlay) -> Box<StoredOverlay> {
+        let Overlay {
             annotations,
             dead_letter,
-        }: Overlay,
-    ) -> Box<StoredOverlay> {
+        } = overlay;
         let dead_letter = dead_letter.map(|letter| {
             let DeadLetter {
                 reason,
@@ -221,6 +227,7 @@ impl StoredOverlay {
                 leaving,
             }
         });
+
         Box::new(StoredOverlay {
             annotations: Hex(annotations),
             dead_letter,
@@ -246,6 +253,7 @@ impl StoredOverlay {
                 leaving,
             })
         });
+
         Box::new(Overlay {
             annotations: self.annotations.0,
             dead_letter,
@@ -261,13 +269,12 @@ pub(crate) struct StoredRedelivery {
 }
 
 impl StoredRedelivery {
-    pub(crate) fn new(
-        Redelivery {
+    pub(crate) fn new(redelivery: Redelivery) -> StoredRedelivery {
+        let Redelivery {
             deliveries,
             attempts,
             overlay,
-        }: Redelivery,
-    ) -> StoredRedelivery {
+        } = redelivery;
         StoredRedelivery {
             deliveries,
             attempts,

@@ -89,7 +89,9 @@ pub struct Membership {
     name: String,
     address: Option<MemberAddress>,
     lease: Option<Lease>,
+    /// When the last heartbeat was sent. `None` makes the next one due at once.
     announced: Option<Instant>,
+    /// How long the lease of each other node has gone without renewal.
     silences: SortedMap<String, Silence>,
     catalog: CatalogReader,
     other_nodes: Vec<OtherNode>,
@@ -118,7 +120,8 @@ impl Membership {
 
     /// Announces this process as the holder from now on.
     pub fn set_lease(&mut self, lease: &Lease) {
-        (self.lease, self.announced) = (Some(lease.clone()), None);
+        self.lease = Some(lease.clone());
+        self.announced = None;
     }
 
     /// Sends a heartbeat if one is due, and reads the other members.
@@ -127,54 +130,62 @@ impl Membership {
             self.runtime
                 .block_on(self.catalog.read(&mut self.connection, &self.name))?;
         }
-        if self
+
+        let is_heartbeat_due = self
             .announced
-            .is_none_or(|at| at.elapsed() >= HEARTBEAT_INTERVAL)
-        {
-            // A node's catalog has its subscriptions, and also tells which of them have ended while it was down.
-            let (sql, read) = (
-                other_nodes::query("name <> $1", "broker <> ALL ($2)"),
-                self.catalog.nodes(),
-            );
-            let params: [Param<'_>; 2] = [(&self.name, Type::TEXT), (&read, Type::UUID_ARRAY)];
-            self.other_nodes = other_nodes::parse(
-                &self
-                    .runtime
-                    .block_on(self.connection.query(&sql, &params))?,
-            );
-            for node in self
-                .other_nodes
-                .iter_mut()
-                .filter(|node| read.contains(&Uuid::from_bytes(node.broker.0)))
-            {
-                node.virtual_queues.clear();
-            }
+            .is_none_or(|at| at.elapsed() >= HEARTBEAT_INTERVAL);
+        if is_heartbeat_due {
+            self.read_other_nodes()?;
             self.announce()?;
         }
-        let shared = self.connection.query_one(
-            "SELECT cluster_secret, revision FROM packhorse.meta, packhorse.users",
-            &[],
-        );
-        let shared = self.runtime.block_on(shared)?;
+
+        let sql = "SELECT cluster_secret, revision FROM packhorse.meta, packhorse.users";
+        let shared = self.runtime.block_on(self.connection.query_one(sql, &[]))?;
         let mut view = ClusterView {
             secret: shared.get(0),
             users_revision: shared.get(1),
             ..ClusterView::default()
         };
         view.other_nodes.clone_from(&self.other_nodes);
-        let params: [Param<'_>; 2] = [(&self.process, Type::UUID), (&self.name, Type::TEXT)];
-        for row in self
+        self.add_members(&mut view)?;
+        Ok(view)
+    }
+
+    /// Reads the subscriptions and virtual queues of the other nodes.
+    fn read_other_nodes(&mut self) -> Result<(), Error> {
+        // A node's catalog has its subscriptions, and also tells which of them have ended while it was down.
+        let sql = other_nodes::query("name <> $1", "broker <> ALL ($2)");
+        let with_catalog = self.catalog.nodes();
+        let params: [Param<'_>; 2] = [(&self.name, Type::TEXT), (&with_catalog, Type::UUID_ARRAY)];
+        let rows = self
             .runtime
-            .block_on(self.connection.query(MEMBERS, &params))?
-        {
-            let [port, tls_port] = ["port", "tls_port"]
-                .map(|column| row.get::<_, Option<i32>>(column)?.try_into().ok());
+            .block_on(self.connection.query(&sql, &params))?;
+
+        self.other_nodes = other_nodes::parse(&rows);
+        for node in &mut self.other_nodes {
+            if with_catalog.contains(&Uuid::from_bytes(node.broker.0)) {
+                node.virtual_queues.clear();
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the other processes to `view`, as peers and as alternates.
+    fn add_members(&mut self, view: &mut ClusterView) -> Result<(), Error> {
+        let params: [Param<'_>; 2] = [(&self.process, Type::UUID), (&self.name, Type::TEXT)];
+        let members = self
+            .runtime
+            .block_on(self.connection.query(MEMBERS, &params))?;
+
+        for row in members {
+            let port = |column| row.get::<_, Option<i32>>(column)?.try_into().ok();
             let address = MemberAddress {
                 host: row.get("host"),
-                port,
-                tls_port,
+                port: port("port"),
+                tls_port: port("tls_port"),
                 advertised: row.get("advertised"),
             };
+
             if row.get("is_peer") {
                 view.peers.push(address.clone());
             }
@@ -185,7 +196,7 @@ impl Membership {
                 view.alternates.push(address);
             }
         }
-        Ok(view)
+        Ok(())
     }
 
     /// Takes the records of other nodes' catalogs that [`Membership::poll`] has read as the holder.
@@ -193,6 +204,7 @@ impl Membership {
         std::mem::take(&mut self.catalog.pages)
     }
 
+    /// Sends a heartbeat.
     fn announce(&mut self) -> Result<(), Error> {
         let role = match (&self.address, &self.lease) {
             (None, _) => "adopter",
@@ -216,6 +228,7 @@ impl Membership {
             (&advertised, Type::BOOL),
             (&env!("CARGO_PKG_VERSION"), Type::TEXT),
         ];
+
         self.runtime
             .block_on(self.connection.query(HEARTBEAT, &params))?;
         self.announced = Some(Instant::now());
@@ -224,11 +237,14 @@ impl Membership {
 
     /// Returns the nodes whose leases have been silent for `after`. Each is reported again after another such period.
     pub fn orphans(&mut self, after: Duration) -> Result<Vec<String>, Error> {
-        let (mut previous, mut orphans) = (std::mem::take(&mut self.silences), Vec::new());
-        for row in self.runtime.block_on(
-            self.connection
-                .query(OTHER_NODES, &[(&self.name, Type::TEXT)]),
-        )? {
+        let mut previous = std::mem::take(&mut self.silences);
+        let params: [Param<'_>; _] = [(&self.name, Type::TEXT)];
+        let nodes = self
+            .runtime
+            .block_on(self.connection.query(OTHER_NODES, &params))?;
+
+        let mut orphans = Vec::new();
+        for row in nodes {
             let name: String = row.get("name");
             let mut silence = previous.remove(&name).unwrap_or_default();
             if silence.observe(row.get("expires")) >= after {
@@ -245,15 +261,13 @@ impl Membership {
         let Some(lease) = &self.lease else {
             return Ok(());
         };
+
         self.runtime.block_on(async {
             let record =
                 "UPDATE packhorse.node SET draining = $2 WHERE holder = $1 AND draining <> $2";
-            self.connection
-                .query(
-                    record,
-                    &[(&lease.holder(), Type::UUID), (&draining, Type::BOOL)],
-                )
-                .await?;
+            let params: [Param<'_>; _] = [(&lease.holder(), Type::UUID), (&draining, Type::BOOL)];
+            self.connection.query(record, &params).await?;
+
             if !draining {
                 self.connection
                     .query(PASS_OUTBOX, &[(&lease.node(), Type::INT4)])

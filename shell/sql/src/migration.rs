@@ -8,6 +8,7 @@ use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 use uuid::Uuid;
 
+/// The tables that hold a node's contents.
 const NODE_TABLES: [&str; 14] = [
     "ref",
     "body",
@@ -43,20 +44,16 @@ impl OfflineNode {
     pub fn names(database: &Database) -> Result<Vec<String>, Error> {
         block_on(async {
             let mut connection = Connection::new(database, "migrate");
-            if connection
-                .query_one("SELECT to_regclass('packhorse.node') IS NULL", &[])
-                .await?
-                .get(0)
-            {
+
+            let sql = "SELECT to_regclass('packhorse.node') IS NULL";
+            let lacks_schema: bool = connection.query_one(sql, &[]).await?.get(0);
+            if lacks_schema {
                 return Ok(Vec::new());
             }
-            Ok(connection
-                .query_one(
-                    "SELECT ARRAY(SELECT name FROM packhorse.node ORDER BY 1)",
-                    &[],
-                )
-                .await?
-                .get(0))
+
+            let sql = "SELECT ARRAY(SELECT name FROM packhorse.node ORDER BY 1)";
+            let row = connection.query_one(sql, &[]).await?;
+            Ok(row.get(0))
         })
     }
 
@@ -79,7 +76,9 @@ impl OfflineNode {
         let phase = Phase::parse(row.get(0))
             .ok_or_else(|| ErrorKind::Data.error("the node has an unknown state"))?;
         let broker = BrokerId(row.get::<_, Uuid>(1).into_bytes());
-        Ok(row.get::<_, Option<Uuid>>(2).map(|id| Migration {
+        let id: Option<Uuid> = row.get(2);
+
+        Ok(id.map(|id| Migration {
             phase,
             broker,
             id: id.as_u128(),
@@ -95,11 +94,8 @@ impl OfflineNode {
 
     /// Returns whether the database has another node that can be served.
     pub fn has_peers(&self) -> Result<bool, Error> {
-        Ok(self
-            .query(
-                "SELECT EXISTS (SELECT FROM packhorse.node WHERE id <> $1 AND state = 'active')",
-            )?
-            .get(0))
+        let sql = "SELECT EXISTS (SELECT FROM packhorse.node WHERE id <> $1 AND state = 'active')";
+        Ok(self.query(sql)?.get(0))
     }
 
     /// Returns the number of rows in the database's outbox.
@@ -109,12 +105,14 @@ impl OfflineNode {
 
     /// Replaces the record durably, and gives the node the id of the broker that moves.
     pub fn record(&self, Migration { phase, broker, id }: Migration) -> Result<(), Error> {
-        let (broker, id) = (Uuid::from_bytes(broker.0), Uuid::from_u128(id));
+        let broker = Uuid::from_bytes(broker.0);
+        let id = Uuid::from_u128(id);
         let params: [Param<'_>; _] = [
             (&phase.as_str(), Type::TEXT),
             (&broker, Type::UUID),
             (&id, Type::UUID),
         ];
+
         let sql = "SELECT packhorse.record_migration($1, $2, $3, $4, $5, $6)";
         block_on(Fence::new(&self.lease).commit(sql, &params, |_| {}))
     }
@@ -123,51 +121,47 @@ impl OfflineNode {
     pub fn recreate(&self, predecessor: Predecessor) -> Result<(), Error> {
         let steps = async |transaction: &mut Transaction<'_>| {
             transaction.pass_fence(predecessor.broker_ms as i64).await?;
+
             let run: [Param<'_>; _] = [
                 (&self.lease.holder(), Type::UUID),
                 (&(predecessor.run as i64), Type::INT8),
             ];
             transaction.query(CONTINUE_RUNS, &run).await?;
+
             for table in NODE_TABLES {
                 clear(transaction, table).await?;
             }
             Ok(())
         };
+
         block_on(Fence::new(&self.lease).commit_in_steps(steps, |_| {}))
     }
 
+    /// Runs a statement that returns a row, with the node as `$1`, on a connection of its own.
     fn query(&self, sql: &str) -> Result<Row, Error> {
-        block_on(
-            Connection::new(self.lease.database(), "migrate")
-                .query_one(sql, &[(&self.lease.node(), Type::INT4)]),
-        )
+        let mut connection = Connection::new(self.lease.database(), "migrate");
+        block_on(connection.query_one(sql, &[(&self.lease.node(), Type::INT4)]))
     }
 }
 
 /// Deletes the node's rows. It goes by position, because a search would pass all the rows that it has deleted so far.
 async fn clear(transaction: &mut Transaction<'_>, table: &str) -> Result<(), Error> {
     // The lock keeps `VACUUM FULL` from moving rows.
-    transaction
-        .query(
-            &format!("LOCK packhorse.{table} IN ROW EXCLUSIVE MODE"),
-            &[],
-        )
-        .await?;
+    let lock = format!("LOCK packhorse.{table} IN ROW EXCLUSIVE MODE");
+    transaction.query(&lock, &[]).await?;
+
     let size = format!(
         "SELECT pg_relation_size('packhorse.{table}') / current_setting('block_size')::int8"
     );
     let pages: i64 = transaction.query(&size, &[]).await?.remove(0).get(0);
+
     for first in (0..pages as usize).step_by(STEP_PAGES) {
         let range = format!(
             "ctid >= '({first},0)' AND ctid < '({},0)'",
             first + STEP_PAGES
         );
-        transaction
-            .query(
-                &format!("DELETE FROM packhorse.{table} WHERE {range} AND node = $1"),
-                &[],
-            )
-            .await?;
+        let delete = format!("DELETE FROM packhorse.{table} WHERE {range} AND node = $1");
+        transaction.query(&delete, &[]).await?;
     }
     Ok(())
 }

@@ -28,7 +28,7 @@ pub(crate) fn query(is_other: &str, is_wanted: &str) -> String {
     )
 }
 
-/// Takes the rows of [`query`].
+/// Converts the rows of [`query`].
 pub(crate) fn parse(rows: &[Row]) -> Vec<OtherNode> {
     let node = |row: &Row| OtherNode {
         broker: BrokerId(row.get::<_, Uuid>("broker").into_bytes()),

@@ -52,9 +52,9 @@ impl RedundancySurvey {
 
     /// Returns the `redundancy` object of the node's status as JSON. Blocks.
     pub fn read(&mut self, node: &str) -> Result<String, Error> {
-        Ok(self
+        let row = self
             .runtime
-            .block_on(self.connection.query_one(SURVEY, &[(&node, Type::TEXT)]))?
-            .get(0))
+            .block_on(self.connection.query_one(SURVEY, &[(&node, Type::TEXT)]))?;
+        Ok(row.get(0))
     }
 }

@@ -36,6 +36,13 @@ pub enum Recipient {
     AllWithBranches,
 }
 
+/// A node that gets a request.
+struct Addressee {
+    name: String,
+    /// `None` if the node has no current lease, so that nobody can answer.
+    holder: Option<Uuid>,
+}
+
 /// A handle to the relay's thread, which runs as long as the process. Its futures work on any runtime.
 #[derive(Clone)]
 pub struct Relay {
@@ -61,6 +68,7 @@ impl Relay {
             connection: Arc::new(Mutex::new(Connection::new(lease.database(), "relay"))),
             permits: Arc::new(Semaphore::new(MAX_REQUESTS)),
         };
+
         let server = relay.clone();
         std::thread::Builder::new()
             .name("relay".into())
@@ -80,10 +88,9 @@ impl Relay {
         request: String,
     ) -> Result<Vec<(String, Option<String>)>, Error> {
         let relay = self.clone();
-        self.bounded(async move {
-            relay
-                .exchange(relay.find(&recipient).await?, &request)
-                .await
+        self.run_bounded(async move {
+            let nodes = relay.find_nodes(&recipient).await?;
+            relay.exchange(nodes, &request).await
         })
         .await
     }
@@ -101,21 +108,19 @@ impl Relay {
             WHERE id <> $1 AND state = 'active' AND substring(client FOR length($3)) = $3
                 AND ($2 IS NULL OR (get_byte(xid, 0) < 128, xid) > (get_byte($2, 0) < 128, $2))
             ORDER BY 1, 2 LIMIT $4";
-        let (relay, after, prefix) = (
-            self.clone(),
-            after.map(codec::xid_bytes),
-            client_prefix.as_bytes().to_vec(),
-        );
-        self.bounded(async move {
+        let relay = self.clone();
+        let after = after.map(codec::xid_bytes);
+        let prefix = client_prefix.as_bytes().to_vec();
+
+        self.run_bounded(async move {
             let params: [Param<'_>; 4] = [
                 (&relay.lease.node(), Type::INT4),
                 (&after, Type::BYTEA),
                 (&prefix, Type::BYTEA),
                 (&limit, Type::INT8),
             ];
-            Ok(relay
-                .query(sql, &params)
-                .await?
+            let rows = relay.query(sql, &params).await?;
+            Ok(rows
                 .iter()
                 .filter_map(|row| Xid::decode(row.get("xid")))
                 .collect())
@@ -126,20 +131,23 @@ impl Relay {
     /// Waits until other nodes can read that this one is draining, or that it is not. Only
     /// [`Membership::set_draining`](crate::Membership::set_draining) writes that, so no late write can undo it.
     pub async fn await_draining(&self, draining: bool) -> Result<(), Error> {
-        let (relay, since) = (self.clone(), Instant::now());
-        self.bounded(async move {
+        let relay = self.clone();
+        let since = Instant::now();
+
+        self.run_bounded(async move {
             let sql = "SELECT 1 FROM packhorse.node WHERE holder = $1 AND draining = $2";
             let params: [Param<'_>; 2] =
                 [(&relay.lease.holder(), Type::UUID), (&draining, Type::BOOL)];
             while relay.query(sql, &params).await?.is_empty() {
-                pause(since).await;
+                pause_before_poll(since).await;
             }
             Ok(())
         })
         .await
     }
 
-    async fn bounded<T: Send + 'static>(
+    /// Runs `work` on the relay's thread, within [`MAX_REQUESTS`] and [`DATABASE_TIMEOUT`].
+    async fn run_bounded<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) -> Result<T, Error> {
@@ -149,11 +157,11 @@ impl Relay {
             ))
         };
         let _permit = self.permits.try_acquire().map_err(busy)?;
-        match self
+
+        let task = self
             .runtime
-            .spawn(async { timeout(DATABASE_TIMEOUT, work).await })
-            .await
-        {
+            .spawn(async { timeout(DATABASE_TIMEOUT, work).await });
+        match task.await {
             Ok(Ok(result)) => result,
             _ => {
                 Err(ErrorKind::Unavailable
@@ -166,8 +174,7 @@ impl Relay {
         self.connection.lock().await.query(sql, params).await
     }
 
-    /// Returns the names of the recipients, each with its holder if it has a current lease.
-    async fn find(&self, recipient: &Recipient) -> Result<Vec<(String, Option<Uuid>)>, Error> {
+    async fn find_nodes(&self, recipient: &Recipient) -> Result<Vec<Addressee>, Error> {
         let (condition, key) = match recipient {
             Recipient::OwnerOf(xid) => (
                 "id IN (SELECT node FROM packhorse.prepared WHERE xid = $2
@@ -184,54 +191,65 @@ impl Relay {
             "SELECT name, CASE WHEN expires > clock_timestamp() THEN holder END FROM packhorse.node
              WHERE id <> $1 AND state = 'active' AND {condition}"
         );
-        let rows = self
-            .query(
-                &sql,
-                &[(&self.lease.node(), Type::INT4), (&key, Type::BYTEA)],
-            )
-            .await?;
-        Ok(rows.iter().map(|row| (row.get(0), row.get(1))).collect())
+
+        let params: [Param<'_>; _] = [(&self.lease.node(), Type::INT4), (&key, Type::BYTEA)];
+        let rows = self.query(&sql, &params).await?;
+        let addressee = |row: &Row| Addressee {
+            name: row.get(0),
+            holder: row.get(1),
+        };
+        Ok(rows.iter().map(addressee).collect())
     }
 
+    /// Sends the request to the nodes that have a holder. Returns each node's name and answer.
     async fn exchange(
         &self,
-        nodes: Vec<(String, Option<Uuid>)>,
+        nodes: Vec<Addressee>,
         request: &str,
     ) -> Result<Vec<(String, Option<String>)>, Error> {
-        let holders: Vec<Uuid> = nodes.iter().filter_map(|(_, holder)| *holder).collect();
-        let (id, mut rows) = (Uuid::new_v4(), Vec::new());
+        let holders: Vec<Uuid> = nodes.iter().filter_map(|node| node.holder).collect();
+        let id = Uuid::new_v4();
+
+        let mut rows = Vec::new();
         if !holders.is_empty() {
             let send =
                 "INSERT INTO packhorse.request (id, holder, request) SELECT $1, unnest($2), $3";
-            self.query(
-                send,
-                &[
-                    (&id, Type::UUID),
-                    (&holders, Type::UUID_ARRAY),
-                    (&request, Type::TEXT),
-                ],
-            )
-            .await?;
-            let (sent, pending) = (
-                Instant::now(),
-                "SELECT 1 FROM packhorse.request WHERE id = $1 AND answer IS NULL",
-            );
-            while sent.elapsed() < ANSWER_TIMEOUT
-                && !self.query(pending, &[(&id, Type::UUID)]).await?.is_empty()
-            {
-                pause(sent).await;
-            }
-            let collect = "DELETE FROM packhorse.request WHERE id = $1 RETURNING holder, answer";
-            rows = self.query(collect, &[(&id, Type::UUID)]).await?;
+            let params: [Param<'_>; _] = [
+                (&id, Type::UUID),
+                (&holders, Type::UUID_ARRAY),
+                (&request, Type::TEXT),
+            ];
+            self.query(send, &params).await?;
+
+            rows = self.collect_answers(id).await?;
         }
-        let answer =
-            |holder: Option<Uuid>| rows.iter().find(|row| holder == Some(row.get(0)))?.get(1);
+
+        let answer_of = |holder: Option<Uuid>| {
+            let row = rows.iter().find(|row| holder == Some(row.get(0)))?;
+            row.get(1)
+        };
         Ok(nodes
             .into_iter()
-            .map(|(name, holder)| (name, answer(holder)))
+            .map(|node| (node.name, answer_of(node.holder)))
             .collect())
     }
 
+    /// Waits for the answers to a request, at most for [`ANSWER_TIMEOUT`]. Then deletes its rows and returns them.
+    async fn collect_answers(&self, id: Uuid) -> Result<Vec<Row>, Error> {
+        let sent = Instant::now();
+        let pending = "SELECT 1 FROM packhorse.request WHERE id = $1 AND answer IS NULL";
+        while sent.elapsed() < ANSWER_TIMEOUT
+            && !self.query(pending, &[(&id, Type::UUID)]).await?.is_empty()
+        {
+            pause_before_poll(sent).await;
+        }
+
+        let collect = "DELETE FROM packhorse.request WHERE id = $1 RETURNING holder, answer";
+        self.query(collect, &[(&id, Type::UUID)]).await
+    }
+
+    /// Polls for this node's requests, and answers each in a task of its own.
+    ///
     /// Errors are ignored here: the sender gets no answer, and the lease reports an absent database.
     async fn serve<F: Future<Output = String> + Send + 'static>(
         self,
@@ -239,38 +257,34 @@ impl Relay {
     ) {
         let take = "UPDATE packhorse.request SET taken = true WHERE holder = $1 AND NOT taken RETURNING id, request";
         let reply = "UPDATE packhorse.request SET answer = $3 WHERE id = $1 AND holder = $2";
-        let (holder, mut last_request) = (self.lease.holder(), Instant::now());
+        let holder = self.lease.holder();
+        let mut last_request = Instant::now();
+
         loop {
-            for row in self
-                .query(take, &[(&holder, Type::UUID)])
-                .await
-                .unwrap_or_default()
-            {
-                let (relay, id, answer) = (
-                    self.clone(),
-                    row.get::<_, Uuid>("id"),
-                    handler(row.get("request")),
-                );
+            let requests = self.query(take, &[(&holder, Type::UUID)]).await;
+            for row in requests.unwrap_or_default() {
+                let relay = self.clone();
+                let id: Uuid = row.get("id");
+                let answer = handler(row.get("request"));
+
                 self.spawn(async move {
                     let answer = answer.await;
-                    let _ = relay
-                        .query(
-                            reply,
-                            &[
-                                (&id, Type::UUID),
-                                (&holder, Type::UUID),
-                                (&answer, Type::TEXT),
-                            ],
-                        )
-                        .await;
+                    let params: [Param<'_>; _] = [
+                        (&id, Type::UUID),
+                        (&holder, Type::UUID),
+                        (&answer, Type::TEXT),
+                    ];
+                    let _ = relay.query(reply, &params).await;
                 });
                 last_request = Instant::now();
             }
-            pause(last_request).await;
+
+            pause_before_poll(last_request).await;
         }
     }
 }
 
-async fn pause(since: Instant) {
+/// Sleeps for a quarter of the time that has passed `since`, within the limits for a poll interval.
+async fn pause_before_poll(since: Instant) {
     sleep((since.elapsed() / 4).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
 }

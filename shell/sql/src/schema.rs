@@ -1,6 +1,6 @@
 //! Checks the server, and creates or upgrades the schema with numbered migrations.
 
-use crate::{Connection, Database, Error, ErrorKind, block_on};
+use crate::{Connection, Database, Error, ErrorKind, Param, block_on};
 use OlderBrokers::{CannotStart, MustStop, Unaffected};
 use tokio_postgres::types::Type;
 
@@ -108,15 +108,12 @@ pub async fn prepare(connection: &mut Connection) -> Result<(), Error> {
 
 /// Runs all migrations. Returns the schema versions before and after.
 pub fn upgrade(database: &Database) -> Result<(i32, i32), Error> {
-    let before = block_on(migrate(
-        &mut Connection::new(database, "upgrade"),
-        MIGRATIONS,
-        true,
-    ))?;
+    let mut connection = Connection::new(database, "upgrade");
+    let before = block_on(migrate(&mut connection, MIGRATIONS, true))?;
     Ok((before, before.max(VERSION)))
 }
 
-/// Returns the version that it found.
+/// Runs the missing migrations, each in a transaction of its own. Returns the version that it found.
 async fn migrate(
     connection: &mut Connection,
     migrations: &[Migration],
@@ -124,19 +121,21 @@ async fn migrate(
 ) -> Result<i32, Error> {
     check_server(connection).await?;
     let found = version(connection, migrations).await?;
-    for (migration, number) in migrations
-        .iter()
-        .zip(1..)
-        .filter(|(_, number)| *number > found)
-    {
+
+    for (migration, number) in migrations.iter().zip(1..) {
+        if number <= found {
+            continue;
+        }
         if migration.older_brokers == MustStop && !is_upgrade && found > 0 {
             return Err(ErrorKind::Data.error(format!(
                 "the schema of {} must be upgraded to version {number}; stop all nodes and run `packhorse store upgrade`",
                 connection.database()
             )));
         }
+
         connection.begin().await?;
         connection.batch(LOCK_SCHEMA).await?;
+        // Another process may have run this migration before the lock was granted.
         if version(connection, migrations).await? < number {
             apply(connection, migration, number).await?;
         }
@@ -153,21 +152,19 @@ async fn apply(
     if migration.older_brokers == MustStop {
         require_stopped(connection).await?;
     }
+
     let failed = |error: Error| {
         error.kind.error(format!(
             "cannot migrate the schema to version {number}: {error}"
         ))
     };
     connection.batch(migration.sql).await.map_err(failed)?;
+
     let record = "UPDATE packhorse.meta SET version = $1, min_version = CASE WHEN $2 THEN min_version ELSE $1 END";
     let admits_older = migration.older_brokers == Unaffected;
-    connection
-        .query(
-            record,
-            &[(&number, Type::INT4), (&admits_older, Type::BOOL)],
-        )
-        .await
-        .map(drop)
+    let params: [Param<'_>; _] = [(&number, Type::INT4), (&admits_older, Type::BOOL)];
+    connection.query(record, &params).await?;
+    Ok(())
 }
 
 /// Fails if a node is running, and keeps nodes from starting until the current transaction ends.
@@ -175,35 +172,34 @@ async fn require_stopped(connection: &mut Connection) -> Result<(), Error> {
     connection
         .batch("LOCK packhorse.node IN EXCLUSIVE MODE")
         .await?;
+
     let running =
         "SELECT name FROM packhorse.node WHERE holder IS NOT NULL AND expires > clock_timestamp()";
-    match connection
-        .query(running, &[])
-        .await?
-        .first()
-        .map(|row| row.get::<_, &str>(0))
-    {
-        Some(name) => {
-            Err(ErrorKind::InUse.error(format!("node {name:?} is running; stop all nodes first")))
-        }
-        None => Ok(()),
-    }
+    let nodes = connection.query(running, &[]).await?;
+    let Some(node) = nodes.first() else {
+        return Ok(());
+    };
+
+    let name: &str = node.get(0);
+    Err(ErrorKind::InUse.error(format!("node {name:?} is running; stop all nodes first")))
 }
 
+/// Fails if the server's version or settings are unsuitable, or the role lacks a right.
 async fn check_server(connection: &mut Connection) -> Result<(), Error> {
     let database = connection.database().clone();
-    for (condition, problem) in REQUIREMENTS
-        .into_iter()
-        .chain((!database.allows_fsync_off()).then_some(FSYNC))
-    {
-        if !connection
-            .query_one(&format!("SELECT {condition}"), &[])
-            .await?
-            .get::<_, bool>(0)
-        {
+    let fsync = if database.allows_fsync_off() {
+        None
+    } else {
+        Some(FSYNC)
+    };
+    for (condition, problem) in REQUIREMENTS.into_iter().chain(fsync) {
+        let sql = format!("SELECT {condition}");
+        let is_met: bool = connection.query_one(&sql, &[]).await?.get(0);
+        if !is_met {
             return Err(ErrorKind::Config.error(format!("{database} {problem}")));
         }
     }
+
     let missing_grant = "
         SELECT CASE
             WHEN id IS NULL THEN CASE WHEN NOT has_database_privilege(current_database(), 'CREATE')
@@ -213,7 +209,8 @@ async fn check_server(connection: &mut Connection) -> Result<(), Error> {
                 WHERE relnamespace = id AND relkind = 'r' AND NOT has_table_privilege(oid, privilege))
                 THEN 'ALL ON ALL TABLES IN SCHEMA packhorse'
         END || format(' TO %I', current_user) FROM to_regnamespace('packhorse') id";
-    match connection.query_one(missing_grant, &[]).await?.get::<_, Option<&str>>(0) {
+    let row = connection.query_one(missing_grant, &[]).await?;
+    match row.get::<_, Option<&str>>(0) {
         Some(grant) => Err(ErrorKind::Config.error(format!(
             "permission denied: role {:?} lacks rights in database {:?}; have its owner run GRANT {grant}",
             database.user(),
@@ -229,6 +226,7 @@ async fn version(connection: &mut Connection, known: &[Migration]) -> Result<i32
     if connection.query(exists, &[]).await?.is_empty() {
         return Ok(0);
     }
+
     let row = connection
         .query_one("SELECT version, min_version FROM packhorse.meta", &[])
         .await?;
@@ -236,6 +234,7 @@ async fn version(connection: &mut Connection, known: &[Migration]) -> Result<i32
     Ok(row.try_get(0)?)
 }
 
+/// Fails if the schema requires a newer build than one that knows version `supported`.
 pub(crate) fn check_minimum(minimum: i32, supported: i32) -> Result<(), Error> {
     if minimum > supported {
         return Err(ErrorKind::Data.error(format!(
@@ -294,10 +293,8 @@ mod tests {
             ))
             .map_err(|error| error.kind)
         };
-        let (lease, sql) = (
-            Lease::seize(&database, "a").unwrap(),
-            "CREATE TABLE packhorse.later ()",
-        );
+        let lease = Lease::seize(&database, "a").unwrap();
+        let sql = "CREATE TABLE packhorse.later ()";
         assert_eq!(run(sql, false), Err(ErrorKind::Data));
         assert_eq!(run(sql, true), Err(ErrorKind::InUse));
         lease.release().unwrap();

@@ -29,7 +29,9 @@ impl UserTable {
 
     /// Makes other writers wait until the result is dropped. A paused process loses this lock, and then cannot save.
     pub fn lock(&self) -> Result<Box<dyn Any>, Error> {
-        let (runtime, mut connection) = (runtime()?, self.connection());
+        let runtime = runtime()?;
+        let mut connection = self.connection();
+
         runtime.block_on(connection.begin())?;
         runtime.block_on(
             connection.batch("SELECT pg_advisory_xact_lock('packhorse.users'::regclass::int8)"),
@@ -39,19 +41,16 @@ impl UserTable {
 
     /// Returns whether the database has a node that these users apply to.
     pub fn has_nodes(&self) -> Result<bool, Error> {
-        Ok(block_on(
-            self.connection()
-                .query_one("SELECT EXISTS (SELECT FROM packhorse.node)", &[]),
-        )?
-        .get(0))
+        let sql = "SELECT EXISTS (SELECT FROM packhorse.node)";
+        let row = block_on(self.connection().query_one(sql, &[]))?;
+        Ok(row.get(0))
     }
 
     /// Returns the document, or `None` if no user was ever stored.
     pub fn load(&self) -> Result<Option<String>, Error> {
-        let row = block_on(
-            self.connection()
-                .query_one("SELECT revision, document FROM packhorse.users", &[]),
-        )?;
+        let sql = "SELECT revision, document FROM packhorse.users";
+        let row = block_on(self.connection().query_one(sql, &[]))?;
+
         self.revision.set(row.get(0));
         Ok(row.get(1))
     }
@@ -65,6 +64,7 @@ impl UserTable {
             sql,
             &[(&self.revision.get(), Type::INT8), (&document, Type::TEXT)],
         ))?;
+
         let row = rows.first().ok_or_else(|| {
             ErrorKind::InUse.error("another process has changed the users; try again")
         })?;
