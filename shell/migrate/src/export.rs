@@ -13,6 +13,8 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 const READ_AHEAD_BYTES: usize = 64 << 20;
 const READ_BYTES: u32 = 1 << 20;
 
+/// What a walk visits.
+///
 /// The bytes are empty if there is no content, or if it came before as [`Item::Large`].
 pub(crate) enum Item<'a> {
     Large(LargeOp),
@@ -28,22 +30,19 @@ pub(crate) fn walk(
     snapshot: &Snapshot,
     visit: Visit<'_>,
 ) -> Result<(Digest, Tally), Error> {
-    let (digest, tally) = (
-        snapshot.digest_of_facts(),
-        Tally {
-            total: snapshot.messages(),
-            ..Tally::default()
-        },
-    );
     let mut walk = Walk {
         session,
         snapshot,
         visit,
-        digest,
-        tally,
+        digest: snapshot.digest_of_facts(),
+        tally: Tally {
+            total: snapshot.messages(),
+            ..Tally::default()
+        },
         pages: BTreeMap::new(),
         large: BTreeSet::new(),
     };
+
     walk.entries()?;
     walk.work()?;
     Ok((walk.digest, walk.tally))
@@ -55,9 +54,31 @@ struct Walk<'a> {
     visit: Visit<'a>,
     digest: Digest,
     tally: Tally,
+    /// The bodies that were last read of each queue.
     pages: BTreeMap<QueueId, Loaded>,
     /// Large contents that were visited.
     large: BTreeSet<LargeId>,
+}
+
+/// The next entry of one queue. Cursors are ordered by its arrival time.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Cursor {
+    arrived_ms: u64,
+    queue: QueueId,
+    index: usize,
+}
+
+/// Returns the body of a message, unless the page lacks it or it is damaged.
+fn find_body(page: &Loaded, sequence: Sequence) -> Option<Bytes> {
+    let index = page
+        .bodies
+        .binary_search_by_key(&sequence, |body| body.sequence)
+        .ok()?;
+    let (offset, length) = page.bodies[index].range?;
+    Some(
+        page.buffer
+            .slice(offset as usize..(offset + length) as usize),
+    )
 }
 
 impl Walk<'_> {
@@ -66,29 +87,34 @@ impl Walk<'_> {
     fn entries(&mut self) -> Result<(), Error> {
         let queues = &self.snapshot.entries;
         let cursor = |queue: QueueId, index: usize| {
-            Some(Reverse((
-                queues[&queue].get(index)?.head.arrived_ms,
+            let arrived_ms = queues[&queue].get(index)?.head.arrived_ms;
+            Some(Reverse(Cursor {
+                arrived_ms,
                 queue,
                 index,
-            )))
+            }))
         };
         let mut cursors: BinaryHeap<_> = queues
             .keys()
             .filter_map(|queue| cursor(*queue, 0))
             .collect();
-        while let Some(Reverse((_, queue, index))) = cursors.pop() {
+
+        while let Some(Reverse(Cursor { queue, index, .. })) = cursors.pop() {
             let entry = &queues[&queue][index];
             let bytes = self.content(None, queue, entry.key.sequence, entry.content)?;
             self.digest.add(entry, &bytes);
             (self.visit)(Item::Entry(entry, bytes), self.tally)?;
-            match cursor(queue, index + 1) {
-                Some(next) => cursors.push(next),
-                None => drop(self.pages.remove(&queue)),
+
+            if let Some(next) = cursor(queue, index + 1) {
+                cursors.push(next);
+            } else {
+                self.pages.remove(&queue);
             }
         }
         Ok(())
     }
 
+    /// Visits the operations of prepared branches.
     fn work(&mut self) -> Result<(), Error> {
         for (&(txn, queue), part) in &self.snapshot.work {
             for (position, work) in part.iter().enumerate() {
@@ -106,6 +132,7 @@ impl Walk<'_> {
         Ok(())
     }
 
+    /// Reads and counts the content of a message. With `txn`, `number` is its index among that branch's additions.
     fn content(
         &mut self,
         txn: Option<TxnId>,
@@ -116,9 +143,16 @@ impl Walk<'_> {
         let bytes = match content {
             Content::Body(_) => self.body(txn, queue, number)?,
             Content::Large { id, length } => {
-                (!self.large.insert(id) || self.visit_large(id, length)?).then(Bytes::new)
+                // Content that several messages share is visited only once.
+                let is_new = self.large.insert(id);
+                if is_new && !self.visit_large(id, length)? {
+                    None
+                } else {
+                    Some(Bytes::new())
+                }
             }
         };
+
         let Some(bytes) = bytes else {
             let queue = self.snapshot.queue_name(queue);
             return Err(ErrorKind::Data.error(match txn {
@@ -130,48 +164,44 @@ impl Walk<'_> {
                 ),
             }));
         };
+
         self.tally.messages += 1;
         self.tally.bytes += bytes.len() as u64;
         Ok(bytes)
     }
 
+    /// Returns a body from the queue's current page, or else reads a page that begins with it.
     fn body(
         &mut self,
         txn: Option<TxnId>,
         queue: QueueId,
         from: Sequence,
     ) -> Result<Option<Bytes>, Error> {
-        let find = |page: &Loaded| {
-            let (offset, length) = page.bodies[page
-                .bodies
-                .binary_search_by_key(&from, |body| body.sequence)
-                .ok()?]
-            .range?;
-            Some(
-                page.buffer
-                    .slice(offset as usize..(offset + length) as usize),
-            )
-        };
-        if let Some(bytes) = self.pages.get(&queue).and_then(find) {
+        if let Some(page) = self.pages.get(&queue)
+            && let Some(bytes) = find_body(page, from)
+        {
             return Ok(Some(bytes));
         }
-        let bytes = READ_BYTES.min((READ_AHEAD_BYTES / (self.pages.len() + 1)) as u32);
-        let page = self.session.export(
-            Load {
-                queue,
-                level: 0,
-                from,
-                count: 1024,
-                bytes,
-            },
-            txn,
-        )?;
-        Ok(find(self.pages.entry(queue).insert_entry(page).get()))
+
+        let share = READ_AHEAD_BYTES / (self.pages.len() + 1);
+        let load = Load {
+            queue,
+            level: 0,
+            from,
+            count: 1024,
+            bytes: READ_BYTES.min(share as u32),
+        };
+        let page = self.session.export(load, txn)?;
+
+        let bytes = find_body(&page, from);
+        self.pages.insert(queue, page);
+        Ok(bytes)
     }
 
-    /// Returns whether the content is intact.
+    /// Visits large content chunk by chunk. Returns whether it is intact.
     fn visit_large(&mut self, id: LargeId, length: u64) -> Result<bool, Error> {
         (self.visit)(Item::Large(LargeOp::Begin { id }), self.tally)?;
+
         for offset in (0..length).step_by(READ_BYTES as usize) {
             let size = (length - offset).min(READ_BYTES.into());
             let bytes = self.session.load_large(LoadLarge {
@@ -183,10 +213,13 @@ impl Walk<'_> {
             let Some(bytes) = bytes.filter(|bytes| bytes.len() as u64 == size) else {
                 return Ok(false);
             };
+
             self.digest.add((id, offset), &bytes);
             self.tally.bytes += size;
             (self.visit)(Item::Large(LargeOp::Chunk { id, bytes }), self.tally)?;
         }
-        (self.visit)(Item::Large(LargeOp::End { id }), self.tally).map(|()| true)
+
+        (self.visit)(Item::Large(LargeOp::End { id }), self.tally)?;
+        Ok(true)
     }
 }

@@ -2,6 +2,10 @@
 //!
 //! The target is marked incomplete, filled and verified. Then the source is sealed, and last the target is activated. So
 //! at most one of them can be served at any time, and running again finishes an interrupted migration.
+//!
+//! This crate owns that sequence, for any pair of stores. A [`Location`] names a store,
+//! and [`Progress`] reports each step. Start reading at [`migrate`]. It claims each store as a `Side` and opens it as a
+//! `Session`, reads the source's state into a `Snapshot`, and has `export.rs` pass every message to the `Target`.
 
 mod export;
 mod session;
@@ -58,17 +62,19 @@ pub fn migrate(
     report: &mut dyn FnMut(Progress),
 ) -> Result<Option<Tally>, Error> {
     from.check_exists()?;
-    let (source, target) = (Side::claim(from)?, Side::claim(to)?);
-    let (migration, tally) = match (source.migration()?, target.migration()?) {
-        (
-            None
-            | Some(Migration {
-                phase: Phase::Active,
-                ..
-            }),
-            _,
-        ) => {
+    let source = Side::claim(from)?;
+    let target = Side::claim(to)?;
+    let source_record = source.migration()?;
+    let target_record = target.migration()?;
+
+    let (migration, tally) = match source_record {
+        Some(record) if record.phase != Phase::Active => {
+            let migration = resume(record, target_record, from, to)?;
+            (migration, None)
+        }
+        _ => {
             let (migration, tally) = copy(&source, &target, to, report)?;
+
             report(Progress::Sealing);
             source.record(Migration {
                 phase: Phase::Sealed,
@@ -76,42 +82,43 @@ pub fn migrate(
             })?;
             (migration, Some(tally))
         }
-        (
-            Some(Migration {
-                phase: Phase::Sealed,
-                id,
-                ..
-            }),
-            Some(copy),
-        ) if copy.id == id && copy.phase != Phase::Sealed => (copy, None),
-        (
-            Some(Migration {
-                phase: Phase::Sealed,
-                ..
-            }),
-            _,
-        ) => {
-            return Err(ErrorKind::Data.error(format!(
-                "{from} is sealed: it was migrated to a store other than {to}"
-            )));
-        }
-        (Some(_), _) => {
-            return Err(ErrorKind::Data.error(format!(
-                "{from} is incomplete; finish the migration into it first"
-            )));
-        }
     };
+
     report(Progress::Activating);
     target.record(Migration {
         phase: Phase::Active,
         ..migration
     })?;
-    if let rows @ 1.. = source.stranded_outbox_rows()? {
+
+    let rows = source.stranded_outbox_rows()?;
+    if rows > 0 {
         report(Progress::Warning(format!(
             "{rows} rows stay in packhorse.outbox until a node serves that database"
         )));
     }
     Ok(tally)
+}
+
+/// Takes the record of a source that is not active. Returns the target's record, if the source was sealed by a migration
+/// to that target.
+fn resume(
+    source: Migration,
+    target: Option<Migration>,
+    from: &Location,
+    to: &Location,
+) -> Result<Migration, Error> {
+    if source.phase != Phase::Sealed {
+        return Err(ErrorKind::Data.error(format!(
+            "{from} is incomplete; finish the migration into it first"
+        )));
+    }
+
+    match target {
+        Some(copy) if copy.id == source.id && copy.phase != Phase::Sealed => Ok(copy),
+        _ => Err(ErrorKind::Data.error(format!(
+            "{from} is sealed: it was migrated to a store other than {to}"
+        ))),
+    }
 }
 
 /// Fills the target and verifies it.
@@ -128,31 +135,30 @@ fn copy(
         broker: original.predecessor().broker,
         id: uuid::Uuid::new_v4().as_u128(),
     };
+
+    // An incomplete or sealed target may be overwritten, but only by the broker whose data it has.
     let stale = target
         .migration()?
         .filter(|earlier| earlier.phase != Phase::Active);
-    if !stale.map_or_else(
-        || target.is_empty(),
-        |stale| Ok(stale.broker == migration.broker),
-    )? {
+    let is_available = match stale {
+        Some(stale) => stale.broker == migration.broker,
+        None => target.is_empty()?,
+    };
+    if !is_available {
         return Err(ErrorKind::Config.error(format!(
             "{to} already holds a broker's data; choose an empty target"
         )));
     }
-    copy_users(
-        source,
-        target,
-        stale.is_some_and(|stale| stale.phase == Phase::Sealed),
-        report,
-    )?;
+
+    let is_returning = stale.is_some_and(|stale| stale.phase == Phase::Sealed);
+    copy_users(source, target, is_returning, report)?;
     target.record(migration)?;
 
     let mut snapshot = Snapshot::read(&mut original);
     snapshot.prepare_move(source.backup_id()?.as_deref());
-    let mut importer = Importer::begin(
-        Target::new(target.open(Some(original.predecessor()))?),
-        &snapshot.facts,
-    )?;
+
+    let emptied = target.open(Some(original.predecessor()))?;
+    let mut importer = Importer::begin(Target::new(emptied), &snapshot.facts)?;
     let (digest, tally) = export::walk(&mut original, &snapshot, &mut |item, tally| {
         report(Progress::Copying(tally));
         match item {
@@ -174,6 +180,7 @@ fn copy(
     Ok((migration, tally))
 }
 
+/// Reads the whole store back, closes it, and returns its digest.
 fn read_digest(
     mut store: Session,
     report: &mut dyn FnMut(Progress),
@@ -183,22 +190,27 @@ fn read_digest(
         report(Progress::Verifying(tally));
         Ok(())
     })?;
-    store.close().map(|()| digest)
+
+    store.close()?;
+    Ok(digest)
 }
 
 /// The target's own users are kept, unless they are only what this broker left behind when it moved out.
 fn copy_users(
     source: &Side,
     target: &Side,
-    returns: bool,
+    is_returning: bool,
     report: &mut dyn FnMut(Progress),
 ) -> Result<(), Error> {
     let Some(users) = source.users()? else {
         return Ok(());
     };
-    if target.users()?.is_none_or(|existing| existing == users) || returns && !target.has_peers()? {
+
+    let has_no_other_users = target.users()?.is_none_or(|existing| existing == users);
+    if has_no_other_users || (is_returning && !target.has_peers()?) {
         return target.set_users(&users);
     }
+
     report(Progress::Warning(
         "users were not copied, because the target has its own".into(),
     ));

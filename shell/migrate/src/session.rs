@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Instant;
 
+/// An open store and the handle of its only shard.
 pub(crate) enum Backend {
     Journal(DiskStore, packhorse_disk::ShardStore),
     Postgres(SqlStore, packhorse_sql::ShardStore),
@@ -32,9 +33,15 @@ impl Session {
     pub(crate) fn open(
         open: impl FnOnce(Instant, Wake) -> Result<Backend, Error>,
     ) -> Result<Session, Error> {
-        let ((wake, wakeups), origin) = (channel(), Instant::now());
+        let (sender, wakeups) = channel();
+        let origin = Instant::now();
+        let wake: Wake = Arc::new(move |_shard| {
+            let _ = sender.send(());
+        });
+
+        let backend = open(origin, wake)?;
         Ok(Session {
-            backend: open(origin, Arc::new(move |_| _ = wake.send(())))?,
+            backend,
             wakeups,
             origin,
         })
@@ -47,8 +54,10 @@ impl Session {
         }
     }
 
+    /// Returns what another store needs in order to continue this one.
     pub(crate) fn predecessor(&mut self) -> Predecessor {
-        let (mono_us, store) = (self.origin.elapsed().as_micros() as u64, self.store());
+        let mono_us = self.origin.elapsed().as_micros() as u64;
+        let store = self.store();
         Predecessor {
             broker: store.broker(),
             run: store.run(),
@@ -56,9 +65,15 @@ impl Session {
         }
     }
 
+    /// Waits for an event for which `is_wanted` holds, and drops all others.
+    pub(crate) fn wait_until(&mut self, is_wanted: impl Fn(Event) -> bool) -> Result<(), Error> {
+        self.wait_for(|event| if is_wanted(event) { Some(()) } else { None })
+    }
+
     /// Waits for the first event that `select` accepts, and drops all others.
-    pub(crate) fn wait_for<T>(&mut self, select: impl Fn(Event) -> Option<T>) -> Result<T, Error> {
-        let (mut events, mut selected) = (Vec::new(), None);
+    fn wait_for<T>(&mut self, select: impl Fn(Event) -> Option<T>) -> Result<T, Error> {
+        let mut events = Vec::new();
+        let mut selected = None;
         loop {
             self.store().poll(&mut events);
             for event in events.drain(..) {
@@ -74,6 +89,8 @@ impl Session {
             if let Some(selected) = selected {
                 return Ok(selected);
             }
+
+            // A lost lease stops the store without an event.
             if let Backend::Postgres(store, _) = &self.backend {
                 store.check()?;
             }
@@ -86,23 +103,18 @@ impl Session {
             Backend::Journal(_, shard) => shard.export(load, txn),
             Backend::Postgres(_, shard) => shard.export(load, txn),
         }
-        self.wait_for(|event| {
-            if let Event::Loaded(loaded) = event {
-                Some(*loaded)
-            } else {
-                None
-            }
+
+        self.wait_for(|event| match event {
+            Event::Loaded(loaded) => Some(*loaded),
+            _ => None,
         })
     }
 
     pub(crate) fn load_large(&mut self, load: LoadLarge) -> Result<Option<Bytes>, Error> {
         self.store().load_large(load);
-        self.wait_for(|event| {
-            if let Event::LargeLoaded { bytes, .. } = event {
-                Some(bytes)
-            } else {
-                None
-            }
+        self.wait_for(|event| match event {
+            Event::LargeLoaded { bytes, .. } => Some(bytes),
+            _ => None,
         })
     }
 

@@ -37,15 +37,19 @@ impl Location {
             Location::Journal(dir) => {
                 format!("{} is not a Packhorse data directory", dir.display())
             }
-            Location::Postgres(database, node) => match OfflineNode::names(database)? {
-                names if names.contains(node) => return Ok(()),
-                names => format!("{database} has no node {node:?}; its nodes are {names:?}"),
-            },
+            Location::Postgres(database, node) => {
+                let names = OfflineNode::names(database)?;
+                if names.contains(node) {
+                    return Ok(());
+                }
+                format!("{database} has no node {node:?}; its nodes are {names:?}")
+            }
         };
         Err(ErrorKind::Config.error(problem))
     }
 }
 
+/// Converts an error of the journal. Its exit code 65 means that the stored data cannot be used.
 fn journal_error(error: OpenError) -> Error {
     match error {
         OpenError::InUse { dir } | OpenError::InUseBy { dir, .. } => ErrorKind::InUse.error(
@@ -56,6 +60,7 @@ fn journal_error(error: OpenError) -> Error {
     }
 }
 
+/// A store that no other process can open.
 pub(crate) enum Side {
     Journal(OfflineDirectory),
     Postgres(OfflineNode),
@@ -65,9 +70,11 @@ impl Side {
     pub(crate) fn claim(location: &Location) -> Result<Side, Error> {
         match location {
             Location::Journal(dir) => {
-                let mut options =
-                    packhorse_disk::OpenOptions::new(dir, 1, uuid::Uuid::new_v4().as_u64_pair().0);
-                (options.remember, options.spare_segments) = (Remember::unexpiring(), 0);
+                let (seed, _) = uuid::Uuid::new_v4().as_u64_pair();
+                let mut options = packhorse_disk::OpenOptions::new(dir, 1, seed);
+                options.remember = Remember::unexpiring();
+                options.spare_segments = 0;
+
                 OfflineDirectory::lock(options)
                     .map(Side::Journal)
                     .map_err(journal_error)
@@ -107,6 +114,7 @@ impl Side {
         }
     }
 
+    /// Returns the number of rows in the outbox of a database that has no other node to read them.
     pub(crate) fn stranded_outbox_rows(&self) -> Result<i64, Error> {
         match self {
             Side::Postgres(node) if !node.has_peers()? => node.outbox_rows(),
@@ -127,8 +135,10 @@ impl Side {
                 if let Some(predecessor) = predecessor {
                     node.recreate(predecessor)?;
                 }
+
                 let mut options = packhorse_sql::OpenOptions::new(1);
-                (options.remember, options.origin) = (Remember::unexpiring(), Some(origin));
+                options.remember = Remember::unexpiring();
+                options.origin = Some(origin);
                 let (store, mut shards, _) = SqlStore::open(node.lease(), options, wake)?;
                 Ok(Backend::Postgres(store, shards.remove(0)))
             }
@@ -152,6 +162,7 @@ impl Side {
             Side::Journal(dir) => dir.path().join(USERS_FILE),
             Side::Postgres(node) => return UserTable::new(node.lease().database()).load(),
         };
+
         match fs::read_to_string(&path) {
             Ok(text) => Ok(Some(text)),
             // A dangling link must not result in a broker that needs no login.
@@ -167,7 +178,9 @@ impl Side {
             Side::Journal(dir) => dir.replace_file(USERS_FILE, text).map_err(journal_error),
             Side::Postgres(node) => {
                 let table = UserTable::new(node.lease().database());
-                table.load().and_then(|_| table.save(text))
+                // A save replaces only the revision that was last loaded.
+                table.load()?;
+                table.save(text)
             }
         }
     }

@@ -20,9 +20,19 @@ impl Digest {
     }
 }
 
+/// Returns whether `item` is a fact about the node whose key starts with `prefix`.
+fn is_node_fact(item: &Recovered, prefix: &str) -> bool {
+    let Recovered::Meta(meta) = item else {
+        return false;
+    };
+    meta.kind == MetaKind::NodeFact as u8 && meta.key.starts_with(prefix.as_bytes())
+}
+
+/// A store's state, without the contents of its messages.
 #[derive(Default)]
 pub(crate) struct Snapshot {
     pub(crate) entries: BTreeMap<QueueId, Vec<RecoveredEntry>>,
+    /// The operations of prepared branches.
     pub(crate) work: BTreeMap<(TxnId, QueueId), Vec<RecoveredWork>>,
     /// Everything else, in the order of recovery.
     pub(crate) facts: Vec<Recovered>,
@@ -30,10 +40,14 @@ pub(crate) struct Snapshot {
 
 impl Snapshot {
     pub(crate) fn read(session: &mut Session) -> Snapshot {
-        let (mut snapshot, mut page, mut more) = (Snapshot::default(), Vec::new(), true);
-        while more {
-            more = session.store().recover(4096, &mut page);
-            page.drain(..).for_each(|item| snapshot.add(item));
+        let mut snapshot = Snapshot::default();
+        let mut page = Vec::new();
+        let mut has_more = true;
+        while has_more {
+            has_more = session.store().recover(4096, &mut page);
+            for item in page.drain(..) {
+                snapshot.add(item);
+            }
         }
         snapshot
     }
@@ -44,13 +58,11 @@ impl Snapshot {
             Recovered::Queue { id, .. } | Recovered::DuplicateId { queue: id, .. }
                 if id.is_transient() => {}
             Recovered::Entry(entry) => {
-                self.entries
-                    .entry(entry.key.queue)
-                    .or_default()
-                    .push(RecoveredEntry {
-                        suspect: None,
-                        ..*entry
-                    });
+                let entries = self.entries.entry(entry.key.queue).or_default();
+                entries.push(RecoveredEntry {
+                    suspect: None,
+                    ..*entry
+                });
             }
             Recovered::BranchOp(op) => self.work.entry((op.txn, op.queue)).or_default().push(op.op),
             Recovered::Session(session) => self
@@ -64,14 +76,13 @@ impl Snapshot {
     ///
     /// `docs/formats/node-life-cycle.md` describes the keys.
     pub(crate) fn prepare_move(&mut self, backup: Option<&str>) {
-        let has_key = |fact: &Recovered, prefix: &str| matches!(fact, Recovered::Meta(meta) if meta.kind == MetaKind::NodeFact as u8 && meta.key.starts_with(prefix.as_bytes()));
-        self.facts.retain(|fact| !has_key(fact, "database:"));
+        self.facts.retain(|fact| !is_node_fact(fact, "database:"));
 
         if let Some(id) = backup
             && !self
                 .facts
                 .iter()
-                .any(|fact| has_key(fact, &format!("backup:{id}")))
+                .any(|fact| is_node_fact(fact, &format!("backup:{id}")))
         {
             let value = Some(1_u16.to_be_bytes().to_vec().into());
             let meta = Meta {
@@ -83,13 +94,15 @@ impl Snapshot {
         }
     }
 
+    /// Counts the entries and the messages that prepared branches add.
     pub(crate) fn messages(&self) -> u64 {
+        let queued: usize = self.entries.values().map(Vec::len).sum();
         let prepared = self
             .work
             .values()
             .flatten()
             .filter(|work| matches!(work, RecoveredWork::Enqueue { .. }));
-        (self.entries.values().map(Vec::len).sum::<usize>() + prepared.count()) as u64
+        (queued + prepared.count()) as u64
     }
 
     pub(crate) fn queue_name(&self, queue: QueueId) -> &str {

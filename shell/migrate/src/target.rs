@@ -24,11 +24,13 @@ impl Target {
             return Ok(());
         };
         self.session
-            .wait_for(|event| (event == Event::Durable { up_to }).then_some(()))
+            .wait_until(|event| event == Event::Durable { up_to })
     }
 
+    /// Passes one step of an upload to the store, and waits for its answer if it has one.
     pub(crate) fn add_large(&mut self, op: LargeOp) -> Result<(), Error> {
         self.wait_durable()?;
+
         let is_answer: fn(Event) -> bool = match op {
             LargeOp::Chunk { .. } => |event| matches!(event, Event::LargeWritten { .. }),
             LargeOp::End { .. } => |event| matches!(event, Event::LargeSynced { .. }),
@@ -37,9 +39,9 @@ impl Target {
                 return Ok(());
             }
         };
+
         self.session.store().large(op);
-        self.session
-            .wait_for(|event| is_answer(event).then_some(()))
+        self.session.wait_until(is_answer)
     }
 
     pub(crate) fn close(mut self) -> Result<(), Error> {
