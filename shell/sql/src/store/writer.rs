@@ -104,12 +104,17 @@ impl<'a> Writer<'a> {
         let next_queue: i64 = tip.get(1);
 
         let has_crashed = options.exit == UncleanExit::Crash && !lease.previous_run_orderly();
+        let crashed_ms = if has_crashed {
+            Some(last_ms as u64)
+        } else {
+            None
+        };
         let start = Start {
             remember: options.remember,
             page_entries: options.page_entries,
             next_queue: QueueId(next_queue as u64),
             now_ms: last_ms as u64 + lease.downtime_ms(),
-            crashed_ms: has_crashed.then_some(last_ms as u64),
+            crashed_ms,
         };
 
         let now = Instant::now();

@@ -338,15 +338,18 @@ impl Steps<'_, '_> {
             .deleted_queues
             .chunks(STEP_ROWS)
             .map(|queues| json!({ "deleted_queues": queues }));
-        let others = [
-            more.next_queue.map(|id| json!({ "next_queue": id })),
-            more.sweep.then(|| json!({ "sweep": true })),
-        ];
+        let next_queue = more.next_queue.map(|id| json!({ "next_queue": id }));
+        let sweep = if more.sweep {
+            Some(json!({ "sweep": true }))
+        } else {
+            None
+        };
 
         let parts = tables
             .chain(work)
             .chain(queues)
-            .chain(others.into_iter().flatten());
+            .chain(next_queue)
+            .chain(sweep);
         for part in parts {
             let rows = self.send_json(FINISH, &part).await?;
             self.note_released(&rows);
