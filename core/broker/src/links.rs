@@ -63,6 +63,7 @@ pub(crate) use txn_work::TxnWork;
 
 use crate::config::Config;
 use crate::context::Context;
+use crate::delivery_marker::DeliveryMarker;
 use crate::error::Error;
 use crate::io::{Effect, Level};
 use crate::mail::{
@@ -350,7 +351,7 @@ impl<'a> Broker<'a> {
     }
 
     #[inline]
-    pub(crate) fn delivery_marker(&self) -> &crate::DeliveryMarker {
+    pub(crate) fn delivery_marker(&self) -> &DeliveryMarker {
         &self.cx.delivery_marker
     }
 

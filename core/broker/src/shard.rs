@@ -12,6 +12,7 @@ mod tests;
 use crate::admin::reports;
 use crate::command::{Command, Counters, Reply, ShardReport};
 use crate::config::Config;
+use crate::delivery_marker::DeliveryMarker;
 use crate::frontend::{Closing, Frontend};
 use crate::io::{Effect, Endpoint, Input, Lost, Security};
 use crate::lanes::Host;
@@ -108,7 +109,7 @@ impl<S: Store> Shard<S> {
     }
 
     /// Returns the marker that a crash handler on this shard's thread reads.
-    pub fn delivery_marker(&self) -> &crate::DeliveryMarker {
+    pub fn delivery_marker(&self) -> &DeliveryMarker {
         &self.owners.cx.delivery_marker
     }
 
