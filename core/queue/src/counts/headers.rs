@@ -132,7 +132,7 @@ mod tests {
             sizes.record(10 + number % 2, number);
         }
 
-        assert!(sizes.0.len() <= MAX_POINTS);
+        assert!(sizes.points.len() <= MAX_POINTS);
         assert_eq!(sizes.sum(0, 10_000), Some(105_000));
     }
 }
