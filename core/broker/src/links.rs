@@ -350,6 +350,13 @@ impl<'a> Broker<'a> {
         self.cx.storage.pressure()
     }
 
+    /// Returns whether a queue was declared as a classic or quorum queue of AMQP 0-9-1.
+    pub(crate) fn has_queue_type(&self, queue: QueueId) -> bool {
+        self.topology
+            .policy(queue)
+            .is_some_and(|policy| policy.queue_type.is_some())
+    }
+
     #[inline]
     pub(crate) fn delivery_marker(&self) -> &DeliveryMarker {
         &self.cx.delivery_marker

@@ -5,7 +5,7 @@ use super::{Connection, invalid};
 use crate::content::stomp::{TRANSFORMATION, Target};
 use crate::error::{Error, ErrorKind};
 use crate::links::exchange_address;
-use crate::links::{AddressOptions, Broker, ConsumerSpec, TopicSpec};
+use crate::links::{AddressOptions, Broker, ConsumerSpec, RETURN_SEEN, TopicSpec};
 use crate::mail::{ClientKey, Subscription, SubscriptionKey};
 use crate::session::{
     AckId, AckMode, AckTarget, Command, Found, Member, Sources, SubscriberTarget, Terms, clip,
@@ -20,6 +20,20 @@ const MAX_PREFETCH: u32 = 1 << 16;
 
 fn is_set(frame: &Frame, header: &str) -> bool {
     frame.flag(header).unwrap_or(false)
+}
+
+/// Without RabbitMQ's header `requeue`, the effect of a `NACK` depends on the queue.
+fn nack_outcome(frame: &Frame) -> Result<Outcome, Error> {
+    let detail = "NACK from a STOMP client".into();
+
+    Ok(match frame.value("requeue", "true or false")? {
+        Some(true) => RETURN_SEEN,
+        Some(false) => Outcome::Reject { detail },
+        None => Outcome::Fail {
+            detail,
+            is_charged: false,
+        },
+    })
 }
 
 /// The wildcards in the queue of a virtual topic are part of its name.
@@ -291,15 +305,12 @@ impl Connection {
         };
         match found {
             Found::Unacknowledged(last) => {
-                let failure = || Outcome::Fail {
-                    detail: "NACK from a STOMP client".into(),
-                    is_charged: false,
+                let failure = if rejects {
+                    Some(nack_outcome(&self.frame)?)
+                } else {
+                    None
                 };
-                Ok(Command::Settle {
-                    last,
-                    failure: rejects.then(failure),
-                    txn,
-                })
+                Ok(Command::Settle { last, failure, txn })
             }
             Found::PossiblyLate if txn.is_none() => Ok(Command::Nothing),
             _ => {

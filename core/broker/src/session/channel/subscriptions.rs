@@ -9,7 +9,7 @@ use super::unacked::{AckId, Sent, Unacked, all_of};
 use super::{Channel, Temporaries, Wait};
 use crate::command::ClientKind;
 use crate::content::stream::{Outline, Target};
-use crate::links::{Broker, Settlement, Window};
+use crate::links::{Broker, RETURN_SEEN, Settlement, Window};
 use crate::mail::{Answer, CloseReason, TxnHandle};
 use crate::session::{
     Delivery, LinkEnd, LinkPart, Output, Part, Piece, Pump, Sink, Stored, Unsent, clip,
@@ -425,6 +425,15 @@ impl<E: Encoder> Channel<E> {
             .subscribers
             .get_mut(&last.subscriber)
             .expect(OPEN);
+
+        // RabbitMQ requeues by default, and its queues discard what is rejected.
+        let failure = match failure {
+            Some(Outcome::Fail { .. }) if broker.has_queue_type(pump.consumer.state().queue) => {
+                &Some(RETURN_SEEN)
+            }
+            other => other,
+        };
+
         let first = if prefetch.terms.ack == AckMode::Cumulative {
             AckId { number: 0, ..last }
         } else {
