@@ -304,7 +304,8 @@ impl TopicsMut<'_> {
 
     /// Makes the sources of a virtual topic's queue persist all messages for as long as it is a quorum queue.
     pub(crate) fn follow_queue_type(&mut self, topology: &Topology, id: QueueId) {
-        if topology.is_quorum_queue(id) && self.topics.bound.contains_key(&id) {
+        let bound = self.topics.bound.get(&id);
+        if bound.is_some_and(|queue| topology.is_declared_as_quorum(&queue.name)) {
             self.topics.quorum_queues.insert(id);
         } else if !self.topics.quorum_queues.remove(&id) {
             return;

@@ -157,6 +157,12 @@ impl Topology {
         self.exchanges.queues().get(queue.name.as_str())
     }
 
+    /// Returns whether a name is declared as a quorum queue. The queue need not be in the directory yet.
+    pub(crate) fn is_declared_as_quorum(&self, name: &QueueName) -> bool {
+        let declaration = self.exchanges.queues().get(name.as_str());
+        declaration.map(defaults::queue_type) == Some(packhorse_model::QueueType::Quorum)
+    }
+
     /// Returns a queue's own settings, without the protocol's defaults that address rules override.
     pub(crate) fn own_settings_in_force(
         &self,

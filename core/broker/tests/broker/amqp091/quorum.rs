@@ -203,6 +203,25 @@ fn a_quorum_queue_persists_the_copies_of_virtual_topics_and_forwarding_rules() {
 }
 
 #[test]
+fn a_new_quorum_queue_on_any_shard_persists_the_copies_of_its_virtual_topic() {
+    each(|world| {
+        for topic in ["VirtualTopic.t", "VirtualTopic.u"] {
+            let declaration = format!("queue Consumer.a.{topic} x-queue-type=quorum");
+            Rabbit::connect(world).expect(world, &declaration, "");
+        }
+        for topic in ["VirtualTopic.t", "VirtualTopic.u"] {
+            let frame = format!("SEND destination:/topic/{topic} persistent:false receipt:r");
+            world.stomp("").expect(world, &frame, "RECEIPT r");
+        }
+
+        world.crash(1);
+
+        assert_eq!(world.counts("Consumer.a.VirtualTopic.t").0, 1);
+        assert_eq!(world.counts("Consumer.a.VirtualTopic.u").0, 1);
+    });
+}
+
+#[test]
 fn transient_letters_for_a_quorum_queue_survive_a_shutdown() {
     for route in [
         "x-dead-letter-exchange= x-dead-letter-routing-key=dead",
