@@ -9,7 +9,7 @@ use crate::list::Place;
 use crate::paging::Pager;
 use crate::slot::Slot;
 use bytes::Bytes;
-use packhorse_model::{EntryKey, QueueId, Sequence};
+use packhorse_model::{EntryKey, QueueId, Sequence, is_system_queue};
 use packhorse_store::{Meta, MetaKind, Op};
 
 /// The kind of the keyed values that hold a [`Backoff`] (`docs/formats/journal.md`).
@@ -53,12 +53,19 @@ impl Timers {
         slot: &Slot,
         turn: &mut Turn<'_>,
     ) -> Option<u64> {
-        let delay_ms = entries
+        let mut delay_ms = entries
             .policy()
             .backoff_ms(entries.histories().get(slot.packed.history).attempts);
         if delay_ms == 0 {
             return None;
         }
+
+        // All users share a system queue. One more millisecond for each waiting retry keeps the retries below 1,000 a
+        // second, so that those for a full target cannot crowd out later messages.
+        if is_system_queue(entries.name().as_str()) {
+            delay_ms += self.backoffs.len() as u64;
+        }
+
         // Part of the current millisecond has passed.
         let due_ms = (turn.broker_ms + 1 + delay_ms)
             .min(slot.packed.head().expires_ms().unwrap_or(u64::MAX));

@@ -2,7 +2,7 @@
 
 use crate::amqp091::client::Rabbit;
 use crate::permissions::users;
-use crate::world::{World, each, four_shards};
+use crate::world::{World, each, four_shards, in_one};
 use packhorse_amqp091::{Frame, Method, Properties, Table, Value};
 use packhorse_broker::{Command, Lost, MessageCommand};
 use packhorse_model::REROUTING_QUEUE;
@@ -487,4 +487,33 @@ fn a_commit_rejects_messages_in_the_order_of_their_delivery() {
         );
         c.drain(world, "target", "a b c");
     });
+}
+
+#[test]
+fn retries_for_a_full_target_have_a_limited_rate_and_all_arrive() {
+    const LETTERS: u64 = 2_000;
+
+    in_one(
+        |_| {},
+        |world| {
+            let mut c = Rabbit::connect(world);
+            c.expect(
+                world,
+                "queue full x-max-length=0 x-overflow=reject-publish; \
+                 queue q x-message-ttl=1 x-dead-letter-exchange= x-dead-letter-routing-key=full",
+                "",
+            );
+            let bodies = ["x"; LETTERS as usize].join(" ");
+            c.expect(world, &format!("send - q {bodies}"), "");
+
+            world.pass(4_500);
+            let retries = world.queue(REROUTING_QUEUE).counters.redelivered_total;
+            assert!((LETTERS..=4_500).contains(&retries), "{retries}");
+
+            c.expect(world, "delete full; queue full", "");
+            world.pass(3_500);
+            assert_eq!(world.queue(REROUTING_QUEUE).counters.depth, 0);
+            assert_eq!(world.queue("full").counters.depth, LETTERS);
+        },
+    );
 }
