@@ -586,6 +586,7 @@ fn mark_route(cx: &Context, topology: &Topology, source: &mut Queue, relocation:
     let mark = DeadLetterMark {
         host_generation: topology.hosts().generation(name),
         route: topology.dead_letter_route(&cx.access, name),
+        is_exclusive: topology.exchanges().is_exclusive(name),
     };
 
     relocation.overlay.annotations =

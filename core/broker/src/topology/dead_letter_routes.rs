@@ -159,6 +159,8 @@ wire_struct! {
     pub(crate) struct DeadLetterMark {
         pub(crate) host_generation: u64,
         pub(crate) route: DeadLetterRoute,
+        /// Its queue was exclusive, so other users must not read it.
+        pub(crate) is_exclusive: bool,
     }
 }
 

@@ -13,7 +13,9 @@ use crate::topology::{DeadLetterMark, DeadLetterRoute};
 use bytes::Bytes;
 use packhorse_amqp091::Table;
 use packhorse_lane::wire::Wire;
-use packhorse_model::{Address, Head, HeadFlags, Overlay, QueueName, Reason, split_host};
+use packhorse_model::{
+    Address, Head, HeadFlags, Overlay, PRIVATE_DEAD_LETTER_QUEUE, QueueName, Reason, split_host,
+};
 
 /// A letter that goes to more queues than this continues its history in any queue.
 const MAX_RECIPIENTS: usize = 64;
@@ -25,6 +27,7 @@ struct Origin<'a> {
     queue: &'a str,
     reason: Reason,
     route: DeadLetterRoute,
+    is_exclusive: bool,
 }
 
 fn read_mark(overlay: &Overlay) -> Option<DeadLetterMark> {
@@ -50,12 +53,21 @@ fn find_origin<'a>(broker: &Broker<'_>, overlay: Option<&'a Overlay>) -> Origin<
             queue: "",
             reason: Reason::Refused,
             route: DeadLetterRoute::Unknown,
+            is_exclusive: false,
         };
     };
 
     let is_for_operators = matches!(letter.reason, Reason::BrokerCrash | Reason::Refused)
         || letter.detail.starts_with(UNCONVERTIBLE);
-    let route = match overlay.and_then(read_mark).map(|mark| mark.route) {
+    let mark = overlay.and_then(read_mark);
+    let is_exclusive = match &mark {
+        Some(mark) => mark.is_exclusive,
+        None => broker
+            .topology
+            .exchanges()
+            .is_exclusive(letter.address.as_str()),
+    };
+    let route = match mark.map(|mark| mark.route) {
         _ if is_for_operators => DeadLetterRoute::Unknown,
         // Earlier releases stored no route with the letter.
         None | Some(DeadLetterRoute::Unknown) => broker
@@ -70,6 +82,7 @@ fn find_origin<'a>(broker: &Broker<'_>, overlay: Option<&'a Overlay>) -> Origin<
         queue,
         reason: letter.reason,
         route,
+        is_exclusive,
     }
 }
 
@@ -185,7 +198,11 @@ fn choose_queues(
     }
 
     // What RabbitMQ would drop by accident goes to the broker's dead-letter queue instead.
-    let fallback = QueueName::new(&[origin.prefix, &broker.cx.config.dead_letter_queue].concat())?;
+    let fallback = if origin.is_exclusive && !broker.cx.access.is_open() {
+        QueueName::new(PRIVATE_DEAD_LETTER_QUEUE)?
+    } else {
+        QueueName::new(&[origin.prefix, &broker.cx.config.dead_letter_queue].concat())?
+    };
     producer.address_next(Addressee::Several(vec![Address::Queue(fallback)]));
     Ok(())
 }

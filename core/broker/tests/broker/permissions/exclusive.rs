@@ -127,3 +127,21 @@ fn the_scheduler_neither_shows_nor_removes_its_delayed_messages() {
         ann.drain(world, "q", "x y");
     });
 }
+
+#[test]
+fn its_dead_letters_without_a_route_stay_out_of_the_shared_dead_letter_queue() {
+    each(|world| {
+        let mut ann = declare(world);
+        ann.expect(
+            world,
+            "queue mine +exclusive x-dead-letter-exchange=amq.direct; send - mine secret; get mine",
+            "secret",
+        );
+
+        ann.expect(world, "reject 1; close", "");
+        world.pass(100);
+
+        assert!(!world.exists("DLQ"));
+        assert_eq!(world.queue("amq.packhorse.private.DLQ").counters.depth, 1);
+    });
+}
