@@ -70,7 +70,8 @@ mod tests {
 
     #[test]
     fn each_slot_is_reported_once_after_a_whole_interval_without_use() {
-        let (mut slots, mut reported) = (IdleSlots::default(), Vec::new());
+        let mut slots = IdleSlots::default();
+        let mut reported = Vec::new();
         slots.mark_used(7, 0);
         while let Some(now_us) = slots.next_deadline() {
             let sweep = now_us / SWEEP_INTERVAL_US;

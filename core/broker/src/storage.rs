@@ -293,10 +293,8 @@ impl Storage {
 
     /// Reads the store's backlog and capacity.
     pub(crate) fn update_pressure(&mut self, store: &impl Store) {
-        (self.unflushed_bytes, self.capacity) = (
-            store.unflushed_bytes() + self.held.bytes(),
-            store.capacity(),
-        );
+        self.unflushed_bytes = store.unflushed_bytes() + self.held.bytes();
+        self.capacity = store.capacity();
         self.capacity.body_bytes = self.capacity.body_bytes.saturating_sub(self.held.bytes());
         let limit = PAUSE_READING_BYTES.min(self.capacity.unflushed_bytes);
         self.pressure.pauses_reading = self.unflushed_bytes

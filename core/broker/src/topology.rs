@@ -348,7 +348,8 @@ impl Topology {
 
     /// Describes the limit on the number of queues, if it is reached.
     fn describe_limit(&self) -> Option<String> {
-        let (count, limit) = (self.directory.len() + self.creating.len(), self.max_queues);
+        let count = self.directory.len() + self.creating.len();
+        let limit = self.max_queues;
         (count >= limit as usize).then(|| {
             format!("there are {count} queues and limits.max_queues is {limit}; delete queues or raise the limit")
         })

@@ -138,13 +138,15 @@ impl Executor<'_> {
         {
             let [is, wanted] = [&*actual, &wanted]
                 .map(|policy| setting.get(policy).unwrap_or_else(|| "none".into()));
-            let (name, field) = (&queue.name, setting.name);
+            let name = &queue.name;
+            let field = setting.name;
             let detail = format!(
                 "queue \"{name}\" exists with other settings: {field} is {is}, requested {wanted}"
             );
             return Err(conflict("queue-exists", detail));
         }
-        let (queue, report) = (queue.id, ReportAs::Created { new });
+        let queue = queue.id;
+        let report = ReportAs::Created { new };
         if self.cx.must_propagate(queue) {
             self.cx.when_propagated(
                 queue,

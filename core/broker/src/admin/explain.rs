@@ -50,7 +50,8 @@ impl Executor<'_> {
         queue: &Queue,
         mut slice: Slice,
     ) -> Result<Diagnosis, Refusal> {
-        let (is_dead_letter, message) = (has_dead_letter(&slice), slice.messages.pop());
+        let is_dead_letter = has_dead_letter(&slice);
+        let message = slice.messages.pop();
         let gone = || {
             missing(
                 "message-not-found",

@@ -138,10 +138,8 @@ impl Executor<'_> {
         }
 
         if let Some(queue) = self.queues.get(id) {
-            let (subject, messages) = (
-                format!("{} \"{}\"", id.kind(), queue.name()),
-                queue.stats().depth,
-            );
+            let subject = format!("{} \"{}\"", id.kind(), queue.name());
+            let messages = queue.stats().depth;
             let is_in_use = self.queues.topics().has_subscribers(id)
                 || id.kind() == QueueKind::Topic
                     && self
@@ -228,7 +226,8 @@ impl Executor<'_> {
         if progress.is_selective {
             return self.on_entries_moved(id, &progress);
         }
-        let (messages, target) = (progress.moved, self.describe(progress.to));
+        let messages = progress.moved;
+        let target = self.describe(progress.to);
         if progress.refused && messages == 0 {
             return Err(match self.topology.directory().by_id(progress.to) {
                 Some(_) => conflict(

@@ -32,7 +32,8 @@ impl Executor<'_> {
             });
         }
         for queue in self.queues.iter() {
-            let (name, waiting) = (queue.name(), queue.waiting_for_room());
+            let name = queue.name();
+            let waiting = queue.waiting_for_room();
             if waiting > 0 {
                 let text = format!(
                     "queue \"{name}\": {waiting} messages wait here because their dead-letter queue cannot take them"
@@ -66,10 +67,8 @@ impl Executor<'_> {
             }
         }
         QueueInDoubt::keep_most(&mut report.in_doubt);
-        let (stats, alarm_ms) = (
-            report.transactions.0,
-            self.cx.config.transactions.in_doubt_alarm_ms,
-        );
+        let stats = report.transactions.0;
+        let alarm_ms = self.cx.config.transactions.in_doubt_alarm_ms;
         if alarm_ms > 0 && stats.in_doubt > 0 && stats.in_doubt_age_ms >= alarm_ms {
             let text = format!(
                 "in doubt: {} branches, the oldest for {} s; check their transaction manager, or decide them manually \
@@ -153,7 +152,8 @@ impl Executor<'_> {
     }
 
     pub(super) fn queue_report(&self, queue: &Queue) -> QueueReport {
-        let (stats, mut settings) = (queue.stats(), queue.settings().clone());
+        let stats = queue.stats();
+        let mut settings = queue.settings().clone();
         self.topology.correct_target(
             self.cx,
             queue.id(),
@@ -191,11 +191,9 @@ pub(crate) fn totals(queues: &QueueSet) -> Counters {
         let mut counters = counters(&queue.stats());
         if !is_listed(queue) {
             // Messages only pass through, and count where they end up.
-            (
-                counters.enqueued_total,
-                counters.purged_total,
-                counters.moved_total,
-            ) = (0, 0, 0);
+            counters.enqueued_total = 0;
+            counters.purged_total = 0;
+            counters.moved_total = 0;
         }
         totals.add(&counters);
     }

@@ -128,7 +128,8 @@ fn query(topology: &Topology, command: &RoutingCommand) -> Result<Option<Routing
                 .collect(),
         ),
         RoutingCommand::Route(name, key, headers) => {
-            let (headers, mut queues) = (shapes::encode(headers).map_err(bad)?, SortedSet::new());
+            let headers = shapes::encode(headers).map_err(bad)?;
+            let mut queues = SortedSet::new();
             let add = |queue: &str| queues.extend([queue.to_owned()]);
             exchanges.route(
                 &find(topology, name)?.name,
@@ -168,10 +169,8 @@ fn change(
     let ExchangeEditor { cx, topology } = &mut editor;
     let (change, reply) = match command {
         RoutingCommand::RulePut(definition) => {
-            let (name, rule) = (
-                &definition.name,
-                Rule::new(&definition).map_err(|why| invalid("invalid-rule", why))?,
-            );
+            let name = &definition.name;
+            let rule = Rule::new(&definition).map_err(|why| invalid("invalid-rule", why))?;
             topology
                 .forwarding()
                 .check(name, &rule)
@@ -206,7 +205,8 @@ fn change(
         RoutingCommand::HostPut(host) => return put_host(editor, host),
         RoutingCommand::HostDelete(name) => return delete_host(editor, &name),
         RoutingCommand::ExchangePut(definition) => {
-            let (exchange, name) = (definition.stored().map_err(bad)?, definition.name);
+            let exchange = definition.stored().map_err(bad)?;
+            let name = definition.name;
             let reply = RoutingReply::Exchange(
                 ExchangeDefinition::of(&name, &exchange),
                 find(topology, &name).is_err(),
@@ -288,12 +288,13 @@ fn put_host(
 }
 
 fn delete_host(mut editor: ExchangeEditor<'_>, name: &str) -> Result<RoutingReply, Refusal> {
-    let (prefix, absent) = (host_prefix(name), || {
+    let prefix = host_prefix(name);
+    let absent = || {
         missing(
             "vhost-not-found",
             format!("there is no virtual host {name:?}"),
         )
-    });
+    };
     let limits = *editor
         .topology
         .hosts()

@@ -120,7 +120,9 @@ impl Executor<'_> {
                 .filter(|paged| *paged < scan.below),
             end: queue.next_sequence(),
         };
-        let (mut bodies, mut files, mut bytes) = (SortedMap::default(), Vec::new(), 0);
+        let mut bodies = SortedMap::default();
+        let mut files = Vec::new();
+        let mut bytes = 0;
         let below = slice.next.unwrap_or(scan.below);
         for entry in queue
             .entries(scan.from)

@@ -81,7 +81,8 @@ impl Executor<'_> {
     }
 
     fn show_settings(&self, text: &str) -> Step {
-        let (name, config) = (self.address_name(text)?, &self.cx.config);
+        let name = self.address_name(text)?;
+        let config = &self.cx.config;
         let queue = self
             .find(text)
             .ok()

@@ -152,7 +152,8 @@ impl Executor<'_> {
             .topic_id(name)
             .and_then(|topic| self.queues.get(topic))
             .ok_or_else(|| no_topic(name))?;
-        let (topic, stats) = (queue.id(), queue.stats());
+        let topic = queue.id();
+        let stats = queue.stats();
         if queue.in_doubt() {
             let detail = format!(
                 "in-doubt transactions publish to topic \"{name}\"; decide them first (packhorse tx list)"
@@ -165,10 +166,8 @@ impl Executor<'_> {
             .exact_subscriptions(name)
             .map(|queue| self.backlog(queue))
             .collect();
-        let (subscriptions, messages) = (
-            backlogs.len(),
-            stats.depth + stats.staged + backlogs.iter().sum::<u64>(),
-        );
+        let subscriptions = backlogs.len();
+        let messages = stats.depth + stats.staged + backlogs.iter().sum::<u64>();
         if !force && (subscriptions > 0 || messages > 0) {
             let detail = format!(
                 "topic \"{name}\" has {subscriptions} subscriptions and {messages} messages; delete with force to lose them"
@@ -425,10 +424,8 @@ fn durable_binding(
             "a no-local subscription must have a client id".into(),
         ));
     }
-    let (shared, no_local) = (
-        shared || client_id.is_none(),
-        client_id.as_deref().filter(|_| no_local).map(ClientKey::of),
-    );
+    let shared = shared || client_id.is_none();
+    let no_local = client_id.as_deref().filter(|_| no_local).map(ClientKey::of);
     let key = SubscriptionKey {
         client_id,
         name: name.unwrap_or_default(),

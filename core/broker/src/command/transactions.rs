@@ -103,7 +103,8 @@ pub struct TxFigures(pub Stats);
 impl TxFigures {
     /// Adds another shard's.
     pub fn add(&mut self, other: &TxFigures) {
-        let (sum, other) = (&mut self.0, &other.0);
+        let sum = &mut self.0;
+        let other = &other.0;
         sum.local += other.local;
         sum.branches += other.branches;
         sum.in_doubt += other.in_doubt;

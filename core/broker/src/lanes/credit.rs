@@ -36,10 +36,8 @@ impl Station {
                 .outgoing
                 .iter()
                 .filter(|lane| lane.session == Some(pairing.session.id));
-            let (moving, demand) = (
-                lanes.map(|lane| lane.moving()).sum::<u64>(),
-                self.demand_path(env, pairing),
-            );
+            let moving = lanes.map(|lane| lane.moving()).sum::<u64>();
+            let demand = self.demand_path(env, pairing);
             // A poll at the sender must keep waiting when its messages are confirmed.
             let arriving = if pairing.passage.report.is_home {
                 unflushed
@@ -99,10 +97,8 @@ impl Station {
             .limits
             .max_bytes
             .map_or(u64::MAX, |bytes| bytes.saturating_mul(2));
-        let (max_message_bytes, pressure) = (
-            env.cx.config.max_message_bytes.min(ceiling),
-            env.cx.storage.pressure(),
-        );
+        let max_message_bytes = env.cx.config.max_message_bytes.min(ceiling);
+        let pressure = env.cx.storage.pressure();
         // A single credit stays with its holder, and otherwise goes to the lane that has waited longest.
         let rank = |lane: &Incoming| (lane.outstanding() == 0, lane.meter.progress_ms);
         sort_by(&mut self.incoming, |a, b| rank(a).cmp(&rank(b)));
@@ -133,14 +129,12 @@ impl Station {
             .iter()
             .filter(|(_, pairing, _)| pairing.remote.supply > 0)
             .count();
-        let (mut left, mut granted) = (
-            if suppliers > 0 {
-                suppliers
-            } else {
-                lanes.len()
-            } as u64,
-            0,
-        );
+        let mut left = if suppliers > 0 {
+            suppliers
+        } else {
+            lanes.len()
+        } as u64;
+        let mut granted = 0;
         for (at, pairing, capacity) in lanes {
             let is_pushed = pairing.session.is_pushed(pairing.remote.evacuates);
             // Ready messages say nothing about selective demand, which the source counts per selector.
@@ -163,10 +157,8 @@ impl Station {
             let shortage = shortages
                 .into_iter()
                 .find_map(|(applies, shortage)| applies.then_some(shortage));
-            let (free, window) = (
-                capacity.min(demand).saturating_sub(granted),
-                u64::from(pairing.session.terms.window),
-            );
+            let free = capacity.min(demand).saturating_sub(granted);
+            let window = u64::from(pairing.session.terms.window);
             let mut count = if capacity.min(demand) == u64::MAX {
                 window
             } else {
@@ -174,15 +166,13 @@ impl Station {
             };
             if suppliers == 0 || pairing.remote.supply > 0 {
                 count = free.div_ceil(left).min(window);
-                (left, granted) = (
-                    left - 1,
-                    granted
-                        + if demand.min(capacity) < u64::MAX {
-                            count
-                        } else {
-                            0
-                        },
-                );
+                left = left - 1;
+                granted = granted
+                    + if demand.min(capacity) < u64::MAX {
+                        count
+                    } else {
+                        0
+                    };
             }
             if pressure.low_space || pressure.withholds_credit {
                 count = if pressure.low_space {
@@ -227,10 +217,8 @@ impl Station {
     /// Returns the pairings whose demand may be passed on to `upstream`.
     pub(super) fn downstreams(&self, upstream: &Pairing) -> impl Iterator<Item = &Pairing> {
         let is_candidate = |pairing: &&Pairing| {
-            let (path, max_hops) = (
-                &pairing.remote.demand,
-                usize::from(upstream.session.terms.max_hops),
-            );
+            let path = &pairing.remote.demand;
+            let max_hops = usize::from(upstream.session.terms.max_hops);
             let is_in_reach = (1..max_hops).contains(&path.len())
                 && !path.contains(&upstream.session.peer().into());
             is_in_reach && pairing.may_send && pairing.relays_to(upstream)

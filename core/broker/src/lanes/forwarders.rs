@@ -204,8 +204,10 @@ impl Forwarders {
         queues: &'a QueueSet,
     ) -> impl Iterator<Item = Backlog<'a>> {
         self.by_id.iter().filter_map(|(&id, forwarder)| {
-            let (queue, is_orphan) = (queues.get(id)?, forwarder.role == Role::Orphan);
-            let (messages, topic) = (queue.occupancy().0, queue.name());
+            let queue = queues.get(id)?;
+            let is_orphan = forwarder.role == Role::Orphan;
+            let messages = queue.occupancy().0;
+            let topic = queue.name();
             let is_due = if is_orphan {
                 forwarder.is_kept
             } else {
@@ -281,10 +283,8 @@ impl Forwarders {
         let Host { cx, queues, .. } = host;
         let mut changed = Vec::new();
         for (&audience, &id) in self.by_topic.get(topic).into_iter().flatten() {
-            let (forwarder, way) = (
-                self.by_id.get_mut(&id).expect("the indexes agree"),
-                ways.get(&audience),
-            );
+            let forwarder = self.by_id.get_mut(&id).expect("the indexes agree");
+            let way = ways.get(&audience);
             let selectors = way.and_then(parse_selectors).unwrap_or_default();
             queues.topics_mut().feed_forwarder(
                 id,

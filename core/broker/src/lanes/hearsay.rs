@@ -156,7 +156,8 @@ fn require_virtual_queue(cx: &mut Context, topology: &mut Topology, name: &str) 
 impl Lanes {
     /// Applies the name of the cluster, and the subscriptions in the database. Topics must be routed again afterwards.
     pub(crate) fn configure_topics(&mut self, cx: &mut Context, topology: &mut Topology) {
-        let (network, topics) = (cx.network.clone(), &mut self.topics);
+        let network = cx.network.clone();
+        let topics = &mut self.topics;
         topics.interests.rename_cluster(cx);
         topics.interests.untracked.remove_stored();
         for node in network
@@ -176,7 +177,8 @@ impl Lanes {
 
     /// The outbox cannot continue without these subscriptions, so they count even for a node that was abandoned.
     pub(super) fn on_missed(&mut self, host: &mut Host<'_>, nodes: &[OtherNode]) {
-        let (topics, mut has_changed) = (&mut self.topics, false);
+        let topics = &mut self.topics;
+        let mut has_changed = false;
         for node in nodes {
             topics.hearsay.abandoned.remove(&node.broker);
             has_changed |= topics

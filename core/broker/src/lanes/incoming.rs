@@ -161,8 +161,11 @@ impl Incoming {
                             label: name.encode().into(),
                         },
                     );
-                    (self.session, self.meter.label) = (Some(from.id), Some(from.label.clone()));
-                    (self.credit, self.granted, self.conflict) = (Credit::default(), 0, None);
+                    self.session = Some(from.id);
+                    self.meter.label = Some(from.label.clone());
+                    self.credit = Credit::default();
+                    self.granted = 0;
+                    self.conflict = None;
                 }
                 Action::Write(TargetRecord::Close(up_to)) => {
                     env.write(self.id, LaneOp::Close { up_to })
@@ -196,7 +199,8 @@ impl Incoming {
         outgoing: &[Outgoing],
     ) {
         if transfer.epoch < self.target.epoch() && planted(Planted::AcceptOldEpoch) {
-            (transfer.epoch, transfer.number) = (self.target.epoch(), self.target.floor());
+            transfer.epoch = self.target.epoch();
+            transfer.number = self.target.floor();
         }
         if !self.target.expects(transfer.epoch, transfer.number) || self.upload.is_some() {
             return;

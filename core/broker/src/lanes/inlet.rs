@@ -256,7 +256,8 @@ impl Lanes {
         from: &Session,
         advert: Advert,
     ) {
-        let (Advert { name, state, .. }, terms) = (&advert, &from.terms);
+        let Advert { name, state, .. } = &advert;
+        let terms = &from.terms;
         let is_pushed = terms.receives
             && (state.supply > 0 || state.withholds)
             && from.is_pushed(state.evacuates);
@@ -305,7 +306,8 @@ impl Lanes {
     }
 
     pub(super) fn on_resolved(&mut self, host: &mut Host<'_>, id: SessionRef, advert: Advert) {
-        let (frame, mut bytes) = (Frame::Advert(advert), Vec::new());
+        let frame = Frame::Advert(advert);
+        let mut bytes = Vec::new();
         frame.write(&mut bytes);
         match local_queue(host.topology, &frame).filter(|queue| !host.cx.owns(*queue)) {
             Some(queue) => host.cx.outbox.send(

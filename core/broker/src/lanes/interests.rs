@@ -193,14 +193,12 @@ impl Interests {
         sort(&mut interests);
         let neighbor = Neighbor::of(from);
         let user = from.principal.user().map(ToString::to_string);
-        let (old, new) = (
-            self.tables.remove(&neighbor),
-            Received {
-                terms: from.terms.clone(),
-                user,
-                interests,
-            },
-        );
+        let old = self.tables.remove(&neighbor);
+        let new = Received {
+            terms: from.terms.clone(),
+            user,
+            interests,
+        };
         if old.as_ref().and_then(|old| old.received.stored()) != new.stored() {
             cx.storage
                 .set_meta(MetaKind::Interests, neighbor.encode(), new.stored());
@@ -208,10 +206,8 @@ impl Interests {
         let before = old
             .iter()
             .flat_map(|old| old.received.interests.iter().map(|it| (old.session, it)));
-        let (before, after) = (
-            SortedSet::from_iter(before),
-            SortedSet::from_iter(new.interests.iter().map(|it| (Some(from.id), it))),
-        );
+        let before = SortedSet::from_iter(before);
+        let after = SortedSet::from_iter(new.interests.iter().map(|it| (Some(from.id), it)));
         let differing = before.difference(&after).chain(after.difference(&before));
         let mut changed =
             SortedSet::from_iter(differing.map(|(_, interest)| Pattern::of_topic(&interest.topic)));
@@ -485,7 +481,8 @@ impl Interests {
 
     /// A node relays nothing between two others. No interest returns to a broker that it came through.
     fn relayed_to(&self, cx: &Context, session: &Session) -> Vec<Interest> {
-        let (peer, mut relayed) = (Tag::from(session.peer()).value, Vec::new());
+        let peer = Tag::from(session.peer()).value;
+        let mut relayed = Vec::new();
         for (_, table) in self
             .tables
             .iter()

@@ -48,7 +48,8 @@ impl Station {
             .iter_mut()
             .filter(|it| it.is_node() && it.session.peer() == node)
         {
-            (pairing.passage.flow, pairing.passage.cargo.scope) = (flow, scope);
+            pairing.passage.flow = flow;
+            pairing.passage.cargo.scope = scope;
         }
     }
 

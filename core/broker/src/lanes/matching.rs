@@ -55,8 +55,8 @@ impl Station {
         let due_ms = upstream.selectors_ms + (upstream.selectors.len() / SELECTORS_PER_MS) as u64;
         if self.activity.polls || env.has_reached(due_ms) {
             let selectors = self.collect_selectors(env, upstream);
-            (self.pairings[at].selectors, self.pairings[at].selectors_ms) =
-                (selectors, env.now_ms());
+            self.pairings[at].selectors = selectors;
+            self.pairings[at].selectors_ms = env.now_ms();
         }
     }
 
@@ -109,17 +109,13 @@ impl Station {
         else {
             return;
         };
-        let (has_groups, known, now_ms) = (
-            queue.has_groups(),
-            Vec::from_iter(queue.peers()),
-            env.now_ms(),
-        );
+        let has_groups = queue.has_groups();
+        let known = Vec::from_iter(queue.peers());
+        let now_ms = env.now_ms();
         let mut former = known.clone();
         for (at, pairing) in self.pairings.iter().enumerate() {
-            let (peer, has_selectors) = (
-                pairing.session.peer(),
-                !pairing.pushes() && !pairing.remote.selectors.is_empty(),
-            );
+            let peer = pairing.session.peer();
+            let has_selectors = !pairing.pushes() && !pairing.remote.selectors.is_empty();
             // A peer that gets no messages must not keep its groups, or they would wait forever.
             let takes_some =
                 pairing.pushes() || pairing.has_demand() && !self.is_bypassed(env, pairing);
@@ -128,8 +124,8 @@ impl Station {
                 && !pairing.evacuates
                 && self.route_to(env, peer) == Some(at)
             {
-                let (all, is_confirmed) =
-                    ([(String::new(), u64::MAX)], self.moving_to(peer) == Some(0));
+                let all = [(String::new(), u64::MAX)];
+                let is_confirmed = self.moving_to(peer) == Some(0);
                 let demand = if has_selectors {
                     &pairing.remote.selectors[..]
                 } else {

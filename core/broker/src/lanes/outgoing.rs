@@ -151,15 +151,17 @@ impl Outgoing {
             && let Some(session) = env.shared.outlets.session(id).cloned()
         {
             self.detach(env);
-            (self.session, self.window, self.retry_at_ms) =
-                (Some(id), session.terms.window.into(), 0);
+            self.session = Some(id);
+            self.window = session.terms.window.into();
+            self.retry_at_ms = 0;
             self.meter.label = Some(session.label.clone());
         }
     }
 
     fn detach(&mut self, env: &mut Env<'_>) {
         self.run(env, None, |source, _| source.detach());
-        (self.session, self.waiting_since_ms) = (None, env.now_ms());
+        self.session = None;
+        self.waiting_since_ms = env.now_ms();
     }
 
     /// Begins a new epoch, unless the lane is attached or backs off.
@@ -218,7 +220,8 @@ impl Outgoing {
         numbers: Range<u64>,
         how: Reclaim<'_>,
     ) -> Vec<Sequence> {
-        let (lane, epoch) = (self.id, self.source.used());
+        let lane = self.id;
+        let epoch = self.source.used();
         let sequences = env.queues.change(env.cx, env.id, |queue, turn, out| {
             queue.reclaim(lane, epoch, numbers, how, turn, out)
         });
@@ -251,7 +254,8 @@ impl Outgoing {
     }
 
     fn on_response(&mut self, env: &mut Env<'_>, response: Response) {
-        let (phase, confirmed) = (self.source.phase(), self.meter.totals.confirmed_total);
+        let phase = self.source.phase();
+        let confirmed = self.meter.totals.confirmed_total;
         if let Response::Refuse {
             epoch,
             number,
@@ -264,8 +268,9 @@ impl Outgoing {
         }
         self.run(env, None, |source, out| source.handle(response, out));
         if self.meter.totals.confirmed_total > confirmed {
-            (self.meter.progress_ms, self.retry_delay_ms, self.refused) =
-                (Some(env.now_ms()), 0, None);
+            self.meter.progress_ms = Some(env.now_ms());
+            self.retry_delay_ms = 0;
+            self.refused = None;
         }
         match (phase, self.source.phase(), response) {
             (Phase::Proposed, Phase::Active, _) => env.write(

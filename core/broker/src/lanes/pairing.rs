@@ -114,15 +114,14 @@ impl Pairing {
                 .authorize(principal, right, name.as_str())
                 .is_ok()
         };
-        (self.may_send, self.may_receive) = (
-            terms.sends && has(Right::Receive),
-            terms.receives && has(Right::Send),
-        );
+        self.may_send = terms.sends && has(Right::Receive);
+        self.may_receive = terms.receives && has(Right::Send);
         // In a cluster, the owner of an exclusive queue may be on another node.
         self.may_send &= self.session.is_cluster() || !env.queues.is_exclusive(env.id);
         if env.cx.may_use_temporary(principal, name) {
             // Only a peer that is not the home needs permission to take replies, which are somebody else's.
-            (self.may_send, self.may_receive) = (self.may_send || !terms.receives, terms.receives);
+            self.may_send = self.may_send || !terms.receives;
+            self.may_receive = terms.receives;
         }
         self.trusts_senders = env.cx.access.is_open()
             || !matches!(principal, Principal::Guest(_)) && has(Right::Manage);
@@ -194,16 +193,14 @@ impl Pairing {
     }
 
     pub(super) fn on_advert(&mut self, env: &mut Env<'_>, advert: Advert) {
-        let (
-            Advert {
-                queue,
-                question,
-                answer,
-                mut state,
-                ..
-            },
-            now_ms,
-        ) = (advert, env.now_ms());
+        let Advert {
+            queue,
+            question,
+            answer,
+            mut state,
+            ..
+        } = advert;
+        let now_ms = env.now_ms();
         self.exchange.asked_ms = self
             .exchange
             .asked_ms
@@ -221,7 +218,8 @@ impl Pairing {
         self.remote_exists = queue != QueueId(0) && state.refusal != Some(LaneRefusal::Gone);
         self.exchange.owes_answer |=
             question > 0 && (queue, question) != (self.remote_id, self.exchange.peer_question);
-        (self.remote_id, self.exchange.peer_question) = (queue.max(self.remote_id), question);
+        self.remote_id = queue.max(self.remote_id);
+        self.exchange.peer_question = question;
         if state.demand.contains(&env.broker().into())
             || state.demand.len() > self.session.terms.max_hops.into()
         {
@@ -233,7 +231,8 @@ impl Pairing {
             self.remote_left_ms = now_ms;
         }
         if state.refusal == Some(LaneRefusal::Gone) {
-            (self.exchange.retry_at_ms, self.exchange.retry_delay_ms) = (now_ms + RETRY_MS.0, 0);
+            self.exchange.retry_at_ms = now_ms + RETRY_MS.0;
+            self.exchange.retry_delay_ms = 0;
         }
         let new_refusal = state
             .refusal
@@ -241,7 +240,8 @@ impl Pairing {
         if let Some(refusal) =
             new_refusal.filter(|_| self.pushes() && self.backlog > 0 && !self.passage.is_homed)
         {
-            let (peer, why) = (&self.session.label.node, describe_refusal(refusal).text);
+            let peer = &self.session.label.node;
+            let why = describe_refusal(refusal).text;
             env.warn(&format!("messages cannot go to broker \"{peer}\": {why}"));
         }
         self.remote = QueueState {
@@ -334,8 +334,8 @@ impl Pairing {
             peer_question: answer,
             ..
         } = self.exchange;
-        (self.exchange.sent, self.exchange.owes_answer) =
-            (Some((state.clone(), env.now_ms())), false);
+        self.exchange.sent = Some((state.clone(), env.now_ms()));
+        self.exchange.owes_answer = false;
         let kind = match env.id.kind() {
             _ if self.lookup_hops.is_some() => replies::ADVERT_KIND,
             QueueKind::Subscription => SUBSCRIPTION_ADVERT,

@@ -137,7 +137,8 @@ impl Pairing {
 
     /// It must precede the visit's confirms: a lender takes the latest report to cover all that is confirmed.
     pub(super) fn send_report(&mut self, env: &mut Env<'_>) {
-        let (target, report) = (self.remote_id, self.passage.report);
+        let target = self.remote_id;
+        let report = self.passage.report;
         if self.is_node()
             && self.remote_exists
             && self.reports.told.replace((target, report)) != self.reports.told

@@ -69,14 +69,16 @@ impl Station {
     /// A message carries no route through a plain peer. So that it does not circle, a queue that is bridged both ways
     /// is pulled for local consumers, and pushed only while there are none.
     pub(super) fn steer_plain(&mut self, env: &mut Env<'_>, name: &QueueName, at: usize) {
-        let (pairing, demand) = (&self.pairings[at], self.activity.demand);
+        let pairing = &self.pairings[at];
+        let demand = self.activity.demand;
         let (session, Some(stats)) = (
             pairing.session.clone(),
             env.queue().map(|queue| queue.stats()),
         ) else {
             return;
         };
-        let (terms, has_consumers) = (&session.terms, demand.consumers > demand.bridges);
+        let terms = &session.terms;
+        let has_consumers = demand.consumers > demand.bridges;
         let to_same_peer = self
             .pairings
             .iter()

@@ -56,7 +56,8 @@ pub(super) fn reply_session(
     if session.plain || session.terms.exclude.matches(name.as_str()) {
         return None;
     }
-    let (sends, receives) = (home != cx.storage.broker_id(), home != session.peer());
+    let sends = home != cx.storage.broker_id();
+    let receives = home != session.peer();
     let terms = Terms {
         sends,
         receives,
@@ -145,7 +146,8 @@ impl Station {
         for mut lane in self.outgoing.extract_if(.., |lane| {
             has_ended(lane.id) || lane.released == Some(LaneRefusal::Gone)
         }) {
-            let (epoch, numbers) = (lane.source().used(), lane.source().moving());
+            let epoch = lane.source().used();
+            let numbers = lane.source().moving();
             let left = env.queues.change(env.cx, env.id, |queue, turn, _| {
                 queue.left(lane.id, epoch, numbers, turn)
             });

@@ -252,7 +252,8 @@ impl Inspection<'_> {
         let (backlog, state, stall) = pairing.map_or((0, LinkState::Disabled, None), |pairing| {
             self.supply(pairing)
         });
-        let (phase, waited_ms) = (lane.source().phase(), self.now_ms - lane.waiting_since_ms);
+        let phase = lane.source().phase();
+        let waited_ms = self.now_ms - lane.waiting_since_ms;
         let is_overdue = (lane.moving() > 0 || phase == Phase::Proposed) && waited_ms >= STALL_MS;
         let overdue = || {
             Stall::new(
@@ -284,7 +285,8 @@ impl Inspection<'_> {
             backlog,
             self.queue.map_or(0, |queue| queue.moving_on(lane.id)),
         );
-        let (epoch, credit) = (lane.source().epoch(), lane.credit());
+        let epoch = lane.source().epoch();
+        let credit = lane.credit();
         let report = LaneReport {
             outgoing: true,
             state,
@@ -303,7 +305,8 @@ impl Inspection<'_> {
     }
 
     fn incoming(&self, lane: &Incoming) -> Row {
-        let (peer, peer_queue) = (lane.id.peer, lane.id.peer_queue);
+        let peer = lane.id.peer;
+        let peer_queue = lane.id.peer_queue;
         let pairings = self
             .station
             .pairings
@@ -334,11 +337,9 @@ impl Inspection<'_> {
                     .map(describe_shortage),
             ),
         };
-        let (epoch, credit, traffic) = (
-            lane.target.epoch(),
-            lane.outstanding(),
-            self.traffic(&lane.meter, backlog, 0),
-        );
+        let epoch = lane.target.epoch();
+        let credit = lane.outstanding();
+        let traffic = self.traffic(&lane.meter, backlog, 0);
         let report = LaneReport {
             state,
             stall,
@@ -356,7 +357,8 @@ impl Inspection<'_> {
     }
 
     fn without_lane(&self, pairing: &Pairing, outgoing: bool) -> Option<Row> {
-        let (peer, idle) = (pairing.session.peer(), Meter::default());
+        let peer = pairing.session.peer();
+        let idle = Meter::default();
         let mut report = LaneReport {
             outgoing,
             traffic: self.traffic(&idle, 0, 0),
@@ -375,8 +377,9 @@ impl Inspection<'_> {
             };
             let shortage = (is_full && status.state == LinkState::Up)
                 .then(|| describe_shortage(Shortage::Full));
-            (report.state, report.stall, report.credit) =
-                (status.state, status.stall.or(shortage), status.credit);
+            report.state = status.state;
+            report.stall = status.stall.or(shortage);
+            report.credit = status.credit;
             report.traffic = self.traffic(&link.meter, backlog, status.traffic.moving);
         } else if outgoing {
             let is_expected =
@@ -386,8 +389,8 @@ impl Inspection<'_> {
             }
             (report.traffic.backlog, report.state, report.stall) = self.supply(pairing);
             if !pairing.pushes() && !pairing.remote_exists && pairing.may_send {
-                (report.state, report.stall) =
-                    (LinkState::Up, Some(describe_shortage(Shortage::NoDemand)));
+                report.state = LinkState::Up;
+                report.stall = Some(describe_shortage(Shortage::NoDemand));
             }
         } else if pairing.remote.withholds
             && self
@@ -396,10 +399,8 @@ impl Inspection<'_> {
                 .iter()
                 .all(|lane| lane.id.peer != peer)
         {
-            (report.state, report.stall) = (
-                LinkState::Refused,
-                Some(describe_refusal(LaneRefusal::Unauthorized)),
-            );
+            report.state = LinkState::Refused;
+            report.stall = Some(describe_refusal(LaneRefusal::Unauthorized));
         } else {
             return None;
         }
@@ -534,7 +535,9 @@ impl Lanes {
     }
 
     pub(crate) fn alarms(&self, cx: &Context, queues: &QueueSet) -> Vec<Alarm> {
-        let (mut alarms, mut in_doubt, mut stalled) = (self.stranded_alarms(cx, queues), 0, 0);
+        let mut alarms = self.stranded_alarms(cx, queues);
+        let mut in_doubt = 0;
+        let mut stalled = 0;
         for (_, name, row) in self.rows(cx, queues, QueueId(0)) {
             let LaneReport {
                 stall: Some(stall),
@@ -602,7 +605,8 @@ impl Lanes {
 }
 
 fn lane_id(queue: QueueId, outgoing: bool, peer: BrokerId, peer_queue: QueueId) -> String {
-    let (direction, tag) = (if outgoing { "out" } else { "in" }, Tag::from(peer).value);
+    let direction = if outgoing { "out" } else { "in" };
+    let tag = Tag::from(peer).value;
     format!(
         "{queue}-{direction}-{:08x}-{peer_queue}",
         (tag ^ (tag >> 32)) as u32

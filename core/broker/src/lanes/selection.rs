@@ -121,10 +121,12 @@ impl Selection {
     ) {
         if self.rules != Some(rules) || self.shortest_delay_ms.is_some_and(|delay| delay <= idle_ms)
         {
-            (self.cursor, self.rules, self.shortest_delay_ms) =
-                (LaneCursor::default(), Some(rules), None);
+            self.cursor = LaneCursor::default();
+            self.rules = Some(rules);
+            self.shortest_delay_ms = None;
         }
-        let (shortest, excluded) = (&mut self.shortest_delay_ms, &self.excluded);
+        let shortest = &mut self.shortest_delay_ms;
+        let excluded = &self.excluded;
         // Neighbors usually have the same route.
         let mut last = (Bytes::new(), Some(0));
         let filter = move |sequence, length, origin: Option<&Origin>| {

@@ -264,10 +264,8 @@ impl Station {
     /// Sends a peer its share, in proportion to the credit of the lanes still to be served. Returns whether it got any.
     fn offer(&mut self, env: &mut Env<'_>, at: usize, total_credit: &mut u64) -> bool {
         let lane = self.lane_of(&self.pairings[at]);
-        let (surplus, credit) = (
-            self.surplus(env, &self.pairings[at]),
-            lane.map_or(0, |lane| self.outgoing[lane].credit()),
-        );
+        let surplus = self.surplus(env, &self.pairings[at]);
+        let credit = lane.map_or(0, |lane| self.outgoing[lane].credit());
         let share = surplus
             .saturating_mul(credit)
             .div_ceil((*total_credit).max(1))
@@ -279,10 +277,8 @@ impl Station {
             return false;
         }
         let idle_ms = self.idle_ms(env, &self.pairings[at]);
-        let (pairing, mut lane) = (
-            &mut self.pairings[at],
-            lane.map(|lane| &mut self.outgoing[lane]),
-        );
+        let pairing = &mut self.pairings[at];
+        let mut lane = lane.map(|lane| &mut self.outgoing[lane]);
         let rules = rules(env, pairing, lane.as_deref(), &self.activity);
         pairing.selection.exclude(
             env,

@@ -64,7 +64,8 @@ impl Activity {
 
     /// What held at the last visit has held until now.
     fn update(&mut self, env: &mut Env<'_>, demand: Demand) {
-        let (ready, now_ms) = (env.ready() - demand.unwanted, env.now_ms());
+        let ready = env.ready() - demand.unwanted;
+        let now_ms = env.now_ms();
         let before = std::mem::replace(&mut self.demand, demand);
         if demand.consumers > 0 {
             self.local = Local::Present;

@@ -110,10 +110,8 @@ impl Lanes {
         if session.is_cluster() {
             return false;
         }
-        let (current, dialed) = (
-            Neighbor::of(session),
-            self.topics.interests.former_names(session),
-        );
+        let current = Neighbor::of(session);
+        let dialed = self.topics.interests.former_names(session);
         let defined = self.topics.defined.as_ref().filter(|_| current.is_local);
         let is_undefined =
             |old: &Neighbor| old.is_local && defined.is_some_and(|defined| !defined.has(old));

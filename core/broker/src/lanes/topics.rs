@@ -54,7 +54,8 @@ struct Sent {
 
 impl TopicExchange {
     pub(super) fn set_standing(&mut self, standing: Standing) {
-        (self.standing, self.is_outdated) = (standing, true);
+        self.standing = standing;
+        self.is_outdated = true;
     }
 
     pub(super) fn next_due_ms(&self) -> Option<u64> {
@@ -138,7 +139,8 @@ impl Lanes {
         if host.cx.shard() != REGISTRY {
             return;
         }
-        let (topics, now_ms) = (&mut self.topics, host.cx.now.mono_ms());
+        let topics = &mut self.topics;
+        let now_ms = host.cx.now.mono_ms();
         let has_expired = topics
             .interests
             .next_expiry_ms()
@@ -178,7 +180,8 @@ impl Lanes {
     }
 
     fn send_interests(&mut self, cx: &Context, queues: &QueueSet) {
-        let (topics, mut work) = (&mut self.topics, 0);
+        let topics = &mut self.topics;
+        let mut work = 0;
         let all_names = LazyCell::new(|| {
             queues
                 .topics()
@@ -250,8 +253,8 @@ impl Lanes {
                 }
             }
         }
-        (topics.is_outdated, topics.paused_until_ms) =
-            (false, cx.now.mono_ms() + (work / INTERESTS_PER_MS) as u64);
+        topics.is_outdated = false;
+        topics.paused_until_ms = cx.now.mono_ms() + (work / INTERESTS_PER_MS) as u64;
     }
 
     /// Stops collecting messages for the other end of a bridge, and tells it to do the same.
@@ -390,7 +393,8 @@ impl Lanes {
         audience: Audience,
         advert: Advert,
     ) {
-        let (topic, pattern) = (&advert.name, Pattern::of_topic(&advert.name));
+        let topic = &advert.name;
+        let pattern = Pattern::of_topic(&advert.name);
         let is_carried = from.terms.receives
             && from.terms.covers(topic)
             && !pattern.has_wildcards()

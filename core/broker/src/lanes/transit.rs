@@ -22,7 +22,8 @@ impl Transit {
     /// Returns the least time that a frame with this stamp, which has arrived now, was in transit.
     pub(super) fn observe(&mut self, stamp_ms: u64, now_ms: u64) -> u64 {
         if now_ms >= self.period_end_ms {
-            (self.previous, self.period_end_ms) = (self.current.take(), now_ms + PERIOD_MS);
+            self.previous = self.current.take();
+            self.period_end_ms = now_ms + PERIOD_MS;
         }
         let difference = now_ms.wrapping_sub(stamp_ms) as i64;
         let current = *self.current.insert(
@@ -107,9 +108,8 @@ mod tests {
     #[test]
     fn clock_offset_and_drift_do_not_count_as_transit() {
         for (offset_ms, per_million) in [(0, 999_500), (1 << 40, 1_000_500), (77, 1_000_000)] {
-            let (mut transit, stamp) = (Transit::default(), |ms: u64| {
-                offset_ms + ms * per_million / 1_000_000
-            });
+            let mut transit = Transit::default();
+            let stamp = |ms: u64| offset_ms + ms * per_million / 1_000_000;
             assert!(
                 (0..10_000)
                     .map(|beat| beat * 2_500)

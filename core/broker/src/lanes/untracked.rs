@@ -68,7 +68,8 @@ mod tests {
             connection: ConnectionId(number),
             shard: ShardId(0),
         };
-        let (mut untracked, informant) = (Untracked::default(), node(0));
+        let mut untracked = Untracked::default();
+        let informant = node(0);
         for number in 1..=2 * MAX_ENTRIES {
             untracked.insert(node(number), Some((informant, session(1))));
         }

@@ -107,11 +107,9 @@ impl Session {
     }
 
     pub(crate) fn with_terms(&self, terms: Terms) -> Arc<Session> {
-        let (label, principal, address) = (
-            self.label.clone(),
-            self.principal.clone(),
-            self.address.clone(),
-        );
+        let label = self.label.clone();
+        let principal = self.principal.clone();
+        let address = self.address.clone();
         Arc::new(Session {
             terms,
             label,

@@ -161,7 +161,8 @@ impl Intake {
 
     /// Reports the occupancy of a queue after its dispatch, unless the publishing shard can work it out.
     pub(crate) fn observe(&mut self, cx: &Context, slot: usize, queue: &Queue) {
-        let (target, (messages, bytes)) = (self.targets.get_or_default(slot), queue.occupancy());
+        let target = self.targets.get_or_default(slot);
+        let (messages, bytes) = queue.occupancy();
         let offset = (
             messages.wrapping_sub(target.received.0),
             bytes.wrapping_sub(target.received.1),

@@ -192,16 +192,14 @@ impl Rounds {
                 volatile: !head.persistent(),
             });
             if let Some(annotations) = annotations.filter(|_| head.persistent()).cloned() {
-                let (entry, overlay) = (
-                    EntryKey {
-                        queue: id,
-                        sequence: 0,
-                    },
-                    Overlay {
-                        annotations,
-                        dead_letter: None,
-                    },
-                );
+                let entry = EntryKey {
+                    queue: id,
+                    sequence: 0,
+                };
+                let overlay = Overlay {
+                    annotations,
+                    dead_letter: None,
+                };
                 batch.push(Op::Redeliver {
                     entry,
                     deliveries: 0,
@@ -302,7 +300,8 @@ impl Rounds {
 #[inline]
 fn hold(cx: &mut Context, shard: ShardId, round: &mut Round, unanswered: &mut Unanswered) {
     if unanswered.held.is_none() {
-        (unanswered.held, round.awaits_release) = (Some(cx.storage.hold_batch()), true);
+        unanswered.held = Some(cx.storage.hold_batch());
+        round.awaits_release = true;
         // This waiter precedes the confirms of the round's messages.
         cx.send_when_durable(shard, TargetMail::Release.into());
     }
@@ -322,7 +321,8 @@ fn place(ops: &mut [Op], position: Position) {
     else {
         unreachable!("not a placeholder")
     };
-    (*sequence, *head) = (position.sequence, position.head);
+    *sequence = position.sequence;
+    *head = position.head;
     if let Some(Op::Redeliver { entry, .. }) = rest.first_mut()
         && *entry
             == (EntryKey {

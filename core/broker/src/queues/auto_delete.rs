@@ -39,7 +39,8 @@ impl AutoDelete {
         let delay_us = queue.policy().auto_delete_delay_ms.max(MIN_DELAY_MS) * 1000;
         let since_us = state.since_us.get_or_insert(cx.now.mono_us);
         if cx.now.mono_us >= *since_us + delay_us {
-            (*since_us, state.is_probed) = (cx.now.mono_us, true);
+            *since_us = cx.now.mono_us;
+            state.is_probed = true;
             cx.outbox
                 .send(ShardId(0), Body::Links(LinksMail::Probe(queue.id())));
         }

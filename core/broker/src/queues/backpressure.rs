@@ -103,7 +103,8 @@ impl Backpressure {
 
     pub(super) fn blocked(&self, slots: &Slots) -> impl Iterator<Item = Blocked> {
         slots.iter().filter_map(|(slot, queue)| {
-            let (name, links) = (queue.name(), self.blocked_links(slot));
+            let name = queue.name();
+            let links = self.blocked_links(slot);
             let prefix = if queue.id().kind() == QueueKind::Topic {
                 "topic://"
             } else {

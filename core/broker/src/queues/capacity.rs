@@ -179,14 +179,16 @@ impl Capacity {
         slot: usize,
         admitted: bool,
     ) -> bool {
-        let (producers, now_us) = (&mut self.0[slot], cx.now.mono_us);
+        let producers = &mut self.0[slot];
+        let now_us = cx.now.mono_us;
         let check_is_due = producers
             .check_at_us
             .take_if(|at_us| *at_us <= now_us)
             .is_some();
         let rejected = check_is_due
             && waiting.reject_stalled(cx, driver, slot, |link| producers.links.contains(&link));
-        let (queue, waiting) = (&driver.slots[slot], waiting.of(slot));
+        let queue = &driver.slots[slot];
+        let waiting = waiting.of(slot);
         if waiting.is_empty() {
             producers.unblock(cx, queue);
         }

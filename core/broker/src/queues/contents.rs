@@ -129,10 +129,8 @@ impl<'a> ShardContents<'a> {
         prefixes: &'a mut Prefixes,
         queue: &Queue,
     ) -> (Turn<'a>, Self) {
-        let (broker, wall_offset_ms) = (
-            cx.storage.broker_id(),
-            cx.now.wall_ms.saturating_sub_unsigned(cx.broker_ms()),
-        );
+        let broker = cx.storage.broker_id();
+        let wall_offset_ms = cx.now.wall_ms.saturating_sub_unsigned(cx.broker_ms());
         let (turn, cache) = cx.storage.turn_with_cache(cx.now);
         (
             turn,
@@ -149,17 +147,15 @@ impl<'a> ShardContents<'a> {
 
 impl Contents for ShardContents<'_> {
     fn inspect(&mut self, message: Inspected<'_>, read: &mut dyn FnMut(&dyn Fields)) {
-        let (
-            Inspected {
-                key,
-                head,
-                content,
-                deliveries,
-                overlay,
-                ..
-            },
-            prefixes,
-        ) = (message, &mut *self.prefixes);
+        let Inspected {
+            key,
+            head,
+            content,
+            deliveries,
+            overlay,
+            ..
+        } = message;
+        let prefixes = &mut *self.prefixes;
         let start = match content {
             Content::Body(place) => self
                 .cache

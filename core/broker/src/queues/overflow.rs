@@ -54,8 +54,8 @@ struct Overflow {
 impl Overflow {
     /// Returns how much of the allowance is in use. It follows from the queue's depth, so a restart does not reset it.
     fn used_bytes(&self, queue: &Queue) -> u64 {
-        let ((messages, bytes), (excess_messages, excess_bytes)) =
-            (queue.occupancy(), queue.excess());
+        let (messages, bytes) = queue.occupancy();
+        let (excess_messages, excess_bytes) = queue.excess();
         let mean_bytes = (bytes / messages.max(1)).max(MIN_BYTES);
         excess_bytes
             .max(excess_messages * mean_bytes)
@@ -131,11 +131,9 @@ impl Overflows {
         message: &mut Message<'_>,
     ) -> Result<(), Rejection> {
         slots.wake(slot);
-        let (queue, overflow, allowance) = (
-            &slots[slot],
-            self.queues.get_or_default(slot),
-            self.allowance,
-        );
+        let queue = &slots[slot];
+        let overflow = self.queues.get_or_default(slot);
+        let allowance = self.allowance;
         let used = overflow.used_bytes(queue);
         if used >= allowance {
             overflow.is_exhausted = true;
@@ -283,7 +281,8 @@ impl Overflows {
 
     pub(super) fn alarms(&self, slots: &Slots) -> impl Iterator<Item = Alarm> {
         self.queues.iter().filter_map(|(slot, overflow)| {
-            let (queue, allowance) = (&slots[slot], self.allowance);
+            let queue = &slots[slot];
+            let allowance = self.allowance;
             if overflow.is_exhausted {
                 let effect =
                     "sends are refused, and connections that send asynchronously are paused";

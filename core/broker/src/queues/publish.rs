@@ -121,7 +121,8 @@ impl Publisher<'_> {
     #[inline(never)]
     fn admit_without_credit(&mut self, cx: &mut Context, slot: usize, mut message: Message<'_>) {
         let queue = &self.driver.slots[slot];
-        let (id, is_full) = (queue.id(), blocks(queue));
+        let id = queue.id();
+        let is_full = blocks(queue);
         if matches!(message.pacing, Pacing::Refusable | Pacing::Windowed)
             && queue.on_full() == OnFull::Block
             && queue.never_fits(message.payload.length())

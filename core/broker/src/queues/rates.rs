@@ -54,7 +54,8 @@ impl Meter {
     }
 
     fn rates(&self, enqueued: u64, now_us: u64) -> Option<Rates> {
-        let (first, latest) = (self.windows[0], self.latest?);
+        let first = self.windows[0];
+        let latest = self.latest?;
         let span_us = latest.at_us - first.at_us;
         let interval_us = span_us.checked_div(latest.steps - first.steps)?;
         let is_steady = now_us - latest.at_us

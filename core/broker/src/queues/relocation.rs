@@ -327,8 +327,9 @@ impl Driver {
                 offset: 0,
                 length: bytes.len() as u32,
             });
-            (relocation.head, relocation.stored, *relocation.overlay) =
-                (*head, true, Overlay::default());
+            relocation.head = *head;
+            relocation.stored = true;
+            *relocation.overlay = Overlay::default();
         }
         let Relocation {
             mut head,

@@ -15,7 +15,8 @@ impl Retired {
         if matches!(queue.id().kind(), QueueKind::Topic | QueueKind::Forwarder) {
             return;
         }
-        let (totals, stats) = (&mut self.totals, queue.stats());
+        let totals = &mut self.totals;
+        let stats = queue.stats();
         totals.enqueued_total += stats.enqueued_total;
         totals.acknowledged_total += stats.acknowledged_total;
         totals.redelivered_total += stats.redelivered_total;

@@ -55,7 +55,8 @@ fn record(
     bytes: u64,
     event: SpanEvent,
 ) {
-    let (id, end_unix_ms) = (cx.random().max(1), cx.now.wall_ms);
+    let id = cx.random().max(1);
+    let end_unix_ms = cx.now.wall_ms;
     let duration_ms = cx.broker_ms().saturating_sub(head.arrived_ms);
     let Some(buffer) = &mut cx.spans else { return };
     if buffer.spans.len() < MAX_SPANS {

@@ -265,7 +265,8 @@ impl Driver {
             head.flags = head.flags.with(HeadFlags::TTL_IMPLIED);
         }
 
-        let (id, kind) = (self.slots[slot].id(), Kind::of(&head));
+        let id = self.slots[slot].id();
+        let kind = Kind::of(&head);
         let part = self.staged.part(id, txn);
         part.publisher = publisher;
         let content = part.edit(cx, |pieces, _| pieces.add(head.level(), kind, payload));

@@ -126,7 +126,8 @@ impl Subscribers {
             return;
         };
         super::spans::on_deliver(cx, queue, entry);
-        let (key, content) = (entry.key(), entry.content());
+        let key = entry.key();
+        let content = entry.content();
         if overlay.is_none() && entry.has_overlay() {
             overlay = queue
                 .overlay(key.level, key.sequence)
@@ -247,7 +248,8 @@ impl Consumers<'_> {
 
     pub(super) fn set_role(&mut self, consumer: ConsumerId, role: ConsumerRole) {
         if let Some(subscriber) = self.driver.subscribers.by_id.get_mut(&consumer) {
-            let (slot, former) = (subscriber.slot, subscriber.role.replace(role));
+            let slot = subscriber.slot;
+            let former = subscriber.role.replace(role);
             self.on_role_ended(slot, former);
 
             if let ConsumerRole::Passive(passive) = role {
@@ -270,9 +272,8 @@ impl Consumers<'_> {
 
     pub(crate) fn census(&self, queue: QueueId) -> Option<Census> {
         let slot = self.driver.slots.find(queue)?;
-        let (queue, active) = (&self.driver.slots[slot], || {
-            self.driver.subscribers.active(slot)
-        });
+        let queue = &self.driver.slots[slot];
+        let active = || self.driver.subscribers.active(slot);
         let stats = queue.stats();
         Some(Census {
             messages: queue.ready(),
@@ -295,7 +296,8 @@ impl Consumers<'_> {
         let Some(subscriber) = self.driver.subscribers.by_id.get_mut(&consumer) else {
             return;
         };
-        let (slot, consumes) = (subscriber.slot, !subscriber.subscription.browses);
+        let slot = subscriber.slot;
+        let consumes = !subscriber.subscription.browses;
         if consumes {
             let demand = self.watches.demand_mut(slot);
             demand.credit = demand.credit + u64::from(further)

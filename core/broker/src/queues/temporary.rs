@@ -132,11 +132,9 @@ mod tests {
 
     #[test]
     fn a_user_displaces_only_its_own_ids() {
-        let (mut ids, ann, eve) = (
-            ReservedIds::default(),
-            Arc::<str>::from("ann"),
-            Arc::<str>::from("eve"),
-        );
+        let mut ids = ReservedIds::default();
+        let ann = Arc::<str>::from("ann");
+        let eve = Arc::<str>::from("eve");
         assert!(ids.reserve("ID:ann:1", Some(&ann)).is_ok());
         for number in 0..2 * RESERVED_PER_USER {
             assert!(

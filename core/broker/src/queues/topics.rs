@@ -392,10 +392,8 @@ impl TopicsMut<'_> {
         if audience
             .is_none_or(|audience| !id.has_virtual_topic() && is_in_audience(binding, audience))
         {
-            let (selectors, is_annotated) = (
-                Vec::from_iter(binding.selector.clone()),
-                binding.topic.has_wildcards(),
-            );
+            let selectors = Vec::from_iter(binding.selector.clone());
+            let is_annotated = binding.topic.has_wildcards();
             self.connect(
                 source,
                 id,
@@ -627,15 +625,13 @@ impl<'a> TopicView<'a> {
     pub(crate) fn topic_report(self, id: QueueId) -> Option<TopicReport> {
         let slot = self.driver.slots.find(id)?;
         let queue = &self.driver.slots[slot];
-        let (
-            Source {
-                targets,
-                published,
-                unrouted,
-                ..
-            },
-            stats,
-        ) = (self.driver.sources.get(slot)?, queue.stats());
+        let Source {
+            targets,
+            published,
+            unrouted,
+            ..
+        } = self.driver.sources.get(slot)?;
+        let stats = queue.stats();
         let of_kind = |kind| targets.keys().filter(move |id| id.kind() == kind);
         let forwarders = self.topics.forwarders.named(queue.name()).iter();
         let outgoing = forwarders.filter(|slot| self.driver.sources.get(**slot).is_none());

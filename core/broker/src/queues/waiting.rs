@@ -213,7 +213,8 @@ impl Waiting {
         is_attached: impl Fn(LinkRef) -> bool,
     ) -> Vec<Sender> {
         let filled_by_transactions = queue.open_work(self.next_length()).fills;
-        let (mut stalled, mut deadlocked) = (Vec::new(), Vec::new());
+        let mut stalled = Vec::new();
+        let mut deadlocked = Vec::new();
         for (&sender, arrivals) in &self.senders {
             let (_, since_us) = arrivals[0];
             let waited_us = now_us.saturating_sub(since_us.max(self.admitted_at_us));
@@ -400,7 +401,8 @@ impl WaitingMessages {
         slot: usize,
         is_attached: impl Fn(LinkRef) -> bool,
     ) -> bool {
-        let (queue, waiting) = (&driver.slots[slot], &mut self.queues[slot]);
+        let queue = &driver.slots[slot];
+        let waiting = &mut self.queues[slot];
         waiting.failed.retain(|txn| queue.is_open(*txn));
         waiting.fillers.retain(|txn| queue.is_open(*txn));
         let stalled = waiting.stalled(queue, cx.now.mono_us, is_attached);
@@ -446,7 +448,8 @@ impl WaitingMessages {
         message: &Message<'_>,
     ) {
         let queue = &driver.slots[slot];
-        let (id, length) = (queue.id(), message.payload.length());
+        let id = queue.id();
+        let length = message.payload.length();
         let text = match queue.settings().limits.max_bytes {
             Some(max) if queue.never_fits(length) => format!(
                 "a message of {length} bytes is too large for queue \"{}\", which takes at most {max} bytes",

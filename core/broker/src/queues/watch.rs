@@ -118,7 +118,8 @@ impl Watches {
 
     pub(super) fn set(&mut self, slot: usize, is_watched: bool, holds_drains: bool) {
         let watch = self.queues.get_or_default(slot);
-        (watch.is_watched, watch.holds_drains) = (is_watched, holds_drains);
+        watch.is_watched = is_watched;
+        watch.holds_drains = holds_drains;
         self.shrink(slot);
     }
 
@@ -160,8 +161,9 @@ impl Watches {
         } = self.queues.get_or_default(slot);
         demand.credited_ms = Some(now_ms);
         if drain {
-            (demand.polls, demand.polled_ms, *holds_drains) =
-                (demand.polls + 1, now_ms, *is_watched);
+            demand.polls = demand.polls + 1;
+            demand.polled_ms = now_ms;
+            *holds_drains = *is_watched;
         }
     }
 

@@ -130,14 +130,16 @@ impl Storage {
 
     /// Caches bodies that the store has. Returns the buffer's number.
     pub(crate) fn cache_stored(&mut self, bytes: Bytes) -> u64 {
-        let (buffer, held) = (self.ring.open(), BUFFER_BYTES + bytes.len());
+        let buffer = self.ring.open();
+        let held = BUFFER_BYTES + bytes.len();
         self.ring.fill(buffer, bytes, held, Ticket(0));
         buffer
     }
 
     /// Caches bodies that the store does not have. Returns the buffer's number.
     pub(crate) fn cache_volatile(&mut self, bytes: Bytes, entries: Vec<(u8, EntryKey)>) -> u64 {
-        let (buffer, held) = (self.ring.open(), BUFFER_BYTES + bytes.len());
+        let buffer = self.ring.open();
+        let held = BUFFER_BYTES + bytes.len();
         self.ring.fill_volatile(buffer, bytes, held, entries);
         buffer
     }

@@ -455,7 +455,8 @@ mod tests {
     #[test]
     fn nothing_is_evicted_within_the_budget_and_an_open_buffer_keeps_its_place() {
         let mut ring = Ring::new(100, 0);
-        let (open, filled) = (ring.open(), ring.open());
+        let open = ring.open();
+        let filled = ring.open();
         ring.fill(filled, Bytes::from_static(b"xyz"), 3, Ticket(0));
         assert!(ring.reclaim(Ticket(9)).is_none());
         assert_eq!(ring.look(place(filled, 0, 3)), Some(&b"xyz"[..]));
@@ -556,7 +557,8 @@ mod tests {
         let mut ring = Ring::new(0, 0);
         let mut buffer = ring.buffer_for(40_000);
         buffer.resize(40_000, 7);
-        let (at, held) = (buffer.as_ptr(), buffer.capacity());
+        let at = buffer.as_ptr();
+        let held = buffer.capacity();
         let number = ring.open();
         ring.fill(number, Bytes::from(buffer), held, Ticket(1));
         assert_eq!(ring.bytes(), held as u64);

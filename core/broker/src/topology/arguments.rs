@@ -114,11 +114,9 @@ pub(crate) fn queue(
     table: Table<'_>,
 ) -> Result<(Vec<(String, String)>, PolicyPatch), Error> {
     let is_quorum = table.get("x-queue-type") == Some("quorum".into());
-    let (owner, mut shown, mut settings) = (
-        format!("queue {:.120}", super::located(name.as_str())),
-        SortedMap::new(),
-        PolicyPatch::default(),
-    );
+    let owner = format!("queue {:.120}", super::located(name.as_str()));
+    let mut shown = SortedMap::new();
+    let mut settings = PolicyPatch::default();
     let mut set =
         |setting, value: &dyn ToString| settings.set(setting, &value.to_string()).or_else(refuse);
     CLASSIC
@@ -132,7 +130,8 @@ pub(crate) fn queue(
         set("full", &"drop-oldest").and(set("limit_ready_only", &true))?;
     }
     for argument in significant(&owner, table) {
-        let (max_ms, value) = (MAX_DURATION_MS.cast_signed(), argument.value);
+        let max_ms = MAX_DURATION_MS.cast_signed();
+        let value = argument.value;
         match (argument.name, value.as_text()) {
             ("x-queue-type", Some("classic")) | ("alternate-exchange", _) => continue,
             ("x-queue-type", Some("quorum")) | ("x-overflow", Some("drop-head")) => {}
@@ -184,7 +183,9 @@ pub(crate) fn queue(
 }
 
 pub(crate) fn exchange(kind: &str, table: Table<'_>) -> Result<Exchange, Error> {
-    let (delays, mut kind, mut alternate) = (kind == "x-delayed-message", kind, None);
+    let delays = kind == "x-delayed-message";
+    let mut kind = kind;
+    let mut alternate = None;
     for argument in significant("an exchange", table) {
         match argument.name {
             "alternate-exchange" => alternate = Some(argument.text()?.into()),
@@ -212,7 +213,8 @@ pub(crate) fn consumer_options(
     table: Table<'_>,
     is_exclusive: bool,
 ) -> Result<(ConsumerOptions, Option<u64>), Error> {
-    let (mut options, mut timeout_ms) = (ConsumerOptions::default(), None);
+    let mut options = ConsumerOptions::default();
+    let mut timeout_ms = None;
     options.exclusive = is_exclusive;
     for argument in significant("a consumer", table) {
         match argument.name {

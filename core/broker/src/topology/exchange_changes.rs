@@ -254,11 +254,9 @@ impl ExchangeEditor<'_> {
     }
 
     fn bind(&mut self, binding: &ExchangeBinding) -> Result<(), Error> {
-        let (kind, to, name) = (
-            self.find(&binding.source)?.kind,
-            &binding.destination,
-            record_name(binding),
-        );
+        let kind = self.find(&binding.source)?.kind;
+        let to = &binding.destination;
+        let name = record_name(binding);
         let queue = self
             .topology
             .directory

@@ -207,10 +207,8 @@ impl Rules {
                 "at most {MAX_WILDCARD_RULES} forwarding rules can have wildcards"
             ));
         }
-        let (mut open, mut seen) = (
-            Vec::from_iter(rule.to.iter().map(|to| (to, name))),
-            SortedSet::new(),
-        );
+        let mut open = Vec::from_iter(rule.to.iter().map(|to| (to, name)));
+        let mut seen = SortedSet::new();
         while let Some((address, by)) = open.pop() {
             if rule.applies_to(address) {
                 return Err(format!(
@@ -235,8 +233,9 @@ impl Rules {
         sources: &[Address],
         matches: impl Fn(&Selector) -> Option<bool>,
     ) -> Vec<Address> {
-        let (mut open, mut seen, mut keepers) =
-            (Vec::from_iter(sources), SortedSet::new(), Vec::new());
+        let mut open = Vec::from_iter(sources);
+        let mut seen = SortedSet::new();
+        let mut keepers = Vec::new();
         while let Some(address) = open.pop() {
             if !seen.insert(address) {
                 continue;

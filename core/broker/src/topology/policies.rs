@@ -118,8 +118,8 @@ impl Topology {
     ) -> Policy {
         let mut policy = Policy::from(stored);
         policy.expiry = Some(self.policies.expiry_queue.clone());
-        (policy.discard_expired, policy.auto_create) =
-            (self.policies.discard_expired, config.auto_create);
+        policy.discard_expired = self.policies.discard_expired;
+        policy.auto_create = config.auto_create;
         for rule in self.rules_for(address, kind) {
             rule.settings.apply(&mut policy);
         }
@@ -509,7 +509,8 @@ fn decode(meta: &Meta) -> Option<(QueueId, PolicyPatch, Choosers)> {
 }
 
 pub(super) fn decode_settings(text: &[u8]) -> Option<(PolicyPatch, Choosers)> {
-    let (mut own, mut choosers) = (PolicyPatch::default(), Choosers::default());
+    let mut own = PolicyPatch::default();
+    let mut choosers = Choosers::default();
     for (name, value) in str::from_utf8(text)
         .ok()?
         .lines()

@@ -212,11 +212,9 @@ impl Topology {
             cx.outbox.log(Level::Error, None, text);
             return None;
         }
-        let (id, name, settings) = (
-            self.draw_id(QueueKind::Forwarder),
-            topic.clone(),
-            default_settings(&cx.config),
-        );
+        let id = self.draw_id(QueueKind::Forwarder);
+        let name = topic.clone();
+        let settings = default_settings(&cx.config);
         let queue = QueueDefinition {
             id,
             name: name.clone(),

@@ -105,7 +105,8 @@ impl VirtualHosts {
         name: &QueueName,
         count: impl Fn() -> usize,
     ) -> Result<(), Error> {
-        let (host, is_queue) = (host_of(name.as_str()), kind == QueueKind::Queue);
+        let host = host_of(name.as_str());
+        let is_queue = kind == QueueKind::Queue;
         match self.limits_for(cx, name.as_str())?.queues {
             // The wildcards of subscriptions know no hosts.
             _ if !is_queue && host != "/" => Err(Error::new(

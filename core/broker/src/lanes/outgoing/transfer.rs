@@ -99,7 +99,8 @@ impl Outgoing {
                 .map(|m| FRAME_BYTES + m.content.length().min(STREAM_WINDOW_BYTES))
                 .sum();
             outlet.frames.reserve(bytes.min(INLINE_BYTES) as usize);
-            (outlet.in_flight_bytes, outlet.has_transfers) = (outlet.in_flight_bytes + bytes, true);
+            outlet.in_flight_bytes = outlet.in_flight_bytes + bytes;
+            outlet.has_transfers = true;
             if self.moving() == 0 {
                 self.waiting_since_ms = env.now_ms();
             }
@@ -126,19 +127,20 @@ impl Outgoing {
         batch: Vec<Departed>,
         lane_version: u16,
     ) {
-        let (mut route_before, mut route, mut was_lent) = (None, Vec::new(), false);
+        let mut route_before = None;
+        let mut route = Vec::new();
+        let mut was_lent = false;
         for mut message in batch {
             let lends = rules.cargo.lends(&message.head);
             let before = message.origin.as_ref().map(|origin| &origin.route);
             if route.is_empty() || route_before.as_ref() != before || lends != was_lent {
-                (route_before, route, was_lent) = (
-                    before.cloned(),
-                    self.extend_route(env, rules, before, lends),
-                    lends,
-                );
+                route_before = before.cloned();
+                route = self.extend_route(env, rules, before, lends);
+                was_lent = lends;
             }
             if lends {
-                (message.origin, self.has_lent) = (None, true);
+                message.origin = None;
+                self.has_lent = true;
             }
             if let Some((bytes, max)) = oversize(
                 message.content.length(),
@@ -208,16 +210,15 @@ impl Outgoing {
 
     fn send_message(&mut self, env: &mut Env<'_>, message: Departed, route: &[u8]) {
         const CACHED: &str = "the body of a leaving message stays cached for the turn";
-        let (
-            Departed {
-                number,
-                head,
-                content,
-                ..
-            },
-            cache,
-        ) = (&message, env.cx.storage.cache());
-        let (number, length) = (*number, content.length());
+        let Departed {
+            number,
+            head,
+            content,
+            ..
+        } = &message;
+        let cache = env.cx.storage.cache();
+        let number = *number;
+        let length = content.length();
         let (content, from) = match *content {
             Content::Body(place) if length <= INLINE_BYTES => {
                 (cache.look(place).expect(CACHED), None)
@@ -292,7 +293,8 @@ impl Outgoing {
         let Some(download) = &mut self.download else {
             return;
         };
-        (download.sent, download.reading) = (download.sent + bytes.len() as u64, None);
+        download.sent = download.sent + bytes.len() as u64;
+        download.reading = None;
         let number = download.number;
         self.send(
             env,
@@ -343,7 +345,8 @@ impl Outgoing {
 
     /// Releases what was held for messages that are no longer in flight.
     pub(super) fn land(&mut self, env: &mut Env<'_>) {
-        let (is_active, moving) = (self.source.phase() == Phase::Active, self.source.moving());
+        let is_active = self.source.phase() == Phase::Active;
+        let moving = self.source.moving();
         if moving.is_empty() {
             self.leftovers_end = 0;
         }

@@ -229,7 +229,8 @@ impl Subscriptions<'_> {
             .filter_map(|name| Some((name.definition, ClientKey(name.no_local?))))
             .collect();
         let new: SortedMap<_, _> = list.into_iter().map(|name| (name.key, name)).collect();
-        let (mut replaced, mut changed) = (Vec::new(), Vec::new());
+        let mut replaced = Vec::new();
+        let mut changed = Vec::new();
         let mut differing = vec![SortedSet::new(); self.cx.config.shards.into()];
         for (id, binding) in self.queues.topics().bindings() {
             let Some((key, definition)) = binding

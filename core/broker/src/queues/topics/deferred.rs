@@ -76,7 +76,9 @@ impl Publisher<'_> {
             return;
         }
         let deferred = &mut self.topics.deferred;
-        (deferred.routing, deferred.bytes, deferred.links) = (routing, 0, SortedSet::new());
+        deferred.routing = routing;
+        deferred.bytes = 0;
+        deferred.links = SortedSet::new();
         let messages = std::mem::take(&mut deferred.messages);
         for slot in self.topics.sources.values() {
             self.driver.slots.wake(slot);
@@ -100,7 +102,8 @@ impl Publisher<'_> {
 
     #[cold]
     pub(in crate::queues) fn defer(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) {
-        let (id, deferred) = (self.driver.slots[slot].id(), &mut self.topics.deferred);
+        let id = self.driver.slots[slot].id();
+        let deferred = &mut self.topics.deferred;
         let (link, may_refuse) = match message.completion {
             Completion::Enqueue { from, confirm } => (
                 Some(from),

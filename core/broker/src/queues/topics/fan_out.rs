@@ -49,7 +49,8 @@ impl TopicsMut<'_> {
         let needs_entry = message.payload.file().is_some()
             && (cx.config.shards > 1 || self.source_mut(slot).has_selectors());
         let queue = &self.driver.slots[slot];
-        let (id, sequence) = (queue.id(), queue.next_sequence());
+        let id = queue.id();
+        let sequence = queue.next_sequence();
         if needs_entry
             || queue.has_backlog()
             || !self.may_fan_out(cx)
@@ -154,10 +155,8 @@ impl TopicsMut<'_> {
             publisher,
             sequence,
         } = *message;
-        let (start, topic) = (
-            payload.bytes().unwrap_or(prefix),
-            self.driver.slots[slot].name().clone(),
-        );
+        let start = payload.bytes().unwrap_or(prefix);
+        let topic = self.driver.slots[slot].name().clone();
         let location = Location {
             broker: cx.storage.broker_id(),
             entry: EntryKey {
@@ -183,7 +182,9 @@ impl TopicsMut<'_> {
         };
         // A forwarded message has served its delay at the publisher's broker.
         let applies_defaults = source.audience.is_none();
-        let (mut in_store, mut in_memory, mut is_routed) = (None, None, false);
+        let mut in_store = None;
+        let mut in_memory = None;
+        let mut is_routed = false;
         self.topics.serial += 1;
         for (&id, target) in source.targets.iter().filter(|(_, target)| takes(target)) {
             is_routed = true;

@@ -219,7 +219,8 @@ impl Subscriptions<'_> {
             return self.queues.create(self.cx, self.topology, queue);
         }
         // This shard writes the record, so that it precedes all else that the shard writes about the queue.
-        let (name, settings) = (name.clone(), (**settings).clone());
+        let name = name.clone();
+        let settings = (**settings).clone();
         self.cx.storage.batch().push(Op::QueueCreate {
             id,
             name,
@@ -257,11 +258,9 @@ mod tests {
 
     #[test]
     fn a_deleted_subscription_leaves_the_lists_of_all_nodes() {
-        let (deleted, kept, nodes) = (
-            QueueId(1),
-            QueueId(2),
-            [BrokerId([1; 16]), BrokerId([2; 16])],
-        );
+        let deleted = QueueId(1);
+        let kept = QueueId(2);
+        let nodes = [BrokerId([1; 16]), BrokerId([2; 16])];
         let set = |ids: &[QueueId]| SortedSet::from_iter(ids.iter().copied());
         let differing = SortedMap::from_iter([
             (nodes[0], set(&[deleted, kept])),

@@ -118,8 +118,9 @@ impl TopicsMut<'_> {
         count_blocked: impl Fn(usize) -> u64,
     ) {
         while let Some(slot) = self.topics.limited.measured.pop_first() {
-            let (view, source, mut blocked) =
-                (self.view(), &self.driver.slots[slot], SortedMap::new());
+            let view = self.view();
+            let source = &self.driver.slots[slot];
+            let mut blocked = SortedMap::new();
             if source.full().is_some()
                 && let producers @ 1.. = count_blocked(slot)
             {

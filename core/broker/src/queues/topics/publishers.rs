@@ -171,7 +171,8 @@ impl TopicsMut<'_> {
         ) else {
             return;
         };
-        let (topic, floor) = (queue.id(), queue.backlog_floor());
+        let topic = queue.id();
+        let floor = queue.backlog_floor();
         while let Some(passed @ Messages::Entries { end, .. }) =
             source.publishers.0.keys().next().copied()
             && end <= floor

@@ -155,7 +155,8 @@ impl Subscriptions<'_> {
                     .for_each(|request| self.on_topics_mail(request));
             }
             TopicsMail::CreateVirtual(queue) => {
-                let (id, name) = (queue.id, queue.name.clone());
+                let id = queue.id;
+                let name = queue.name.clone();
                 self.tell_owner(id, TargetMail::Create(queue));
                 self.queues
                     .topics_mut()
@@ -452,10 +453,8 @@ impl Subscriptions<'_> {
 
     /// Creates a missing subscription of the catalog. The node that defined it has checked the limits.
     pub(crate) fn copy_subscription(&mut self, record: &Record) -> Option<QueueId> {
-        let (creator, binding) = (
-            record.creator.as_deref().map(Arc::from),
-            record.binding.as_ref()?,
-        );
+        let creator = record.creator.as_deref().map(Arc::from);
+        let binding = record.binding.as_ref()?;
         let id = self
             .create(creator.as_ref(), false, binding, REGISTRY)
             .ok()?;
@@ -493,7 +492,8 @@ impl Subscriptions<'_> {
         if let Some(replaced) = replaced {
             self.end_subscription(replaced, DiscardReason::SubscriptionReplaced);
         }
-        let (id, binding) = (queue.id, Arc::new(binding.clone()));
+        let id = queue.id;
+        let binding = Arc::new(binding.clone());
         let owner = self.cx.outbox.owner(id);
         if self.cx.owns(id) {
             self.on_target_mail(TargetMail::Create(queue.clone()));
