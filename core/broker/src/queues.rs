@@ -1,7 +1,8 @@
-//! The queues of one shard: their table, the requests that they serve, and the effects that they produce.
+//! The queues of one shard: their table, the requests that they serve, and the effects that they
+//! produce.
 //!
-//! What a queue does with its entries is up to `packhorse_queue`. A request for a queue of another shard is forwarded
-//! by mail, so callers need not know where a queue lives.
+//! What a queue does with its entries is up to `packhorse_queue`. A request for a queue of another
+//! shard is forwarded by mail, so callers need not know where a queue lives.
 
 mod auto_delete;
 mod backpressure;
@@ -70,15 +71,20 @@ use watch::Watches;
 /// Maximum entries per dispatch call, so that links can send and renew credit between calls.
 const DISPATCH_RUN: u32 = 64;
 
-/// Holds the owners of a shard's queue state, and calls them in order. Its methods are of five kinds:
+/// Holds the owners of a shard's queue state, and calls them in order. Its methods are of five
+/// kinds:
 ///
-/// 1. **Views** lend one owner the others that it needs: [`QueueSet::publisher`], [`QueueSet::consumers`],
-///    [`QueueSet::topics`], [`QueueSet::topics_mut`], [`QueueSet::subscriptions`] and [`QueueSet::operator`].
+/// 1. **Views** lend one owner the others that it needs: [`QueueSet::publisher`],
+///    [`QueueSet::consumers`], [`QueueSet::topics`], [`QueueSet::topics_mut`],
+///    [`QueueSet::subscriptions`] and [`QueueSet::operator`].
 /// 2. **Queries** such as [`QueueSet::get`] and [`QueueSet::demand`] change nothing.
-/// 3. **The life of a queue** ([`QueueSet::create`], [`QueueSet::recover`], [`QueueSet::delete`]) concerns all owners.
-/// 4. **Inputs** ([`QueueSet::request`], [`QueueSet::on_mail`], the store's events) go to the owner that they address.
-/// 5. **The turn** calls [`QueueSet::tick`], then [`QueueSet::dispatch`] while [`QueueSet::has_ready`], and then
-///    [`QueueSet::evict_bodies`] and [`QueueSet::send_to_shards`]. The next turn is due at [`QueueSet::next_deadline`].
+/// 3. **The life of a queue** ([`QueueSet::create`], [`QueueSet::recover`], [`QueueSet::delete`])
+///    concerns all owners.
+/// 4. **Inputs** ([`QueueSet::request`], [`QueueSet::on_mail`], the store's events) go to the owner
+///    that they address.
+/// 5. **The turn** calls [`QueueSet::tick`], then [`QueueSet::dispatch`] while
+///    [`QueueSet::has_ready`], and then [`QueueSet::evict_bodies`] and
+///    [`QueueSet::send_to_shards`]. The next turn is due at [`QueueSet::next_deadline`].
 #[derive(Default)]
 pub(crate) struct QueueSet {
     driver: Driver,
@@ -91,7 +97,8 @@ pub(crate) struct QueueSet {
     /// The queues that belong to one connection of AMQP 0-9-1 or STOMP.
     exclusive: packhorse_model::SortedSet<QueueId>,
     reserved_ids: ReservedIds,
-    /// The open links that were refused a temporary destination. Another link may have one of that name.
+    /// The open links that failed to create a temporary destination. Closing one must not delete
+    /// another link's destination of the same name.
     refused_creators: packhorse_model::SortedSet<LinkRef>,
     memory: Memory,
     meters: Meters,
@@ -206,7 +213,8 @@ impl QueueSet {
         !self.driver.subscribers.is_empty()
     }
 
-    /// Returns whether an unflushed transaction record may name this queue. A deletion must not precede that record.
+    /// Returns whether an unflushed transaction record may name this queue. A deletion must not
+    /// precede that record.
     pub(crate) fn has_record_in_flight(&self, id: QueueId) -> bool {
         self.driver.staged.has_record_in_flight(id)
     }
@@ -233,23 +241,20 @@ impl QueueSet {
         self.backpressure.blocked(&self.driver.slots)
     }
 
-    /// Counts the producers that wait for a queue. A topic's producers wait for its fullest subscriptions.
+    /// Counts the producers that wait for a queue. A topic's producers wait for its fullest
+    /// subscriptions.
     pub(crate) fn count_blocked(&self, id: QueueId) -> u64 {
         let Some(slot) = self.driver.slots.find(id) else {
             return 0;
         };
-        let is_held_up = |source: &usize| {
-            self.driver.slots[*source].is_filled_by(self.driver.slots[slot].occupancy())
-        };
-        let slots = self
-            .topics
-            .sources_feeding(id)
-            .filter(is_held_up)
-            .chain([slot]);
-        slots
-            .map(|slot| self.backpressure.blocked_links(slot).len() as u64)
-            .sum::<u64>()
-            + self.topics.count_blocked_elsewhere(id)
+        let slots = &self.driver.slots;
+        let mut blocked = self.backpressure.blocked_links(slot).len() as u64;
+        for source in self.topics.sources_feeding(id) {
+            if slots[source].is_filled_by(slots[slot].occupancy()) {
+                blocked += self.backpressure.blocked_links(source).len() as u64;
+            }
+        }
+        blocked + self.topics.count_blocked_elsewhere(id)
     }
 
     pub(crate) fn overflow_alarms(&self) -> impl Iterator<Item = Alarm> {
@@ -257,10 +262,8 @@ impl QueueSet {
     }
 
     pub(crate) fn demand(&self, id: QueueId) -> Option<Demand> {
-        self.driver
-            .slots
-            .find(id)
-            .map(|slot| self.watches.demand(slot, &self.driver.slots[slot]))
+        let slot = self.driver.slots.find(id)?;
+        Some(self.watches.demand(slot, &self.driver.slots[slot]))
     }
 
     pub(crate) fn watch(&mut self, id: QueueId, is_watched: bool, holds_drains: bool) {
@@ -274,20 +277,19 @@ impl QueueSet {
         self.watches.take_changed()
     }
 
-    /// Lends a queue for something that its consumers and producers cannot notice.
+    /// Runs `act` on a queue without scheduling a dispatch. Use [`QueueSet::change`] if consumers
+    /// or producers could notice the result.
     pub(crate) fn lend<R>(
         &mut self,
         cx: &mut Context,
         id: QueueId,
         act: impl Action<R>,
     ) -> Option<R> {
-        self.driver
-            .slots
-            .find(id)
-            .map(|slot| self.driver.lend(cx, slot, act))
+        let slot = self.driver.slots.find(id)?;
+        Some(self.driver.lend(cx, slot, act))
     }
 
-    /// Lends a queue, and schedules its dispatch.
+    /// Runs `act` on a queue, and schedules its dispatch.
     pub(crate) fn change<R>(
         &mut self,
         cx: &mut Context,
@@ -304,14 +306,12 @@ impl QueueSet {
         id: QueueId,
         act: impl FnOnce(&mut Queue, &mut dyn Contents, &mut Turn<'_>, &mut Vec<Effect>) -> R,
     ) -> Option<R> {
-        self.driver
-            .slots
-            .find(id)
-            .map(|slot| self.driver.lend_with_contents(cx, slot, act))
+        let slot = self.driver.slots.find(id)?;
+        Some(self.driver.lend_with_contents(cx, slot, act))
     }
 
-    /// Keeps entries in memory until [`QueueSet::unpin`]. Returns whether they are there. If not, the command is
-    /// replaced by `retry` as soon as they are.
+    /// Keeps entries in memory until [`QueueSet::unpin`]. Returns `false` if some must be paged in
+    /// first. The command that `retry` returns then runs once they are loaded.
     pub(crate) fn pin(
         &mut self,
         cx: &mut Context,
@@ -328,11 +328,8 @@ impl QueueSet {
     }
 
     pub(crate) fn unpin(&mut self, cx: &mut Context, command: u64) {
-        if let Some(id) = self
-            .driver
-            .paging
-            .as_mut()
-            .and_then(|paging| paging.unpin(command))
+        if let Some(paging) = &mut self.driver.paging
+            && let Some(id) = paging.unpin(command)
         {
             self.driver
                 .change(cx, id, |queue, _, _| queue.unpin(command));
@@ -366,6 +363,7 @@ impl QueueSet {
         );
         queue.set_policy(policy);
         queue.remember_ids(cx.config.duplicate_ids);
+
         let slot = self.driver.slots.insert(queue);
         if id.kind() == QueueKind::Topic {
             self.topics_mut().add_topic(cx, slot);
@@ -376,7 +374,8 @@ impl QueueSet {
         self.watches.add_queue(id);
     }
 
-    /// Adds a new queue of this shard, and tells all shards. Unless it is transient, its record must be durable.
+    /// Adds a new queue of this shard, and tells all shards. Unless it is transient, its record
+    /// must be durable.
     pub(crate) fn create(
         &mut self,
         cx: &mut Context,
@@ -404,6 +403,7 @@ impl QueueSet {
     pub(crate) fn recover(&mut self, cx: &mut Context, recovered: Recovered) {
         match recovered {
             Recovered::Entry(mut entry) => {
+                // A crash while another queue was delivering must not mark this entry as poison.
                 if cx.crashed_queue.is_some_and(|id| id != entry.key.queue) {
                     entry.suspect = entry.suspect.map(|blame| blame.at_most(CRASHES - 1));
                 }
@@ -413,6 +413,7 @@ impl QueueSet {
                 self.driver
                     .apply_to(cx, entry.key.queue, Input::Recovered(entry))
             }
+
             Recovered::Page(page) => {
                 self.memory.on_recovered(&mut self.driver.slots, page.queue);
                 let joined = self
@@ -424,15 +425,18 @@ impl QueueSet {
                     queue.recover_joined_page(*page, joined, turn)
                 });
             }
+
             Recovered::Producer(producer) => {
                 self.driver
                     .apply_to(cx, producer.queue, Input::RecoveredProducer(producer))
             }
+
             Recovered::DuplicateId { queue, id, at_ms } => {
                 self.id_budget.track(queue);
                 self.driver
                     .apply_to(cx, queue, Input::RecoveredId(id, at_ms));
             }
+
             Recovered::BranchOp(op) => self.driver.recover_branch_op(cx, op),
             Recovered::Origins { queue, run } => {
                 self.lend(cx, queue, |queue, _, _| queue.recover_origins(run));
@@ -441,8 +445,8 @@ impl QueueSet {
         }
     }
 
-    /// Deletes a queue at once, because nothing may follow its last record. The name is free when that is durable.
-    /// Its messages are discarded for `reason`.
+    /// Deletes a queue at once, because nothing may follow its last record. The name is free when
+    /// that is durable. Its messages are discarded for `reason`.
     pub(crate) fn delete(&mut self, cx: &mut Context, id: QueueId, reason: DiscardReason) {
         self.delete_explained(cx, id, reason, reason.description());
     }
@@ -459,22 +463,26 @@ impl QueueSet {
         let Some(slot) = self.driver.slots.begin_deletion(id) else {
             return;
         };
+
         cx.report_deletion(&mut self.driver.slots[slot], reason, why);
         if id.belongs_to_topics() {
             self.topics_mut().remove_from_topics(cx, slot);
         }
+
         self.backpressure.overflows.end(cx, slot, id);
         self.backpressure.refusals.remove_queue(slot);
         self.driver.apply(cx, slot, Input::Delete);
         if let Some(paging) = &mut self.driver.paging {
             paging.remove_queue(cx, slot, id);
         }
-        cx.outbox.post(Body::Admin(AdminMail::QueueDeleted(
-            id,
-            self.driver.slots[slot].purges().collect(),
-        )));
+
+        let purges = self.driver.slots[slot].purges().collect();
+        cx.outbox
+            .post(Body::Admin(AdminMail::QueueDeleted(id, purges)));
         self.retired.add(&self.driver.slots[slot]);
         self.driver.slots.remove(slot);
+
+        // The slot will be reused, so every owner must forget the queue.
         self.memory.remove_queue(cx, slot);
         self.meters.remove_queue(slot);
         self.auto_delete.remove_queue(slot);
@@ -488,6 +496,7 @@ impl QueueSet {
         self.driver.subscribers.remove_queue(cx, slot, id);
         self.driver.relocations.remove_queue(cx, id);
         self.driver.staged.remove_queue(cx, id);
+
         if id.is_transient() {
             cx.outbox
                 .send_to_all(|| Body::Topology(TopologyMail::Deleted(id)));
@@ -498,12 +507,16 @@ impl QueueSet {
 
     /// Handles a probe that has found no producer.
     fn delete_if_unused(&mut self, cx: &mut Context, id: QueueId) {
-        let Some(queue) = self.get(id).filter(|_| self.is_idle(id)) else {
+        let Some(queue) = self.get(id) else {
             return;
         };
+        if !self.is_idle(id) {
+            return;
+        }
         if cx.network.cluster.is_some() {
             return cx.outbox.send(REGISTRY, DefinitionsMail::Idle(id).into());
         }
+
         cx.outbox.info(format!(
             "queue \"{}\" is unused and has auto_delete set",
             queue.name()
@@ -522,13 +535,13 @@ impl QueueSet {
 
     /// Returns whether a subscription or an unflushed transaction record names a queue or topic.
     pub(crate) fn is_referenced(&self, queue: &Queue) -> bool {
-        queue.id().kind() == QueueKind::Topic
+        let has_subscriptions = queue.id().kind() == QueueKind::Topic
             && self
                 .topics()
                 .exact_subscriptions(queue.name())
                 .next()
-                .is_some()
-            || self.has_record_in_flight(queue.id())
+                .is_some();
+        has_subscriptions || self.has_record_in_flight(queue.id())
     }
 
     fn create_temporary(&mut self, cx: &mut Context, topology: &mut Topology, new: NewTemporary) {
@@ -557,7 +570,8 @@ impl QueueSet {
             _ => Ok(None),
         };
 
-        // The client must not give the name away before the reservation is durable, unless the disk is full.
+        // The client must not give the name away before the reservation is durable, unless the disk
+        // is full.
         let mut awaits_store = false;
         if let Ok(Some(reservation)) = &reserved {
             reservation.store(&mut cx.storage);
@@ -570,6 +584,7 @@ impl QueueSet {
                 self.create(cx, topology, queue);
                 cx.outbox
                     .send_to_all(|| Body::Links(LinksMail::TemporaryCreated(id, alias.clone())));
+
                 let created = OpenStep::TemporaryCreated.of(creator);
                 if awaits_store {
                     cx.send_when_durable(creator.shard, created);
@@ -584,7 +599,8 @@ impl QueueSet {
         }
     }
 
-    /// Reserves the connection id of a destination on another node, unless another user has that id here.
+    /// Reserves the connection id of a destination on another node, unless another user has that id
+    /// here.
     pub(crate) fn reserve_alias(
         &mut self,
         cx: &mut Context,
@@ -686,6 +702,7 @@ impl QueueSet {
         if !cx.owns(id) {
             return forward(cx, id, request);
         }
+
         match request {
             Request::Publish(message) => self.publish(cx, id, message),
             Request::OpenProducer { from, numbering } => self
@@ -769,6 +786,7 @@ impl QueueSet {
                 let Some(slot) = self.driver.slots.find(id) else {
                     return staged::hand_over_deleted(cx, id, txn);
                 };
+
                 self.backpressure
                     .waiting
                     .remember_fillers(slot, &self.driver.slots[slot]);
@@ -817,71 +835,83 @@ impl QueueSet {
     /// Dispatches each ready queue once.
     pub(crate) fn dispatch(&mut self, cx: &mut Context, topology: &Topology) {
         cx.storage.seal_volatile();
+
         for slot in self.driver.slots.take_ready() {
-            if cx.network.cluster.is_some() {
-                self.watches.await_home(cx, &mut self.driver.slots[slot]);
-            }
-            let queue = &self.driver.slots[slot];
-            if queue.on_full() == OnFull::DropOldest {
-                self.backpressure
-                    .waiting
-                    .check_dead_letter_queue(cx, topology, slot, queue);
-            }
-
-            cx.delivery_marker.enter(queue.id());
-            let mut has_more = self.driver.dispatch(cx, slot);
-            cx.delivery_marker.leave();
-
-            let is_ordinary = !self.driver.slots[slot].id().belongs_to_topics();
-            let retry_us = if is_ordinary {
-                None
-            } else {
-                self.topics_mut().serve_topics(cx, slot)
-            };
-            self.backpressure
-                .overflows
-                .serve(cx, slot, &self.driver.slots[slot]);
-            self.backpressure
-                .refusals
-                .on_dispatched(slot, &self.driver.slots[slot]);
-            has_more |= self.backpressure.wants_capacity(slot)
-                && self.publisher().serve_producers(cx, slot);
-            if !is_ordinary {
-                // A fan-out may have given bodies to queues that follow in this round.
-                cx.storage.seal_volatile();
-            }
-            let queue = &mut self.driver.slots[slot];
-            has_more |= self
-                .driver
-                .paging
-                .as_mut()
-                .is_some_and(|paging| paging.page(cx, slot, queue, self.memory.is_crowded(cx)));
-            if queue.has_discards() {
-                cx.report_discards(queue);
-            }
-            self.meters.update(slot, queue, cx.now.mono_us);
-            self.memory.update(cx, slot, queue);
-            self.watches.on_dispatched(slot, queue.id());
-            let deadline = queue
-                .next_deadline()
-                .into_iter()
-                .chain(self.backpressure.capacity.next_deadline(slot))
-                .chain(retry_us)
-                .chain(self.auto_delete.check(cx, slot, queue))
-                .min();
-            self.driver.slots.dispatched(slot, has_more, deadline);
+            self.dispatch_queue(cx, topology, slot);
         }
+
         self.resume_temporary_deletions(cx);
         if let Some(paging) = &mut self.driver.paging {
             paging.resize_window(&mut self.driver.slots);
         }
     }
 
+    /// Delivers a run of one queue's entries, serves its producers, and schedules its next
+    /// dispatch.
+    #[inline]
+    fn dispatch_queue(&mut self, cx: &mut Context, topology: &Topology, slot: usize) {
+        if cx.network.cluster.is_some() {
+            self.watches.await_home(cx, &mut self.driver.slots[slot]);
+        }
+        let queue = &self.driver.slots[slot];
+        if queue.on_full() == OnFull::DropOldest {
+            self.backpressure
+                .waiting
+                .check_dead_letter_queue(cx, topology, slot, queue);
+        }
+
+        cx.delivery_marker.enter(queue.id());
+        let mut has_more = self.driver.dispatch(cx, slot);
+        cx.delivery_marker.leave();
+
+        let belongs_to_topics = self.driver.slots[slot].id().belongs_to_topics();
+        let retry_us = if belongs_to_topics {
+            self.topics_mut().serve_topics(cx, slot)
+        } else {
+            None
+        };
+
+        // Pass any freed capacity on to the producers.
+        let queue = &self.driver.slots[slot];
+        self.backpressure.overflows.serve(cx, slot, queue);
+        self.backpressure.refusals.on_dispatched(slot, queue);
+        if self.backpressure.wants_capacity(slot) {
+            has_more |= self.publisher().serve_producers(cx, slot);
+        }
+        if belongs_to_topics {
+            // A fan-out may have given bodies to queues that follow in this round.
+            cx.storage.seal_volatile();
+        }
+
+        let queue = &mut self.driver.slots[slot];
+        if let Some(paging) = &mut self.driver.paging {
+            has_more |= paging.page(cx, slot, queue, self.memory.is_crowded(cx));
+        }
+
+        if queue.has_discards() {
+            cx.report_discards(queue);
+        }
+        self.meters.update(slot, queue, cx.now.mono_us);
+        self.memory.update(cx, slot, queue);
+        self.watches.on_dispatched(slot, queue.id());
+
+        let auto_delete_us = self.auto_delete.check(cx, slot, queue);
+        let deadline = queue
+            .next_deadline()
+            .into_iter()
+            .chain(self.backpressure.capacity.next_deadline(slot))
+            .chain(retry_us)
+            .chain(auto_delete_us)
+            .min();
+        self.driver.slots.dispatched(slot, has_more, deadline);
+    }
+
     pub(crate) fn has_ready(&self) -> bool {
         self.driver.slots.has_ready()
     }
 
-    /// Mails the turn's copies of topic messages, and the reports on those received. The batch must be submitted next.
+    /// Mails the turn's copies of topic messages, and the reports on those received. The batch must
+    /// be submitted next.
     pub(crate) fn send_to_shards(&mut self, cx: &mut Context) {
         if cx.config.shards > 1 {
             let QueueSet {
@@ -921,17 +951,20 @@ impl QueueSet {
         self.driver.on_loaded_for_promotion(cx, loaded);
     }
 
-    /// Returns whether a message of this shard may have died without its target having been asked for a position.
+    /// Returns whether a dead letter on this shard may still have to request a position in its
+    /// target queue.
     pub(crate) fn has_unoffered_letters(&self) -> bool {
         self.driver.has_unoffered_letters()
     }
 
     pub(crate) fn on_entries_loaded(&mut self, cx: &mut Context, loaded: LoadedEntries) {
         cx.storage.on_entries_loaded();
+
         let load = loaded.load;
         let missing = self.driver.change(cx, load.queue, |queue, turn, _| {
             queue.on_page_loaded(loaded, turn)
         });
+
         if let (Some(missing @ 1..), Some(queue)) = (missing, self.driver.slots.get(load.queue)) {
             let text = format!(
                 "queue \"{}\": the store is damaged: {missing} messages with sequence numbers up to {} are missing",
@@ -949,9 +982,11 @@ impl QueueSet {
                 self.driver.slots[slot].vacate(level, key.sequence, buffer, copy)
             })
         });
+
         cx.storage.evict(|level, key, buffer, batch| {
             let slot = self.driver.slots.find(key.queue)?;
             let spilled = self.driver.slots[slot].spill(level, key.sequence, buffer)?;
+
             self.driver.slots[slot].register(batch);
             self.driver.relocations.mark_spilled(key);
             if self.driver.paging.is_some() {
@@ -975,8 +1010,10 @@ impl QueueSet {
         self.topics.begin_turn();
         self.clock
             .check(cx, self.driver.slots.next_deadline().is_some());
+
         self.driver.slots.wake_expired(cx.now.mono_us);
         cx.tick_notices();
+
         self.memory
             .shrink_idle(&mut self.driver.slots, cx.now.mono_us, |slot| {
                 self.backpressure.capacity.shrink(slot);

@@ -1,7 +1,7 @@
 //! Deletes queues that have stayed empty and unused.
 //!
-//! A queue does not know its producers. When its delay is over, a probe visits the links of each shard in turn, and
-//! returns only if none has a producer.
+//! A queue does not know its producers. When its delay is over, a probe visits the links of each
+//! shard in turn, and returns only if none has a producer.
 
 use crate::context::Context;
 use crate::mail::{Body, LinksMail};
@@ -24,18 +24,21 @@ struct Unused {
 pub(super) struct AutoDelete(PerSlot<Unused>);
 
 impl AutoDelete {
-    /// Looks at the queue after a dispatch. Returns when to look again.
+    /// Starts a probe if the queue has been unused for its delay. Called after each dispatch.
+    /// Returns the time of the next check.
     #[inline]
     pub(super) fn check(&mut self, cx: &mut Context, slot: usize, queue: &Queue) -> Option<u64> {
         if !queue.policy().auto_delete {
             self.remove_queue(slot);
             return None;
         }
+
         let state = self.0.get_or_default(slot);
         if !is_deletable(queue) {
             *state = Unused::default();
             return None;
         }
+
         let delay_us = queue.policy().auto_delete_delay_ms.max(MIN_DELAY_MS) * 1000;
         let since_us = state.since_us.get_or_insert(cx.now.mono_us);
         if cx.now.mono_us >= *since_us + delay_us {

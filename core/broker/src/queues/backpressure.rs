@@ -1,4 +1,5 @@
-//! The three ways in which a full queue holds its producers back, and which producers are blocked by any of them.
+//! The three ways in which a full queue holds its producers back, and which producers are blocked
+//! by any of them.
 
 use super::capacity::Capacity;
 use super::driver::Driver;
@@ -14,11 +15,11 @@ use packhorse_model::{QueueId, QueueKind, SortedSet};
 
 #[derive(Debug, Default)]
 pub(super) struct Backpressure {
-    /// Producers with credit get none.
+    /// Withholds new credit from producers whose protocol has credit.
     pub(super) capacity: Capacity,
-    /// Messages that were sent on earlier credit wait.
+    /// Holds the messages that were sent on earlier credit.
     pub(super) waiting: WaitingMessages,
-    /// Producers without credit get no answers.
+    /// Withholds confirms from producers whose protocol has no credit.
     pub(super) overflows: Overflows,
     pub(super) refusals: Refusals,
 }
@@ -34,12 +35,11 @@ impl Backpressure {
         // The links of a deleted queue are about to end.
         let Some(slot) = slots.find(id) else { return };
         slots.wake(slot);
+
         let queue = &slots[slot];
-        if !self
-            .capacity
-            .request(cx, slot, queue, self.waiting.of(slot), claim)
-            && let Some(limit) = queue.full()
-        {
+        let waiting = self.waiting.of(slot);
+        let is_granted = self.capacity.request(cx, slot, queue, waiting, claim);
+        if !is_granted && let Some(limit) = queue.full() {
             cx.record_notice(Some(queue.name()), Notice::Blocked, || {
                 describe_full(queue, limit)
             });
@@ -61,6 +61,7 @@ impl Backpressure {
         {
             return cx.outbox.answer(link, Answer::Rejected { tag, error });
         }
+
         self.overflows
             .withhold(cx, slots, id, Withheld::Confirm(link, tag));
     }
@@ -75,6 +76,7 @@ impl Backpressure {
         let Some(slot) = driver.slots.find(id) else {
             return;
         };
+
         self.capacity.close_producer(slot, link);
         // A topic tells the shards of its subscriptions how many producers wait.
         if id.kind() == QueueKind::Topic {
@@ -105,12 +107,15 @@ impl Backpressure {
         slots.iter().filter_map(|(slot, queue)| {
             let name = queue.name();
             let links = self.blocked_links(slot);
+            if links.is_empty() {
+                return None;
+            }
             let prefix = if queue.id().kind() == QueueKind::Topic {
                 "topic://"
             } else {
                 ""
             };
-            (!links.is_empty()).then(|| Blocked {
+            Some(Blocked {
                 address: Some(format!("{prefix}{name}")),
                 links: Vec::from_iter(links),
             })

@@ -1,8 +1,9 @@
 //! How the capacity of a queue with limits is shared among its producers.
 //!
-//! Credit stops at the limits, with one exception. If open transactions occupy the queue, its blocked producers are
-//! offered an *overdraft* up to twice the limits. A link takes it only for a transaction that may be part of a
-//! deadlock. Messages beyond twice the limits are handled in [`super::waiting`].
+//! Credit stops at the limits, with one exception. If open transactions occupy the queue, its
+//! blocked producers are offered an *overdraft* up to twice the limits. A link takes it only for a
+//! transaction that may be part of a deadlock. Messages beyond twice the limits are handled in
+//! [`super::waiting`].
 
 use super::capacity_for_peers;
 use super::driver::Driver;
@@ -24,7 +25,8 @@ impl Claim {
         } else {
             u64::MAX
         };
-        Some(queue.share(producers, self.mean_bytes)?.min(limit)).filter(|share| *share > 0)
+        let share = queue.share(producers, self.mean_bytes)?.min(limit);
+        (share > 0).then_some(share)
     }
 }
 
@@ -61,6 +63,7 @@ impl Producers {
         if self.blocked.is_empty() || queue.share(count, 1).is_none() {
             return;
         }
+
         self.blocked.retain(|&link, claim| {
             let Some(share) = claim.share(queue, count) else {
                 return true;
@@ -71,7 +74,8 @@ impl Producers {
         });
     }
 
-    /// Lets each blocked client send one message. Relays would otherwise take all capacity that becomes free.
+    /// Lets each blocked client send one message. Relays would otherwise take all capacity that
+    /// becomes free.
     fn grant_one_each(&mut self, cx: &mut Context) {
         for (link, _) in self.blocked.extract_if(.., |_, claim| !claim.bridges) {
             cx.outbox.answer(
@@ -89,11 +93,13 @@ impl Producers {
         if !work.fills && !work.consumes && failed.is_empty() && fillers.is_empty() {
             return;
         }
+
         let (messages, bytes) = if waiting.is_empty() {
             queue.free_below_ceiling()
         } else {
             (Some(0), None)
         };
+
         for &link in self.blocked.keys() {
             let offer = Overdraft {
                 messages,
@@ -129,7 +135,8 @@ impl Capacity {
         self.0[slot].check_at_us
     }
 
-    /// Gives a producer its share. Returns `false` if there is none, and the producer is blocked until there is.
+    /// Gives a producer its share. Returns `false` if there is none, and the producer is blocked
+    /// until there is.
     pub(super) fn request(
         &mut self,
         cx: &mut Context,
@@ -141,15 +148,20 @@ impl Capacity {
         let producers = &mut self.0[slot];
         let is_new = producers.links.insert(claim.from);
         let count = producers.links.len() as u64;
-        // A new producer may stay idle with its credit. Giving the n-th one 1/n² keeps the sum below twice the limit.
+
+        // A new producer may stay idle with its credit. Giving the n-th one 1/n² keeps the sum
+        // below twice the limit.
         let share = claim.share(queue, if is_new { count * count } else { count });
-        if let Some(share) = share.filter(|_| waiting.is_empty()) {
+        if let Some(share) = share
+            && waiting.is_empty()
+        {
             cx.outbox.answer(
                 claim.from,
                 Answer::Producer(ProducerSignal::Capacity { share }),
             );
             return true;
         }
+
         producers.blocked.insert(claim.from, claim);
         false
     }
@@ -169,8 +181,9 @@ impl Capacity {
         self.0.remove(slot);
     }
 
-    /// Passes on the capacity that waiting messages have left, where `admitted` says whether any took some. Returns
-    /// whether the queue needs another dispatch.
+    /// Gives blocked producers the capacity that remains after the waiting messages were served.
+    /// `admitted` is whether any such message entered the queue. Returns whether the queue needs
+    /// another dispatch.
     pub(super) fn serve(
         &mut self,
         cx: &mut Context,
@@ -187,6 +200,7 @@ impl Capacity {
             .is_some();
         let rejected = check_is_due
             && waiting.reject_stalled(cx, driver, slot, |link| producers.links.contains(&link));
+
         let queue = &driver.slots[slot];
         let waiting = waiting.of(slot);
         if waiting.is_empty() {
@@ -198,10 +212,14 @@ impl Capacity {
         if check_is_due {
             producers.offer_overdraft(cx, queue, waiting);
         }
+
         let may_stall = !waiting.is_idle()
             || (!producers.blocked.is_empty() && queue.transactions().next().is_some());
-        producers.check_at_us =
-            may_stall.then(|| producers.check_at_us.unwrap_or(now_us + STALL_CHECK_US));
+        if may_stall {
+            producers.check_at_us.get_or_insert(now_us + STALL_CHECK_US);
+        } else {
+            producers.check_at_us = None;
+        }
         admitted || rejected
     }
 }

@@ -1,7 +1,8 @@
 //! Tells the store when the wall clock is set while messages wait for a time.
 //!
-//! A start measures the downtime from the wall-clock time of the store's last write. Without a write after the step, it
-//! would mistake the step for downtime, and deliver or expire those messages early.
+//! A start measures the downtime from the wall-clock time of the store's last write. Without a
+//! write after the step, it would mistake the step for downtime, and deliver or expire those
+//! messages early.
 
 use crate::context::Context;
 use packhorse_model::Now;
@@ -17,9 +18,13 @@ pub(super) struct ClockWatch {
 
 impl ClockWatch {
     pub(super) fn check(&mut self, cx: &mut Context, has_timers: bool) {
-        let Some(previous) = self.previous.replace(cx.now).filter(|_| has_timers) else {
+        let Some(previous) = self.previous.replace(cx.now) else {
             return;
         };
+        if !has_timers {
+            return;
+        }
+
         let origin = |now: Now| now.wall_ms.saturating_sub_unsigned(now.mono_ms());
         let step_ms = origin(cx.now).saturating_sub(origin(previous));
         if step_ms.unsigned_abs() >= MIN_STEP_MS {

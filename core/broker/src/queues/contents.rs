@@ -1,4 +1,5 @@
-//! Lets a queue read the fields of its messages: from the body cache, or from the start of a large message's file.
+//! Lets a queue read the fields of its messages: from the body cache, or from the start of a large
+//! message's file.
 
 use crate::content::{self, FIELDS_BYTES, Location, MessageFields};
 use crate::context::Context;
@@ -25,14 +26,15 @@ struct Read {
     limit: u32,
 }
 
-/// What precedes the body in recently examined large messages.
+/// Cache of the prefixes of large messages. A prefix is the headers and properties before the body.
 #[derive(Debug, Default)]
 pub(super) struct Prefixes {
     cached: SortedMap<LargeId, Box<[u8]>>,
     oldest_first: VecDeque<LargeId>,
     bytes: usize,
-    /// The reads in progress, and those that are yet to be submitted.
+    /// The reads that have been requested and have not completed.
     reading: SortedMap<EntryKey, Read>,
+    /// The keys in `reading` whose reads have not been submitted to the store.
     wanted: Vec<EntryKey>,
 }
 
@@ -44,7 +46,8 @@ impl Prefixes {
         }
     }
 
-    /// Returns the prefix of a large message. If that must be read first, its queue is dispatched afterwards.
+    /// Returns the prefix of a large message. If that must be read first, its queue is dispatched
+    /// afterwards.
     pub(super) fn fetch(
         &mut self,
         cx: &mut Context,
@@ -66,7 +69,8 @@ impl Prefixes {
         self.cached.get(&file).map(Box::as_ref)
     }
 
-    /// Returns whether the file was readable, unless a longer read must follow or nobody waits for it.
+    /// Handles a completed read, and returns whether the file was readable. Returns `None` if a
+    /// longer read must follow, or if the read was not requested.
     pub(super) fn on_read(
         &mut self,
         cx: &mut Context,
@@ -74,23 +78,24 @@ impl Prefixes {
         start: Option<Bytes>,
     ) -> Option<bool> {
         let read = self.reading.remove(&key)?;
-        let start = start.filter(|start| start.len() as u64 == read.whole.min(read.limit.into()));
-        if let Some(start) = &start {
-            let length = content::fields_length(start);
-            if length.is_none() && read.limit < FIELDS_BYTES {
-                self.request(
-                    key,
-                    Read {
-                        limit: FIELDS_BYTES,
-                        ..read
-                    },
-                );
-                self.submit_reads(cx);
-                return None;
-            }
-            self.insert(read.file, &start[..length.unwrap_or(start.len())]);
+        let expected_length = read.whole.min(read.limit.into());
+        let Some(start) = start.filter(|start| start.len() as u64 == expected_length) else {
+            return Some(false);
+        };
+
+        let length = content::fields_length(&start);
+        if length.is_none() && read.limit < FIELDS_BYTES {
+            let longer = Read {
+                limit: FIELDS_BYTES,
+                ..read
+            };
+            self.request(key, longer);
+            self.submit_reads(cx);
+            return None;
         }
-        Some(start.is_some())
+
+        self.insert(read.file, &start[..length.unwrap_or(start.len())]);
+        Some(true)
     }
 
     fn request(&mut self, key: EntryKey, read: Read) {
@@ -105,6 +110,7 @@ impl Prefixes {
             self.oldest_first.push_back(file);
             self.bytes += prefix.len();
         }
+
         while (self.cached.len() > MAX_PREFIXES || self.bytes > MAX_PREFIX_BYTES)
             && let Some(oldest) = self.oldest_first.pop_front()
         {
@@ -155,6 +161,7 @@ impl Contents for ShardContents<'_> {
             overlay,
             ..
         } = message;
+
         let prefixes = &mut *self.prefixes;
         let start = match content {
             Content::Body(place) => self
@@ -175,6 +182,7 @@ impl Contents for ShardContents<'_> {
                 }
             },
         };
+
         let location = Location {
             broker: self.broker,
             entry: key,

@@ -15,7 +15,7 @@ use crate::per_slot::PerSlot;
 use packhorse_model::{QueueId, Seed};
 use packhorse_queue::{Answer, Contents, Effect, Input, Queue, Turn};
 
-/// What a borrower does with a queue.
+/// A closure that works on a queue, and may write to the turn's batch and produce effects.
 pub(crate) trait Action<R>:
     FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> R
 {
@@ -23,8 +23,8 @@ pub(crate) trait Action<R>:
 
 impl<R, F: FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> R> Action<R> for F {}
 
-/// The queues, together with the tables that their effects address. Any input may have any effect, so whoever gives
-/// inputs borrows all of these. Each table keeps its contents private.
+/// The queues, together with the tables that their effects address. Any input may have any effect,
+/// so whoever gives inputs borrows all of these. Each table keeps its contents private.
 #[derive(Default)]
 pub(super) struct Driver {
     pub(super) slots: Slots,
@@ -88,13 +88,15 @@ impl Driver {
         has_more
     }
 
-    /// Lends a queue for something that its consumers and producers cannot notice.
+    /// Runs `act` on a queue without scheduling a dispatch. Use [`Driver::change`] if consumers or
+    /// producers could notice the result.
     pub(super) fn lend<R>(&mut self, cx: &mut Context, slot: usize, act: impl Action<R>) -> R {
         let result = act(
             &mut self.slots[slot],
             &mut cx.storage.turn(cx.now),
             &mut self.effects,
         );
+
         self.slots.await_durable(slot);
         if !self.effects.is_empty() {
             self.run_effects(cx, slot);
@@ -103,7 +105,7 @@ impl Driver {
         result
     }
 
-    /// Lends a queue, and schedules its dispatch.
+    /// Runs `act` on a queue, and schedules its dispatch.
     pub(super) fn change<R>(
         &mut self,
         cx: &mut Context,
@@ -125,10 +127,12 @@ impl Driver {
         let queue = &mut self.slots[slot];
         let (mut turn, mut contents) = ShardContents::new(cx, &mut self.prefixes, queue);
         let result = act(queue, &mut contents, &mut turn, &mut self.effects);
+
         if queue.take_dispatch_request() {
             self.slots.wake(slot);
         }
         self.slots.await_durable(slot);
+
         self.run_effects(cx, slot);
         self.prefixes.submit_reads(cx);
         self.request_page(cx, slot);

@@ -1,4 +1,5 @@
-//! Duplicate detection by producer number or duplicate id (`docs/decisions/0013-numbered-producers.md`).
+//! Duplicate detection by producer number or duplicate id
+//! (`docs/decisions/0013-numbered-producers.md`).
 
 use super::limits::Rejection;
 use super::publish::Publisher;
@@ -33,13 +34,15 @@ impl IdBudget {
         self.counted as u64 + u64::from(self.added)
     }
 
-    /// Counts the ids now and then. While there are too many, the queue with the most forgets its older half.
+    /// Counts the ids now and then. While there are too many, the queue with the most forgets its
+    /// older half.
     fn enforce(&mut self, cx: &Context, slots: &mut Slots, slot: usize) {
         let limit = cx.config.all_duplicate_ids.max(1);
         self.track(slots[slot].id());
         if self.added < limit.div_ceil(16).min(1_024) {
             return;
         }
+
         self.added = 0;
         let now_ms = cx.broker_ms();
         let mut counts = BinaryHeap::new();
@@ -50,6 +53,7 @@ impl IdBudget {
             counts.push((slots[slot].ids_known(now_ms), slot));
             true
         });
+
         let mut total: usize = counts.iter().map(|(count, _)| count).sum();
         while total > limit as usize
             && let Some((count, slot)) = counts.pop()
@@ -77,20 +81,18 @@ impl Publisher<'_> {
                 .outbox
                 .answer(link, Answer::Ended(Error::deleted_while_opening()));
         };
+
         let Numbering {
             producer,
             lowest,
             next,
         } = numbering;
-        if let queue::Answer::Floor(floor) = self.driver.apply(
-            cx,
-            slot,
-            Input::OpenProducer {
-                producer,
-                lowest,
-                next,
-            },
-        ) {
+        let input = Input::OpenProducer {
+            producer,
+            lowest,
+            next,
+        };
+        if let queue::Answer::Floor(floor) = self.driver.apply(cx, slot, input) {
             let step = OpenStep::ProducerRegistered {
                 queue: id,
                 floor: Some(floor),
@@ -99,8 +101,8 @@ impl Publisher<'_> {
         }
     }
 
-    /// Returns whether a queue has stored a message with the id of one from another node. Otherwise it records the id,
-    /// and the caller must store the message in this turn.
+    /// Returns whether a message from another node is a duplicate of one that the queue has stored.
+    /// A new id is recorded, so the caller must store its message in this turn.
     pub(crate) fn is_repeated(
         &mut self,
         cx: &mut Context,
@@ -108,17 +110,16 @@ impl Publisher<'_> {
         id: DuplicateId,
         persistent: bool,
     ) -> bool {
-        let (Some(slot), identity) = (self.driver.slots.find(queue), Identity::Id(id)) else {
+        let Some(slot) = self.driver.slots.find(queue) else {
             return false;
         };
-        match self.driver.apply(
-            cx,
-            slot,
-            Input::Look {
-                identity,
-                txn: None,
-            },
-        ) {
+
+        let identity = Identity::Id(id);
+        let lookup = Input::Look {
+            identity,
+            txn: None,
+        };
+        match self.driver.apply(cx, slot, lookup) {
             queue::Answer::Known(Known::Stored) => {
                 cx.record_notice(
                     Some(self.driver.slots[slot].name()),
@@ -138,7 +139,8 @@ impl Publisher<'_> {
                     },
                 );
             }
-            // The transaction that claims the id may roll back, and this message is already confirmed.
+            // The transaction that claims the id may roll back, and this message is already
+            // confirmed.
             _ => {}
         }
         false
@@ -172,16 +174,14 @@ impl Publisher<'_> {
         } else {
             None
         };
-        let queue::Answer::Known(known) = self.driver.apply(
-            cx,
-            slot,
-            Input::Look {
-                identity: *identity,
-                txn,
-            },
-        ) else {
+        let lookup = Input::Look {
+            identity: *identity,
+            txn,
+        };
+        let queue::Answer::Known(known) = self.driver.apply(cx, slot, lookup) else {
             unreachable!("a queue answers a lookup with what it knows")
         };
+
         let (kind, cause, problem) = match known {
             Known::New => {
                 if let Identity::Id(_) = identity {
@@ -219,6 +219,7 @@ impl Publisher<'_> {
                 )
             }
         };
+
         let subject = match identity {
             Identity::Number(numbered) => format!("message {} of this producer", numbered.number),
             Identity::Id(_) => "the message with this duplicate id".to_string(),
@@ -229,7 +230,8 @@ impl Publisher<'_> {
         false
     }
 
-    /// Completes the publish of a duplicate without storing it. The confirm waits until the original is durable.
+    /// Completes the publish of a duplicate without storing it. The confirm waits until the
+    /// original is durable.
     #[cold]
     fn drop_duplicate(
         &mut self,
@@ -247,6 +249,7 @@ impl Publisher<'_> {
                 Identity::Id(_) => "the queue has seen the same duplicate id before".into(),
             },
         );
+
         match message.completion {
             Completion::Enqueue {
                 from,

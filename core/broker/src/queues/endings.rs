@@ -1,14 +1,16 @@
 //! Lets the dead letters of a queue leave before the queue is deleted.
 //!
-//! A dead letter stays in its queue until its target has reserved a position. That takes mail to another shard, or a
-//! flush if the target must be created. A deletion does not wait for a target that is full.
+//! A dead letter stays in its queue until its target has reserved a position. That takes mail to
+//! another shard, or a flush if the target must be created. A deletion does not wait for a target
+//! that is full.
 
 use super::slots::Slots;
 use packhorse_model::{QueueId, Sequence, SortedMap};
 
 #[derive(Debug, Default)]
 pub(super) struct Endings {
-    /// Each queue's next sequence number when its deletion began to wait. Later messages do not prolong the wait.
+    /// Each queue's next sequence number when its deletion began to wait. Later messages do not
+    /// prolong the wait.
     limits: SortedMap<QueueId, Sequence>,
     /// The temporary destinations among these queues, with the explanation for the log.
     temporaries: SortedMap<QueueId, String>,
@@ -25,6 +27,7 @@ impl Endings {
         let Some(queue) = slots.get(id) else {
             return false;
         };
+
         self.limits.entry(id).or_insert(queue.next_sequence());
 
         let must_wait = self.is_waiting(slots, id);

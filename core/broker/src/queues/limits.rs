@@ -37,6 +37,7 @@ impl Rejection {
     ) {
         let Rejection { error, cause } = self;
         cx.storage.discard(&message.payload);
+
         let name = driver.slots.get(id).map(Queue::name);
         if let Completion::Enqueue { confirm: None, .. } = message.completion {
             cx.record_notice(name, Notice::Dropped, || error.text.clone());
@@ -46,6 +47,7 @@ impl Rejection {
         ) {
             cx.record_notice(name, Notice::Rejected, || error.text.clone());
         }
+
         match message.completion {
             Completion::Enqueue {
                 from,
@@ -78,7 +80,9 @@ pub(super) fn check_limits(
             cause: Cause::Full,
         });
     }
-    // The link has checked what cannot be refused, and its shard may have learned of free space before this one.
+
+    // An unrefusable message was checked by its link, whose shard may have learned of free disk
+    // space before this shard.
     if !cx.storage.has_space_for(&message.head, &message.payload)
         && !message.pacing.is_unrefusable()
     {
@@ -87,6 +91,7 @@ pub(super) fn check_limits(
             cause: Cause::OperationFailed,
         });
     }
+
     if let Completion::Stage(_) = message.completion
         && !cx
             .storage
@@ -112,12 +117,14 @@ fn refusing_limit(queue: &Queue, message: &Message<'_>) -> Option<Limit> {
     )
 }
 
-/// Returns how many bytes a message has besides its body. The headers of a large message are too small to matter.
+/// Returns how many bytes a message has besides its body. The headers of a large message are too
+/// small to matter.
 #[cold]
 pub(super) fn header_bytes(head: &Head, payload: &Payload<'_>) -> u64 {
     let Some(content) = payload.bytes() else {
         return 0;
     };
+
     let delivery = Delivery {
         head,
         deliveries: 0,
@@ -140,6 +147,7 @@ pub(super) fn describe_full(queue: &Queue, limit: Limit) -> String {
     } else {
         "queue"
     };
+
     format!(
         "{what} \"{}\" is full: it takes at most {} {}",
         queue.name(),

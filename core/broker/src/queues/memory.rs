@@ -1,4 +1,5 @@
-//! Accounts for the memory of queues, and frees what consumed messages and idle queues leave behind.
+//! Accounts for the memory of queues, and frees what consumed messages and idle queues leave
+//! behind.
 
 use super::slots::Slots;
 use crate::context::Context;
@@ -12,12 +13,12 @@ use packhorse_store::Loaded;
 /// Estimated memory of an empty queue and of a duplicate id, each with its part in the store.
 const QUEUE_BYTES: u64 = 1 << 10;
 const DUPLICATE_ID_BYTES: u64 = 272;
-/// What a queue with messages takes in addition, apart from its entries.
+/// Estimated extra memory of a non-empty queue, excluding its entries.
 const BACKLOG_BYTES: u64 = 2560;
 /// However small the budget, a few hundred backlogs do not crowd a shard.
 const MIN_CROWDED_BYTES: u64 = 1 << 20;
 
-/// What is accounted for one queue.
+/// The memory that is charged to one queue.
 #[derive(Debug, Default)]
 struct Footprint {
     claim: CacheClaim,
@@ -35,18 +36,20 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    /// Call this after each dispatch.
+    /// Updates the footprint of a queue after its dispatch.
     #[inline]
     pub(super) fn update(&mut self, cx: &mut Context, slot: usize, queue: &Queue) {
         let footprint = self.footprints.get_or_default(slot);
         cx.storage
             .update_claim(&mut footprint.claim, queue.unpaged());
-        let entries = queue.index_bytes();
-        self.index_bytes -= std::mem::replace(
-            &mut footprint.index_bytes,
-            entries + entries.min(1) * BACKLOG_BYTES,
-        );
+
+        self.index_bytes -= footprint.index_bytes;
+        footprint.index_bytes = match queue.index_bytes() {
+            0 => 0,
+            entry_bytes => entry_bytes + BACKLOG_BYTES,
+        };
         self.index_bytes += footprint.index_bytes;
+
         self.idle.mark_used(slot, cx.now.mono_us);
     }
 
@@ -67,7 +70,8 @@ impl Memory {
         queues as u64 * QUEUE_BYTES + duplicate_ids * DUPLICATE_ID_BYTES + self.index_bytes
     }
 
-    /// Returns whether the queues with messages take three quarters of the shard's budget without their bodies.
+    /// Returns whether the queues with messages take three quarters of the shard's budget without
+    /// their bodies.
     #[inline]
     pub(super) fn is_crowded(&self, cx: &Context) -> bool {
         self.index_bytes > MIN_CROWDED_BYTES
@@ -79,13 +83,12 @@ impl Memory {
             .claim_loaded(&mut self.footprints.get_or_default(slot).claim, loaded);
     }
 
-    /// Shrinks each queue once its entries are recovered, because none becomes idle before all are.
+    /// Shrinks the previous queue when recovery moves on to `queue`. The idle sweep would not free
+    /// its memory until all queues are recovered.
     pub(super) fn on_recovered(&mut self, slots: &mut Slots, queue: QueueId) {
-        if let Some(slot) = self
-            .recovering
-            .replace(queue)
-            .filter(|last| *last != queue)
-            .and_then(|last| slots.find(last))
+        if let Some(previous) = self.recovering.replace(queue)
+            && previous != queue
+            && let Some(slot) = slots.find(previous)
         {
             slots[slot].shrink_to_fit();
         }
@@ -102,6 +105,7 @@ impl Memory {
             let Some(queue) = slots.occupant(slot) else {
                 return;
             };
+
             queue.shrink_to_fit();
             self.footprints.remove_if(slot, |footprint| {
                 footprint.index_bytes == 0 && footprint.claim.is_empty()

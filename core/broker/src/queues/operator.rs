@@ -1,5 +1,5 @@
-//! Operators' changes to a queue of this shard: pausing it, and inserting and deleting single messages.
-//! Their moves are in [`super::relocation`].
+//! Operators' changes to a queue of this shard: pausing it, and inserting and deleting single
+//! messages. Their moves are in [`super::relocation`].
 
 use super::driver::Driver;
 use super::limits::describe_full;
@@ -9,7 +9,7 @@ use crate::error::{Error, ErrorKind};
 use crate::mail::Payload;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{EntryKey, Head, Overlay, QueueId, Sequence};
-use packhorse_queue::{Enqueue, Input, Limit, Queue};
+use packhorse_queue::{Enqueue, Input, Limit};
 use packhorse_store::{Meta, MetaKind};
 
 pub(crate) struct Operator<'a> {
@@ -19,9 +19,13 @@ pub(crate) struct Operator<'a> {
 
 impl Operator<'_> {
     pub(crate) fn set_paused(&mut self, id: QueueId, paused: bool) {
-        if self.driver.slots.get(id).map(Queue::is_paused) != Some(!paused) {
+        let Some(queue) = self.driver.slots.get(id) else {
+            return;
+        };
+        if queue.is_paused() == paused {
             return;
         }
+
         self.driver
             .change(self.cx, id, |queue, _, _| queue.set_paused(paused));
         if !id.is_transient() {
@@ -44,18 +48,23 @@ impl Operator<'_> {
         let Some(slot) = self.driver.slots.find(id) else {
             return 0;
         };
+
         let Operator { driver, cx } = self;
         let deleted = driver.change(cx, id, |queue, turn, _| {
-            sequences
-                .iter()
-                .filter(|at| queue.delete_entry(**at, turn))
-                .count()
+            let mut deleted = 0;
+            for &sequence in sequences {
+                if queue.delete_entry(sequence, turn) {
+                    deleted += 1;
+                }
+            }
+            deleted
         });
         driver.relocations.settle_removed(cx, &driver.slots[slot]);
-        deleted.unwrap_or(0) as u64
+        deleted.unwrap_or(0)
     }
 
-    /// Enqueues `payload` with the history of `message`. Unlike a producer, an operator does not wait for capacity.
+    /// Enqueues `payload` with the history of `message`. Unlike a producer, an operator does not
+    /// wait for capacity.
     pub(crate) fn insert_message(
         &mut self,
         id: QueueId,
@@ -66,10 +75,12 @@ impl Operator<'_> {
         let slot = self
             .slot_with_capacity(id, payload.length())
             .inspect_err(|_| self.cx.storage.discard(&payload))?;
+
         let Operator { driver, cx } = self;
         let mut head = head.for_queue(id);
         driver.slots[slot].apply_durability(&mut head);
         driver.slots[slot].apply_default_times(&mut head);
+
         let (content, stored) = cx.storage.keep(payload, head.persistent());
         let entered = driver.apply(
             cx,
@@ -94,6 +105,7 @@ impl Operator<'_> {
                 },
             );
         }
+
         let overlay = message.dead_letter.map(|letter| {
             Box::new(Overlay {
                 dead_letter: Some(letter),
@@ -114,6 +126,7 @@ impl Operator<'_> {
         if queue.takes(length) && queue.share(1, length).is_some() {
             return Ok(slot);
         }
+
         Err(Error::new(
             ErrorKind::Full,
             describe_full(queue, queue.full().unwrap_or(Limit::Bytes)),

@@ -1,7 +1,8 @@
 //! Full queues and producers without credit.
 //!
-//! Not reading such a producer would also stop the other queues and the acknowledgements of its connection. A full queue
-//! therefore stores the excess, up to an *allowance*, and slows the producer down by withholding its answers.
+//! Not reading such a producer would also stop the other queues and the acknowledgements of its
+//! connection. A full queue therefore stores the excess, up to an *allowance*, and slows the
+//! producer down by withholding its answers.
 
 use super::limits::{Rejection, describe_full};
 use super::slots::Slots;
@@ -15,7 +16,8 @@ use packhorse_queue::{Limit, Queue};
 use packhorse_txn::Cause;
 use std::collections::VecDeque;
 
-/// The least that a message or a withheld answer uses of the allowance, which thereby bounds their memory too.
+/// The minimum charge against the allowance for a message or a withheld answer, so that the
+/// allowance also bounds their number.
 const MIN_BYTES: u64 = 256;
 
 #[derive(Debug)]
@@ -40,19 +42,28 @@ impl Withheld {
     }
 }
 
+/// A number of messages and their total size.
+#[derive(Clone, Copy, Debug, Default)]
+struct Volume {
+    messages: u64,
+    bytes: u64,
+}
+
 #[derive(Debug, Default)]
 struct Overflow {
     /// The messages and bytes that have overflowed so far.
-    total: (u64, u64),
-    /// Each answer with the total before it. Later messages do not delay an answer, so no producer starves.
-    withheld: VecDeque<((u64, u64), Withheld)>,
+    total: Volume,
+    /// Each answer with the total before it. Later messages do not delay an answer, so no producer
+    /// starves.
+    withheld: VecDeque<(Volume, Withheld)>,
     paused: SortedMap<ConnectionId, LinkRef>,
     /// The allowance was reached, and too little has been freed since.
     is_exhausted: bool,
 }
 
 impl Overflow {
-    /// Returns how much of the allowance is in use. It follows from the queue's depth, so a restart does not reset it.
+    /// Returns how much of the allowance is in use. It follows from the queue's depth, so a restart
+    /// does not reset it.
     fn used_bytes(&self, queue: &Queue) -> u64 {
         let (messages, bytes) = queue.occupancy();
         let (excess_messages, excess_bytes) = queue.excess();
@@ -64,18 +75,21 @@ impl Overflow {
 
     #[cold]
     fn release_due(&mut self, cx: &mut Context, queue: &Queue) {
-        // If only open transactions occupy the queue, consumers cannot help, and those may be waiting for an answer.
+        // If only open transactions occupy the queue, consumers cannot help, and those may be
+        // waiting for an answer.
         let may_deadlock = !self.withheld.is_empty()
             && !queue.has_unflushed()
             && queue.open_work(0).fills
             && queue.occupancy().0 <= queue.stats().staged;
-        let is_due = |(before, answer): &mut ((u64, u64), Withheld)| {
+
+        let is_due = |(before, answer): &mut (Volume, Withheld)| {
             // A transaction's messages came before its answer, and may fill the queue exactly.
             let own = u64::from(matches!(answer, Withheld::Commit(_)));
-            may_deadlock
-                || !queue
-                    .is_full_without(self.total.0 - before.0 + own, self.total.1 - before.1 + own)
+            let later_messages = self.total.messages - before.messages;
+            let later_bytes = self.total.bytes - before.bytes;
+            may_deadlock || !queue.is_full_without(later_messages + own, later_bytes + own)
         };
+
         while let Some((_, answer)) = self.withheld.pop_front_if(is_due) {
             answer.release(cx);
         }
@@ -134,6 +148,7 @@ impl Overflows {
         let queue = &slots[slot];
         let overflow = self.queues.get_or_default(slot);
         let allowance = self.allowance;
+
         let used = overflow.used_bytes(queue);
         if used >= allowance {
             overflow.is_exhausted = true;
@@ -145,6 +160,7 @@ impl Overflows {
                 });
             }
         }
+
         if let Completion::Enqueue { from, confirm } = &mut message.completion
             && (!matches!(message.pacing, Pacing::Bridged | Pacing::Windowed)
                 || used >= allowance / 2)
@@ -154,11 +170,11 @@ impl Overflows {
                 .withheld
                 .push_back((overflow.total, Withheld::Confirm(*from, tag)));
         }
-        overflow.total = (
-            overflow.total.0 + 1,
-            overflow.total.1 + message.payload.length(),
-        );
+
+        overflow.total.messages += 1;
+        overflow.total.bytes += message.payload.length();
         cx.record_notice(Some(queue.name()), Notice::Overflowed, || describe(queue));
+
         if let Completion::Enqueue { from, .. } = message.completion
             && used >= allowance
         {
@@ -198,6 +214,7 @@ impl Overflows {
         let Some(slot) = slots.find(id).filter(|slot| blocks(&slots[*slot])) else {
             return answer.release(cx);
         };
+
         let overflow = self.queues.get_or_default(slot);
         overflow.withheld.push_back((overflow.total, answer));
         slots.wake(slot);
@@ -212,6 +229,7 @@ impl Overflows {
         if !blocks(queue) {
             return self.end(cx, slot, queue.id());
         }
+
         overflow.release_due(cx, queue);
         // The margin keeps connections from pausing again with every message.
         if overflow.used_bytes(queue) < self.allowance - self.allowance / 8 {
@@ -224,14 +242,14 @@ impl Overflows {
     pub(super) fn end(&mut self, cx: &mut Context, slot: usize, queue: QueueId) {
         if let Some(mut overflow) = self.queues.remove(slot) {
             overflow.resume(cx, queue);
-            overflow
-                .withheld
-                .into_iter()
-                .for_each(|(_, answer)| answer.release(cx));
+            for (_, answer) in overflow.withheld {
+                answer.release(cx);
+            }
         }
     }
 
-    /// Stops withholding the answers of a closed connection, which would otherwise still count as blocked.
+    /// Stops withholding the answers of a closed connection, which would otherwise still count as
+    /// blocked.
     pub(super) fn release_connection(
         &mut self,
         cx: &mut Context,
@@ -240,40 +258,41 @@ impl Overflows {
     ) {
         for (slot, overflow) in self.queues.iter_mut() {
             overflow.paused.remove(&connection);
+
             let is_closed = |(_, answer): &(_, Withheld)| answer.connection() == connection;
             if overflow.withheld.iter().any(is_closed) {
                 let (closed, open): (VecDeque<_>, _) =
                     overflow.withheld.drain(..).partition(is_closed);
                 overflow.withheld = open;
-                closed
-                    .into_iter()
-                    .for_each(|(_, answer)| answer.release(cx));
+                for (_, answer) in closed {
+                    answer.release(cx);
+                }
                 slots.wake(slot);
             }
         }
     }
 
-    /// Adds the links that wait for a confirm or are paused, and the other connections that wait for a commit.
+    /// Adds the links that wait for a confirm or are paused, and the other connections that wait
+    /// for a commit.
     pub(super) fn add_blocked(&self, slot: usize, links: &mut SortedSet<ClientId>) {
         let Some(overflow) = self.queues.get(slot) else {
             return;
         };
+
         links.extend(overflow.paused.values().map(|link| link.id()));
         for (_, answer) in &overflow.withheld {
             if let Withheld::Confirm(link, _) = answer {
                 links.insert(link.id());
             }
         }
+
         for (_, answer) in &overflow.withheld {
             let id = ClientId {
                 connection: answer.connection().0,
                 number: 0,
             };
-            if links
-                .range(id..)
-                .next()
-                .is_none_or(|link| link.connection != id.connection)
-            {
+            let first_link = links.range(id..).next();
+            if first_link.is_none_or(|link| link.connection != id.connection) {
                 links.insert(id);
             }
         }
@@ -292,7 +311,11 @@ impl Overflows {
                     text,
                 });
             }
-            let used = Some(overflow.used_bytes(queue)).filter(|used| *used > 0)?;
+
+            let used = overflow.used_bytes(queue);
+            if used == 0 {
+                return None;
+            }
             let text = format!(
                 "{}, and uses {used} of {allowance} bytes of overflow allowance",
                 describe(queue)

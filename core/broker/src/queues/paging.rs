@@ -1,8 +1,9 @@
-//! Divides the shard's budget of resident entries among its queues, and carries out their page loads.
+//! Divides the shard's budget of resident entries among its queues, and carries out their page
+//! loads.
 //!
-//! All queues get the same window. It halves when they use more than the budget together, and doubles when they use
-//! little, so shallow queues never page for the sake of deep ones. On a shard whose backlogs fill the budget by their
-//! number, those without consumers get the smallest window.
+//! All queues get the same window. It halves when they use more than the budget together, and
+//! doubles when they use little, so shallow queues never page for the sake of deep ones. On a shard
+//! whose backlogs fill the budget by their number, those without consumers get the smallest window.
 
 use super::slots::Slots;
 use crate::command::Command;
@@ -11,11 +12,20 @@ use crate::mail::CommandStep;
 use packhorse_model::{QueueId, Sequence, SortedMap};
 use packhorse_queue::{Queue, Window};
 
-/// Each resident entry stands for this much of the memory budget, and takes about a tenth of it.
+/// The shard keeps one entry resident per this many bytes of its memory budget. The entry itself
+/// uses about a tenth of them.
 const BUDGET_BYTES_PER_ENTRY: u64 = 512;
 const PAGE_ENTRIES: u64 = 1024;
 /// The smallest window is this fraction of a page.
 const MIN_WINDOW_DIVISOR: u64 = 256;
+
+/// A command's hold on entries that must stay in memory.
+#[derive(Debug)]
+struct Pin {
+    queue: QueueId,
+    /// The command to run once the entries are loaded. `None` if they are in memory.
+    retry: Option<Command>,
+}
 
 #[derive(Debug)]
 pub(super) struct Paging {
@@ -26,26 +36,32 @@ pub(super) struct Paging {
     resident: Vec<u32>,
     /// The sum of `resident`.
     used: u64,
-    /// Commands that have pinned entries, by id. The command is kept while it waits for them.
-    pins: SortedMap<u64, (QueueId, Option<Command>)>,
+    /// The pins of running commands, by command id.
+    pins: SortedMap<u64, Pin>,
 }
 
 impl Paging {
-    /// Lets queues page if the store can, with the given largest window or one that follows from the memory budget.
+    /// Returns `None` if the store cannot page. `window` is the largest window, and by default
+    /// follows from the memory budget.
     pub(super) fn configure(
         old: Option<Paging>,
         cx: &Context,
         window: Option<Window>,
     ) -> Option<Paging> {
+        if !cx.storage.is_paged() {
+            return None;
+        }
+
         let budget = cx.config.memory_bytes / u64::from(cx.config.shards) / BUDGET_BYTES_PER_ENTRY;
         let window = window.unwrap_or(Window::new(
             (budget / 2).clamp(PAGE_ENTRIES, u32::MAX.into()),
             PAGE_ENTRIES,
         ));
+
         let (resident, used, pins) = old
             .map(|old| (old.resident, old.used, old.pins))
             .unwrap_or_default();
-        cx.storage.is_paged().then_some(Paging {
+        Some(Paging {
             window,
             max_entries: window.entries,
             resident,
@@ -54,12 +70,14 @@ impl Paging {
         })
     }
 
-    /// Recovery joins pages up to this size. A store with very many queues has several shorter ones for each.
+    /// Recovery joins pages up to this size. A store with very many queues has several shorter ones
+    /// for each.
     pub(super) fn short_page_entries(&self) -> u64 {
         self.window.page_entries / 8
     }
 
-    /// Follows a queue's dispatch. Returns whether it has more to do at once.
+    /// Pages a queue's entries out and in after its dispatch. Returns whether the queue needs
+    /// another dispatch.
     #[inline]
     pub(super) fn page(
         &mut self,
@@ -72,12 +90,15 @@ impl Paging {
         if is_crowded && queue.consumer_demand().0 == 0 {
             window.entries = window.page_entries.div_ceil(MIN_WINDOW_DIVISOR);
         }
+
         let has_more = queue.page_out(window, &mut cx.storage.turn(cx.now));
-        // A smaller window may start the sweeps of all queues in one turn, long before any of them counts as idle.
+        // A smaller window may start the sweeps of all queues in one turn, long before any of them
+        // counts as idle.
         if has_more && queue.resident() == 0 && queue.consumer_demand().0 == 0 {
             queue.page_out(window, &mut cx.storage.turn(cx.now));
             queue.shrink_to_fit();
         }
+
         self.count(slot, queue.resident());
         self.request_page(cx, queue);
         has_more
@@ -88,12 +109,13 @@ impl Paging {
         if self.resident.len() <= slot {
             self.resident.resize(slot + 1, 0);
         }
-        let now = resident.min(self.window.entries) as u32;
-        self.used = self.used + u64::from(now)
-            - u64::from(std::mem::replace(&mut self.resident[slot], now));
+        let counted = resident.min(self.window.entries) as u32;
+        let previous = std::mem::replace(&mut self.resident[slot], counted);
+        self.used = self.used + u64::from(counted) - u64::from(previous);
     }
 
-    /// Submits the load that a queue waits for, and resumes the commands whose entries it has loaded.
+    /// Submits the load that a queue waits for, and resumes the commands whose entries it has
+    /// loaded.
     #[inline]
     pub(super) fn request_page(&mut self, cx: &mut Context, queue: &mut Queue) {
         if let Some((load, after)) = queue.take_page_load(self.window) {
@@ -122,6 +144,7 @@ impl Paging {
         } else {
             return;
         }
+
         for slot in slots.occupied() {
             self.count(slot, slots[slot].resident());
             if slots[slot].resident() > self.window.entries {
@@ -130,7 +153,7 @@ impl Paging {
         }
     }
 
-    /// Keeps entries in memory for a command. Returns whether they are there.
+    /// Keeps entries in memory for a command. Returns `false` if some must be loaded first.
     pub(super) fn pin(
         &mut self,
         cx: &mut Context,
@@ -142,34 +165,36 @@ impl Paging {
         if self.pins.contains_key(&command) {
             return true;
         }
+
         queue.pin(command, sequences);
         let must_wait = queue.is_loading_pins();
-        self.pins
-            .insert(command, (queue.id(), must_wait.then(retry)));
+        let pin = Pin {
+            queue: queue.id(),
+            retry: must_wait.then(retry),
+        };
+        self.pins.insert(command, pin);
         self.request_page(cx, queue);
         !must_wait
     }
 
     /// Forgets a command. Returns the queue in which it has pinned entries.
     pub(super) fn unpin(&mut self, command: u64) -> Option<QueueId> {
-        self.pins.remove(&command).map(|(queue, _)| queue)
+        self.pins.remove(&command).map(|pin| pin.queue)
     }
 
-    /// Precedes the removal of a queue. Waiting commands then find that it is gone.
+    /// Forgets a queue that is being deleted, and resumes its waiting commands so that they fail.
     pub(super) fn remove_queue(&mut self, cx: &mut Context, slot: usize, queue: QueueId) {
         self.count(slot, 0);
         self.resume_commands(cx, queue);
-        self.pins.retain(|_, (id, _)| *id != queue);
+        self.pins.retain(|_, pin| pin.queue != queue);
     }
 
     #[cold]
     fn resume_commands(&mut self, cx: &mut Context, queue: QueueId) {
-        for (&id, (_, command)) in self
-            .pins
-            .iter_mut()
-            .filter(|(_, (other, _))| *other == queue)
-        {
-            if let Some(command) = command.take() {
+        for (&id, pin) in self.pins.iter_mut() {
+            if pin.queue == queue
+                && let Some(command) = pin.retry.take()
+            {
                 cx.outbox.post(CommandStep::Run(command).of(id));
             }
         }

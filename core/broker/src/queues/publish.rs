@@ -1,4 +1,5 @@
-//! The one publish path: route, check duplicates, check limits, keep the body, enqueue or stage, confirm.
+//! The one publish path: route, check duplicates, check limits, keep the body, enqueue or stage,
+//! confirm.
 
 use super::auto_delete::AutoDelete;
 use super::backpressure::Backpressure;
@@ -29,12 +30,14 @@ impl Publisher<'_> {
         if !cx.owns(id) {
             return forward(cx, id, Request::Publish(message.into_owned()));
         }
+
         let Some(slot) = self.driver.slots.find(id) else {
             return Rejection::deleted().send(cx, self.driver, id, &message);
         };
         if self.topics.awaits_routes(id) {
             return self.defer(cx, slot, message);
         }
+
         self.publish_to(cx, slot, message);
     }
 
@@ -44,9 +47,11 @@ impl Publisher<'_> {
         if !self.is_new(cx, slot, &message) {
             return;
         }
+
         if message.pacing != Pacing::Credit {
             return self.admit_without_credit(cx, slot, message);
         }
+
         let waiting = &mut self.backpressure.waiting;
         if waiting
             .of(slot)
@@ -58,8 +63,8 @@ impl Publisher<'_> {
         }
     }
 
-    /// Passes free capacity on after a dispatch, first to waiting messages and then to blocked producers.
-    /// Returns whether the queue needs another dispatch.
+    /// Passes free capacity on after a dispatch, first to waiting messages and then to blocked
+    /// producers. Returns whether the queue needs another dispatch.
     pub(super) fn serve_producers(&mut self, cx: &mut Context, slot: usize) -> bool {
         let mut admitted = 0;
         while admitted < DISPATCH_RUN
@@ -72,18 +77,21 @@ impl Publisher<'_> {
             self.publish_waited(cx, slot, message);
             admitted += 1;
         }
+
         let Backpressure {
             capacity, waiting, ..
         } = self.backpressure;
         capacity.serve(cx, self.driver, waiting, slot, admitted > 0)
     }
 
-    /// Stores the settled messages that wait, before a shutdown. Their producers will not send them again.
+    /// Stores the settled messages that wait, before a shutdown. Their producers will not send them
+    /// again.
     pub(crate) fn store_waiting(&mut self, cx: &mut Context) {
         self.stop_routing(cx);
         if self.backpressure.waiting.bytes() == 0 {
             return;
         }
+
         for slot in self.driver.slots.occupied() {
             while let Some(message) = self.backpressure.waiting.pop_settled(slot) {
                 self.publish_waited(cx, slot, message);
@@ -91,7 +99,8 @@ impl Publisher<'_> {
         }
     }
 
-    /// Continues with a message that has waited for capacity. A duplicate of it may have been stored meanwhile.
+    /// Continues with a message that has waited for capacity. A duplicate of it may have been
+    /// stored meanwhile.
     #[cold]
     fn publish_waited(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) {
         if self.is_new(cx, slot, &message) {
@@ -115,6 +124,7 @@ impl Publisher<'_> {
         if let Err(rejection) = check_limits(cx, queue, &message) {
             return rejection.send(cx, self.driver, id, &message);
         }
+
         self.accept(cx, slot, message);
     }
 
@@ -132,6 +142,7 @@ impl Publisher<'_> {
                 .waiting
                 .reject_at_ceiling(cx, self.driver, slot, &message);
         }
+
         let mut checked = check_limits(cx, queue, &message);
         if is_full && checked.is_ok() {
             checked = self.backpressure.overflows.add_excess(
@@ -141,6 +152,7 @@ impl Publisher<'_> {
                 &mut message,
             );
         }
+
         match checked {
             Ok(()) => self.accept(cx, slot, message),
             Err(rejection) => {
@@ -167,6 +179,7 @@ impl Publisher<'_> {
         {
             cx.advise_no_consumer(queue, message.head, message.payload.bytes());
         }
+
         match message.completion {
             Completion::Stage(txn) => self.driver.stage(cx, slot, txn, message),
             Completion::Enqueue { from, confirm } => {
@@ -174,14 +187,15 @@ impl Publisher<'_> {
                 let must_wait = match id.kind() {
                     QueueKind::Topic => {
                         self.auto_delete.mark_used(slot);
-                        TopicsMut {
+                        let mut topics = TopicsMut {
                             topics: self.topics,
                             driver: self.driver,
-                        }
-                        .publish_to_topic(cx, slot, message)
+                        };
+                        topics.publish_to_topic(cx, slot, message)
                     }
                     _ => enqueue(cx, self.driver, slot, message),
                 };
+
                 match confirm {
                     // A row of the outbox must be deleted in the batch of its message.
                     Some(tag)
@@ -229,41 +243,35 @@ pub(super) fn enqueue(
             .find(|(index, other)| *index != slot && !other.dead_letters());
         slot = other.map_or(slot, |(index, _)| index);
     }
+
     let persistent = head.persistent();
     let (content, stored) = cx.storage.keep(payload, persistent);
-    let entered = driver.apply(
-        cx,
-        slot,
-        Input::Enqueue(Enqueue {
-            head,
-            content,
-            stored,
-            overlay: None,
-        }),
-    );
+    let input = Input::Enqueue(Enqueue {
+        head,
+        content,
+        stored,
+        overlay: None,
+    });
+    let entered = driver.apply(cx, slot, input);
+
     if stored.is_none() {
         let sequence = entered
             .sequence()
             .expect("an enqueued entry has a sequence number");
-        cx.storage.register_volatile(
-            content,
-            head.level(),
-            EntryKey {
-                queue: driver.slots[slot].id(),
-                sequence,
-            },
-        );
+        let key = EntryKey {
+            queue: driver.slots[slot].id(),
+            sequence,
+        };
+        cx.storage.register_volatile(content, head.level(), key);
     }
     if let Some(identity) = identity {
         // The identity shares the message's batch, so a crash keeps both or neither.
-        driver.apply(
-            cx,
-            slot,
-            Input::Identify {
-                identity,
-                persistent,
-            },
-        );
+        let input = Input::Identify {
+            identity,
+            persistent,
+        };
+        driver.apply(cx, slot, input);
     }
+
     persistent && !planted_fault(Planted::ConfirmEarly)
 }

@@ -1,16 +1,18 @@
-//! Measures how fast messages enter and leave a queue while it has a backlog, to tell a slow consumer from a stuck one.
+//! Measures how fast messages enter and leave a queue while it has a backlog, to tell a slow
+//! consumer from a stuck one.
 
 use crate::command::Rates;
 use crate::per_slot::PerSlot;
 use packhorse_queue::Queue;
 
-/// Rates cover one to two of these.
+/// Rates are measured over the previous window and the current, incomplete one.
 const WINDOW_US: u64 = 10_000_000;
 /// A shorter measurement says nothing about rates.
 const MIN_SPAN_US: u64 = 500_000;
 /// A longer pause of the consumers begins a new measurement.
 const MAX_PAUSE_US: u64 = 30_000_000;
-/// Consumers count as steady until they have paused for this many mean intervals, and for `MIN_PAUSE_US`.
+/// Consumers count as steady until they have paused for this many mean intervals, and for
+/// `MIN_PAUSE_US`.
 const PAUSE_INTERVALS: u64 = 3;
 const MIN_PAUSE_US: u64 = 2_000_000;
 
@@ -58,10 +60,15 @@ impl Meter {
         let latest = self.latest?;
         let span_us = latest.at_us - first.at_us;
         let interval_us = span_us.checked_div(latest.steps - first.steps)?;
+
         let is_steady = now_us - latest.at_us
             <= (PAUSE_INTERVALS * interval_us).clamp(MIN_PAUSE_US, MAX_PAUSE_US);
+        if !is_steady || span_us < MIN_SPAN_US {
+            return None;
+        }
+
         let per_second = |count: u64, us: u64| count as f64 * 1e6 / us as f64;
-        (is_steady && span_us >= MIN_SPAN_US).then(|| Rates {
+        Some(Rates {
             enqueued: per_second(enqueued - first.enqueued, now_us - first.at_us),
             acknowledged: per_second(latest.acknowledged - first.acknowledged, span_us),
         })
@@ -72,7 +79,7 @@ impl Meter {
 pub(super) struct Meters(PerSlot<Meter>);
 
 impl Meters {
-    /// Call this after each dispatch.
+    /// Samples the totals of a queue after its dispatch.
     #[inline]
     pub(super) fn update(&mut self, slot: usize, queue: &Queue, now_us: u64) {
         match (queue.totals_during_backlog(), self.0.get_mut(slot)) {
@@ -86,9 +93,9 @@ impl Meters {
     }
 
     pub(super) fn rates(&self, slot: usize, queue: &Queue, now_us: u64) -> Option<Rates> {
-        self.0
-            .get(slot)?
-            .rates(queue.totals_during_backlog()?.0, now_us)
+        let meter = self.0.get(slot)?;
+        let (enqueued, _) = queue.totals_during_backlog()?;
+        meter.rates(enqueued, now_us)
     }
 
     pub(super) fn shrink(&mut self, slot: usize) {

@@ -1,7 +1,8 @@
-//! Tells a Core producer that waits for no response that its queue rejects messages, by refusing its requests for credit.
+//! Refuses credit to an Artemis Core producer whose queue rejects messages. A producer that sends
+//! asynchronously has no other way to learn of the rejections.
 //!
-//! A queue that rejects stays below its byte limit. So it counts as full while the last message that it has dropped would
-//! not fit.
+//! A queue that rejects stays below its byte limit. So it counts as full while the last message
+//! that it has dropped would not fit.
 
 use super::limits::describe_full;
 use crate::error::{Error, ErrorKind};
@@ -14,8 +15,8 @@ use packhorse_queue::Queue;
 #[derive(Debug, Default)]
 struct Dropped {
     length: u64,
-    /// Set if the message exceeds the limit by itself. That says nothing about other messages, so only this connection
-    /// is told, and only once.
+    /// Set if the message exceeds the limit by itself. That says nothing about other messages, so
+    /// only this connection is told, and only once.
     oversized_from: Option<ConnectionId>,
 }
 

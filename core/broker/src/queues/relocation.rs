@@ -65,7 +65,8 @@ impl Move {
 #[derive(Debug, Default)]
 pub(super) struct Relocations {
     in_flight: SortedMap<EntryKey, InFlight>,
-    /// For each source, the entry whose body is being loaded, and the later ones that must not overtake it.
+    /// For each source, the entry whose body is being loaded, and the later ones that must not
+    /// overtake it.
     lines: SortedMap<QueueId, VecDeque<Sequence>>,
     /// Settlements that are complete when their entry has left the queue.
     receipts: SortedMap<EntryKey, Receipt>,
@@ -84,10 +85,12 @@ impl Relocations {
             && cx.network.cluster.is_some()
             && relocation.overlay.annotations.is_empty()
         {
-            // The target's home may know the duplicate id, and exempts only messages with an overlay.
+            // The target's home may know the duplicate id, and exempts only messages with an
+            // overlay.
             const EMPTY_MAP: &[u8] = &[0xc1, 1, 0];
             relocation.overlay.annotations = Bytes::from_static(EMPTY_MAP);
         }
+
         let from = EntryKey {
             queue,
             sequence: relocation.key.sequence,
@@ -95,16 +98,15 @@ impl Relocations {
         let replacement = self
             .move_of(&relocation)
             .and_then(|progress| progress.replacement.clone());
-        self.in_flight.insert(
-            from,
-            InFlight {
-                relocation,
-                spilled: false,
-                replacement,
-                promotion: Promotion::None,
-                is_offered: false,
-            },
-        );
+
+        let in_flight = InFlight {
+            relocation,
+            spilled: false,
+            replacement,
+            promotion: Promotion::None,
+            is_offered: false,
+        };
+        self.in_flight.insert(from, in_flight);
         cx.outbox.post(Body::Queues(QueuesMail::Route(from)));
     }
 
@@ -134,9 +136,8 @@ impl Relocations {
 
     /// Completes the settlements of waiting dead letters that were purged or found damaged.
     pub(super) fn settle_removed(&mut self, cx: &mut Context, queue: &Queue) {
-        for (_, receipt) in self.receipts.extract_if(entries_of(queue.id()), |from, _| {
-            !queue.is_doomed(from.sequence)
-        }) {
+        let is_removed = |from: &EntryKey, _: &mut Receipt| !queue.is_doomed(from.sequence);
+        for (_, receipt) in self.receipts.extract_if(entries_of(queue.id()), is_removed) {
             cx.when_durable(Due::Settled(receipt));
         }
     }
@@ -172,15 +173,12 @@ impl Operator<'_> {
         strip_ttl: bool,
     ) {
         self.driver.relocations.moves.insert(command, Move::new(to));
-        self.driver.apply_to(
-            self.cx,
-            from,
-            Input::Move {
-                token: command,
-                limit,
-                strip_ttl,
-            },
-        );
+        let input = Input::Move {
+            token: command,
+            limit,
+            strip_ttl,
+        };
+        self.driver.apply_to(self.cx, from, input);
     }
 
     /// As [`Operator::begin_move`], for the given entries.
@@ -205,7 +203,8 @@ impl Operator<'_> {
 }
 
 impl Driver {
-    /// Returns whether a message of this shard may have died without its target having been asked for a position.
+    /// Returns whether a dead letter on this shard may still have to request a position in its
+    /// target queue.
     pub(super) fn has_unoffered_letters(&self) -> bool {
         let mut in_flight = self.relocations.in_flight.values();
         // A queue applies the rejections of a committed transaction when it is dispatched.
@@ -301,6 +300,7 @@ impl Driver {
         let Some(to) = target else {
             return self.postpone_relocation(cx, from);
         };
+
         relocation.stored |= *spilled;
 
         if let Some((head, _)) = replacement {
@@ -318,6 +318,7 @@ impl Driver {
         if matches!(promotion, Promotion::Loading) {
             return;
         }
+
         *is_offered = true;
 
         if let Some((head, bytes)) = replacement {
@@ -331,36 +332,8 @@ impl Driver {
             relocation.stored = true;
             *relocation.overlay = Overlay::default();
         }
-        let Relocation {
-            mut head,
-            mut stored,
-            deliveries,
-            ..
-        } = **relocation;
-        if promotion.has_content() {
-            head = promotion::persistent(head);
-            stored = true;
-        }
-        let (content, bytes) = match relocation.content {
-            // Buffer numbers mean nothing on another shard, and a persistent entry does not rest on a volatile buffer.
-            Content::Body(place) if !cx.owns(to) || promotion.has_content() => {
-                let bytes = if stored {
-                    None
-                } else {
-                    cx.storage.cache().get(place)
-                };
-                (Content::Body(Resident { buffer: 0, ..place }), bytes)
-            }
-            content => (content, None),
-        };
-        let entry = RelocatedEntry {
-            head,
-            content,
-            bytes,
-            stored,
-            deliveries,
-            overlay: relocation.overlay.clone(),
-        };
+
+        let entry = entry_for_target(cx, relocation, promotion, to);
         cx.outbox.send(
             cx.outbox.owner(to),
             Body::Queues(QueuesMail::Reserve { from, to, entry }),
@@ -383,11 +356,10 @@ impl Driver {
             deliveries,
             overlay,
         } = entry;
+
         let mut answer = QueuesMail::NotReserved(from);
-        if let Some(slot) = self
-            .slots
-            .find(id)
-            .filter(|slot| self.slots[*slot].takes(content.length()))
+        if let Some(slot) = self.slots.find(id)
+            && self.slots[slot].takes(content.length())
             && !id.is_transient()
         {
             if let (Content::Body(place), Some(bytes)) = (&mut content, bytes) {
@@ -397,17 +369,16 @@ impl Driver {
                     ..*place
                 };
             }
-            let reserved = self.apply(
-                cx,
-                slot,
-                Input::Reserve {
-                    head,
-                    content,
-                    stored,
-                    deliveries,
-                    overlay,
-                },
-            );
+
+            let input = Input::Reserve {
+                head,
+                content,
+                stored,
+                deliveries,
+                overlay,
+            };
+            let reserved = self.apply(cx, slot, input);
+
             if let Some(sequence) = reserved.sequence() {
                 let to = EntryKey {
                     queue: id,
@@ -423,6 +394,7 @@ impl Driver {
                 };
             }
         }
+
         cx.outbox
             .send(cx.outbox.owner(from.queue), Body::Queues(answer));
     }
@@ -435,6 +407,7 @@ impl Driver {
         if let Some(progress) = self.relocations.move_of(&relocation) {
             progress.refused = true;
         }
+
         let queue = &self.slots[slot];
         if relocation.token.is_none() && reason_of(&relocation) == Reason::Expired {
             cx.record_notice(Some(queue.name()), Notice::ExpiryBlocked, || {
@@ -448,13 +421,11 @@ impl Driver {
             );
             cx.outbox.warn(text);
         }
-        self.apply(
-            cx,
-            slot,
-            Input::RelocateFailed {
-                key: relocation.key,
-            },
-        );
+
+        let input = Input::RelocateFailed {
+            key: relocation.key,
+        };
+        self.apply(cx, slot, input);
     }
 
     /// Writes the record that moves the entry to its reserved position.
@@ -487,6 +458,7 @@ impl Driver {
                 request: Request::Input(input),
             })
         };
+
         let Some((slot, in_flight)) = self.take_relocation(from) else {
             return cx.outbox.send(target_shard, release(false));
         };
@@ -505,19 +477,16 @@ impl Driver {
         let Relocation {
             key, stored, token, ..
         } = *relocation;
-        let moved = self
-            .apply(
-                cx,
-                slot,
-                Input::Relocate {
-                    key,
-                    to,
-                    stored: stored && !is_rewritten,
-                },
-            )
-            .settled();
-        if let Some((head, bytes)) = replacement.filter(|_| moved) {
-            // The source has acknowledged the original in the same batch, so a crash keeps exactly one of the two.
+        let input = Input::Relocate {
+            key,
+            to,
+            stored: stored && !is_rewritten,
+        };
+        let moved = self.apply(cx, slot, input).settled();
+
+        if moved && let Some((head, bytes)) = replacement {
+            // The source has acknowledged the original in the same batch, so a crash keeps exactly
+            // one of the two.
             let batch = cx.storage.batch();
             let content = Stored::Body(batch.share_body(bytes));
             batch.push(Op::Enqueue {
@@ -528,23 +497,24 @@ impl Driver {
                 volatile: !head.persistent(),
             });
         }
+
         // A non-persistent message must not overtake persistent ones that wait for their flush.
         if moved {
             cx.send_when_durable(target_shard, release(true));
         } else {
             cx.outbox.send(target_shard, release(false));
         }
+
         if let Some(receipt) = self.relocations.receipts.remove(&from) {
             cx.when_durable(Due::Settled(receipt));
         }
         if let Some(progress) = self.relocations.move_of(&relocation) {
             progress.moved += u64::from(moved);
         }
-        if let Some(letter) = relocation
-            .overlay
-            .dead_letter
-            .as_ref()
-            .filter(|_| moved && token.is_none())
+
+        if moved
+            && token.is_none()
+            && let Some(letter) = &relocation.overlay.dead_letter
         {
             self.log_dead_letter(cx, slot, from.sequence, letter.reason);
             if cx.advisories.kinds != 0 {
@@ -581,6 +551,44 @@ impl Driver {
     }
 }
 
+/// Describes a relocating entry as the queue `to` will hold it.
+fn entry_for_target(
+    cx: &Context,
+    relocation: &Relocation,
+    promotion: &Promotion,
+    to: QueueId,
+) -> RelocatedEntry {
+    let mut head = relocation.head;
+    let mut stored = relocation.stored;
+    if promotion.has_content() {
+        head = promotion::persistent(head);
+        stored = true;
+    }
+
+    let (content, bytes) = match relocation.content {
+        // Buffer numbers mean nothing on another shard, and a persistent entry must not refer to a
+        // volatile buffer.
+        Content::Body(place) if !cx.owns(to) || promotion.has_content() => {
+            let bytes = if stored {
+                None
+            } else {
+                cx.storage.cache().get(place)
+            };
+            (Content::Body(Resident { buffer: 0, ..place }), bytes)
+        }
+        content => (content, None),
+    };
+
+    RelocatedEntry {
+        head,
+        content,
+        bytes,
+        stored,
+        deliveries: relocation.deliveries,
+        overlay: relocation.overlay.clone(),
+    }
+}
+
 /// Stores a dead letter's route with the letter, so that it no longer depends on its queue.
 fn mark_route(cx: &Context, topology: &Topology, source: &mut Queue, relocation: &mut Relocation) {
     let name = source.name().as_str();
@@ -602,13 +610,15 @@ fn advise(cx: &mut Context, from: &Queue, to: EntryKey, relocation: &Relocation)
     } else {
         None
     };
-    let expired = (reason_of(relocation) == Reason::Expired).then_some(AdvisoryKind::Expired);
-    for kind in expired.into_iter().chain([AdvisoryKind::DeadLetter]) {
-        cx.advise_relocation(kind, from, to, relocation.head, content.as_deref());
+    let content = content.as_deref();
+
+    if reason_of(relocation) == Reason::Expired {
+        cx.advise_relocation(AdvisoryKind::Expired, from, to, relocation.head, content);
     }
+    cx.advise_relocation(AdvisoryKind::DeadLetter, from, to, relocation.head, content);
 }
 
-/// Returns why an entry that no operator moves leaves its queue.
+/// Returns why an entry is dead-lettered. Panics if the relocation is not a dead letter.
 fn reason_of(relocation: &Relocation) -> Reason {
     relocation
         .overlay

@@ -1,4 +1,5 @@
-//! The totals of deleted queues. Without them, a deletion would look like a restart to anyone who computes rates.
+//! The totals of deleted queues. Without them, a deletion would look like a restart to anyone who
+//! computes rates.
 
 use packhorse_model::QueueKind;
 use packhorse_queue::{Latency, Queue, Stats};
@@ -15,6 +16,7 @@ impl Retired {
         if matches!(queue.id().kind(), QueueKind::Topic | QueueKind::Forwarder) {
             return;
         }
+
         let totals = &mut self.totals;
         let stats = queue.stats();
         totals.enqueued_total += stats.enqueued_total;

@@ -1,7 +1,8 @@
-//! The queues of a shard and which of them need attention, so that a turn never visits an idle queue.
+//! The queues of a shard and which of them need attention, so that a turn never visits an idle
+//! queue.
 //!
-//! A *slot* is the index of a queue in this table. It is reused after the queue's deletion, so whoever keeps state by
-//! slot must drop that state then.
+//! A *slot* is the index of a queue in this table. It is reused after the queue's deletion, so
+//! whoever keeps state by slot must drop that state then.
 
 use packhorse_model::{Map, QueueId, Seed, SortedSet};
 use packhorse_queue::Queue;
@@ -74,7 +75,8 @@ impl Slots {
         slot
     }
 
-    /// Makes room for recovered queues. Spare capacity can be resident, so the table does not double.
+    /// Makes room for recovered queues. Spare capacity can be resident, so the table does not
+    /// double.
     pub(super) fn reserve(&mut self, queues: usize) {
         if self.slots.len() + queues > self.slots.capacity() {
             self.slots.reserve_exact(queues.max(self.slots.len() / 8));
@@ -107,7 +109,8 @@ impl Slots {
         }
     }
 
-    /// Lists the queue as waiting for a ticket, if it is. Call this after anything that may have made it write.
+    /// Lists the queue as waiting for a ticket, if it is. Call this after anything that may have
+    /// made it write.
     #[inline]
     pub(super) fn await_durable(&mut self, slot: usize) {
         let state = &mut self.slots[slot];
@@ -130,17 +133,21 @@ impl Slots {
         std::mem::take(&mut self.ready)
     }
 
-    /// Reschedules a queue. A dispatch follows every input, so this is the only place that updates its deadline.
+    /// Reschedules a queue. A dispatch follows every input, so this is the only place that updates
+    /// its deadline.
     pub(super) fn dispatched(&mut self, slot: usize, has_more: bool, deadline: Option<u64>) {
         let state = &mut self.slots[slot];
         state.is_ready = has_more;
         if has_more {
             self.ready.push(slot);
         }
+
         if let Some(old) = std::mem::replace(&mut state.deadline, deadline) {
             self.deadlines.remove(&(old, slot));
         }
-        self.deadlines.extend(deadline.map(|at| (at, slot)));
+        if let Some(at) = deadline {
+            self.deadlines.insert((at, slot));
+        }
         self.await_durable(slot);
     }
 

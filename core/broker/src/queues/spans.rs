@@ -1,4 +1,5 @@
-//! Records spans for messages that carry a trace context. Without tracing, each hook costs one comparison.
+//! Records spans for messages that carry a trace context. Without tracing, each hook costs one
+//! comparison.
 
 use crate::command::{Span, SpanEvent, TraceParent};
 use crate::content::trace_parent;
@@ -7,7 +8,8 @@ use crate::mail::Payload;
 use packhorse_model::{Content, Head};
 use packhorse_queue::{Deliver, Queue};
 
-/// Maximum spans that wait for the exporter. A slow collector loses spans and never delays a message.
+/// Maximum spans that wait for the exporter. A slow collector loses spans and never delays a
+/// message.
 const MAX_SPANS: usize = 8192;
 
 #[inline]
@@ -58,6 +60,7 @@ fn record(
     let id = cx.random().max(1);
     let end_unix_ms = cx.now.wall_ms;
     let duration_ms = cx.broker_ms().saturating_sub(head.arrived_ms);
+
     let Some(buffer) = &mut cx.spans else { return };
     if buffer.spans.len() < MAX_SPANS {
         buffer.spans.push(Span {

@@ -1,6 +1,7 @@
 //! The parts that transactions have in this shard's queues.
 //!
-//! The bodies of staged messages stay pinned in memory until they are written ahead or the transaction ends.
+//! The bodies of staged messages stay pinned in memory until they are written ahead or the
+//! transaction ends.
 
 mod pieces;
 
@@ -69,7 +70,8 @@ impl Staged {
         self.parts.get(&(queue, txn)).is_some()
     }
 
-    /// Returns whether an unflushed transaction record may name this queue. A deletion must not precede that record.
+    /// Returns whether an unflushed transaction record may name this queue. A deletion must not
+    /// precede that record.
     pub(super) fn has_record_in_flight(&self, id: QueueId) -> bool {
         self.stages(id).any(|(_, stage)| stage == Stage::HandedOver)
     }
@@ -142,6 +144,7 @@ impl Staged {
             persistent,
             volatile,
         } = gathered;
+
         let staged = self.part(queue, txn);
         staged.stage = Stage::HandedOver;
         if let Some(topic) = topic {
@@ -149,6 +152,7 @@ impl Staged {
         }
         staged.first = part.numbers.map(|numbers| numbers.first).or(staged.first);
         part.pieces = staged.pieces.share(&mut part.ops);
+
         cx.outbox.tell_home(HomeInput::Gathered {
             txn,
             queue,
@@ -170,7 +174,8 @@ impl Staged {
         cx.storage.batch().push(Op::TxOps(ahead));
     }
 
-    /// Unpins the bodies that a decision releases. Returns the cache buffers of those that are still needed.
+    /// Unpins the bodies that a decision releases. Returns the cache buffers of those that are
+    /// still needed.
     pub(super) fn resolve(
         &mut self,
         cx: &mut Context,
@@ -178,41 +183,45 @@ impl Staged {
         txn: TxnId,
         resolution: Resolution,
     ) -> Vec<u64> {
-        let released = if resolution == Resolution::Prepared {
-            self.parts.get_mut(&(queue, txn)).map(|part| {
-                part.stage = Stage::Prepared;
-                (part.edit(cx, |pieces, _| pieces.take_persistent()), None)
-            })
+        let mut first_sequence = 0;
+        let pieces = if resolution == Resolution::Prepared {
+            let Some(part) = self.parts.get_mut(&(queue, txn)) else {
+                return Vec::new();
+            };
+            part.stage = Stage::Prepared;
+            part.edit(cx, |pieces, _| pieces.take_persistent())
         } else {
-            let committed = self
-                .remove(cx, queue, txn)
-                .filter(|_| resolution == Resolution::Commit);
-            committed.map(|part| (part.pieces.take_all(), part.first))
+            let Some(part) = self.remove(cx, queue, txn) else {
+                return Vec::new();
+            };
+            if resolution != Resolution::Commit {
+                return Vec::new();
+            }
+            first_sequence = part.first.unwrap_or(0);
+            part.pieces.take_all()
         };
-        let (pieces, first) = released.unwrap_or_default();
-        let entry = |(level, index): (u8, u32)| {
-            (
-                level,
-                EntryKey {
-                    queue,
-                    sequence: first.unwrap_or(0) + u64::from(index),
-                },
-            )
+
+        let to_entry = |(level, index): (u8, u32)| {
+            let sequence = first_sequence + u64::from(index);
+            (level, EntryKey { queue, sequence })
         };
-        let cache = |Piece {
-                         bytes, kind, adds, ..
-                     }| match kind {
-            Kind::Persistent => cx.storage.cache_stored(bytes.into_bytes()),
-            Kind::Volatile => cx
-                .storage
-                .cache_volatile(bytes.into_bytes(), adds.into_iter().map(entry).collect()),
+        let move_to_cache = |piece: Piece| {
+            let bytes = piece.bytes.into_bytes();
+            match piece.kind {
+                Kind::Persistent => cx.storage.cache_stored(bytes),
+                Kind::Volatile => {
+                    let entries = piece.adds.into_iter().map(to_entry).collect();
+                    cx.storage.cache_volatile(bytes, entries)
+                }
+            }
         };
-        pieces.into_iter().map(cache).collect()
+        pieces.into_iter().map(move_to_cache).collect()
     }
 }
 
-/// Fails a transaction that works in a deleted queue. A transient queue may end at any time and takes its messages
-/// with it, so there the transaction continues as if it had committed just before.
+/// Fails a transaction that works in a deleted queue. A transient queue may end at any time and
+/// takes its messages with it, so there the transaction continues as if it had committed just
+/// before.
 pub(super) fn fail_for_deletion(cx: &mut Context, queue: QueueId, txn: TxnId) {
     if !queue.is_transient() {
         cx.outbox.tell_home(HomeInput::Failed {
@@ -256,8 +265,10 @@ impl Driver {
             pacing,
             ..
         } = message;
-        // Of the protocols without credit, only RabbitMQ's state a duration, which counts from the commit. A queue that
-        // they have not declared counts that way only for a time to live that is implied.
+
+        // Without credit, only RabbitMQ's clients send a relative TTL, and they expect it to count
+        // from the commit. A queue that they have not declared does that only for an implied TTL,
+        // so the TTL is marked as one.
         if head.has_relative_ttl()
             && pacing != Pacing::Credit
             && self.slots[slot].policy().queue_type.is_none()
@@ -270,19 +281,14 @@ impl Driver {
         let part = self.staged.part(id, txn);
         part.publisher = publisher;
         let content = part.edit(cx, |pieces, _| pieces.add(head.level(), kind, payload));
-        if !self
-            .apply(
-                cx,
-                slot,
-                Input::StageEnqueue {
-                    txn,
-                    head,
-                    content,
-                    identity: identity.as_ref(),
-                },
-            )
-            .settled()
-        {
+
+        let input = Input::StageEnqueue {
+            txn,
+            head,
+            content,
+            identity: identity.as_ref(),
+        };
+        if !self.apply(cx, slot, input).settled() {
             self.staged.remove_last(cx, id, txn, kind, content);
         }
     }
@@ -320,14 +326,11 @@ impl Driver {
         if cx.owns(id) {
             self.stage_removal(cx, id, txn, keys, Input::StageAccept { txn, keys });
         } else {
-            forward(
-                cx,
-                id,
-                Request::StageAccept {
-                    txn,
-                    keys: keys.to_vec(),
-                },
-            );
+            let request = Request::StageAccept {
+                txn,
+                keys: keys.to_vec(),
+            };
+            forward(cx, id, request);
         }
     }
 
@@ -342,14 +345,16 @@ impl Driver {
         let Some(slot) = self.slots.find(id) else {
             return fail_for_deletion(cx, id, txn);
         };
+
         // A failure must reach the home before the part that this operation may complete.
         if !self.handle(cx, slot, input).settled() {
             cx.outbox.tell_home(HomeInput::Failed {
                 txn,
                 cause: Cause::Stale,
             });
-            // If the rollback overtook this operation, the queue still has the deliveries as acquired. Their link has
-            // forgotten them, so nothing else would return them before the consumer closes.
+            // If the rollback overtook this operation, the queue still has the deliveries as
+            // acquired. Their link has forgotten them, so nothing else would return them before the
+            // consumer closes.
             for &key in keys {
                 self.handle(cx, slot, Input::ReturnUnstaged { key });
             }
@@ -367,15 +372,12 @@ impl Driver {
         purpose: Purpose,
     ) {
         self.staged.part(self.slots[slot].id(), txn).stage = Stage::Requested;
-        self.apply(
-            cx,
-            slot,
-            Input::Gather {
-                txn,
-                operations,
-                purpose,
-            },
-        );
+        let input = Input::Gather {
+            txn,
+            operations,
+            purpose,
+        };
+        self.apply(cx, slot, input);
     }
 
     pub(super) fn drop_refused(
@@ -388,10 +390,8 @@ impl Driver {
         let Some(slot) = self.slots.find(id) else {
             return;
         };
-        if self
-            .apply(cx, slot, Input::DropRefused { txn, operations })
-            .settled()
-        {
+        let input = Input::DropRefused { txn, operations };
+        if self.apply(cx, slot, input).settled() {
             self.staged.remove(cx, id, txn);
         }
     }

@@ -28,13 +28,21 @@ struct Subscriber {
     role: Option<ConsumerRole>,
 }
 
+/// A consumer's request to use up its credit or be told that the queue is empty.
+#[derive(Debug)]
+struct Drain {
+    limit: u64,
+    /// When the request arrived, in monotonic milliseconds.
+    since_ms: u64,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Subscribers {
     last_id: u64,
     by_id: Map<ConsumerId, Subscriber>,
     by_queue: SortedSet<(usize, ConsumerId)>,
-    /// Unanswered drains, with the limit and the monotonic time in milliseconds of each request.
-    drains: SortedMap<ConsumerId, (u64, u64)>,
+    /// The drains that have not been answered.
+    drains: SortedMap<ConsumerId, Drain>,
 }
 
 impl Subscribers {
@@ -45,28 +53,27 @@ impl Subscribers {
         }
     }
 
-    /// Counts what must end with its connection, which the agent's consumers do not.
+    /// Counts the consumers and drains of clients, to detect leaks. The agent's consumers are left
+    /// out, because they never close.
     pub(super) fn len(&self) -> usize {
-        let own = self.by_queue.iter().filter(|(_, id)| {
+        let of_agent = self.by_queue.iter().filter(|(_, id)| {
             self.link_of(*id)
-                .is_some_and(|it| it.connection == crate::mail::AGENT)
+                .is_some_and(|link| link.connection == crate::mail::AGENT)
         });
-        self.by_id.len().max(self.by_queue.len()) + self.drains.len() - own.count()
+        self.by_id.len().max(self.by_queue.len()) + self.drains.len() - of_agent.count()
     }
 
     fn insert(&mut self, link: LinkRef, slot: usize, subscription: Subscription) -> ConsumerId {
         self.last_id += 1;
         let id = ConsumerId(self.last_id);
-        self.by_id.insert(
-            id,
-            Subscriber {
-                link,
-                slot,
-                subscription,
-                further: 0,
-                role: None,
-            },
-        );
+        let subscriber = Subscriber {
+            link,
+            slot,
+            subscription,
+            further: 0,
+            role: None,
+        };
+        self.by_id.insert(id, subscriber);
         self.by_queue.insert((slot, id));
         id
     }
@@ -97,7 +104,10 @@ impl Subscribers {
             .by_queue
             .range((slot, ConsumerId(0))..(slot + 1, ConsumerId(0)))
             .map(|(_, id)| &self.by_id[id]);
-        all.filter(|it| !it.subscription.browses && !it.role.is_some_and(ConsumerRole::is_passive))
+        all.filter(|subscriber| {
+            !subscriber.subscription.browses
+                && !subscriber.role.is_some_and(ConsumerRole::is_passive)
+        })
     }
 
     /// Ends the links of a deleted queue's consumers.
@@ -113,7 +123,8 @@ impl Subscribers {
         }
     }
 
-    /// Sends a dispatched entry to its link. `overlay` is given if the entry has already left the queue.
+    /// Sends a dispatched entry to its link. `overlay` is given if the entry has already left the
+    /// queue.
     #[inline]
     pub(super) fn deliver(
         &self,
@@ -126,6 +137,7 @@ impl Subscribers {
             return;
         };
         super::spans::on_deliver(cx, queue, entry);
+
         let key = entry.key();
         let content = entry.content();
         if overlay.is_none() && entry.has_overlay() {
@@ -134,16 +146,19 @@ impl Subscribers {
                 .cloned()
                 .map(Box::new);
         }
+
         let body = match content {
             Content::Body(place) if link.shard != cx.shard() => cx.storage.cache().get(place),
             _ => None,
         };
+
         let deliveries = entry.deliveries;
         let past = if deliveries > 0 {
             queue.past(key)
         } else {
             Past::default()
         };
+
         let deliver = Deliver {
             key,
             head: entry.head(),
@@ -186,6 +201,7 @@ impl Consumers<'_> {
                 .outbox
                 .answer(from, Answer::Ended(Error::deleted_while_opening()));
         };
+
         let consumer = self.driver.subscribers.insert(from, slot, subscription);
         let Subscription {
             pre_settled,
@@ -193,6 +209,7 @@ impl Consumers<'_> {
             bridges,
         } = subscription;
         self.watches.demand_mut(slot).bridges += u64::from(bridges);
+
         let input = if browses {
             Input::Browse { consumer }
         } else {
@@ -203,6 +220,7 @@ impl Consumers<'_> {
         };
         self.driver.apply(self.cx, slot, input);
         self.driver.slots[slot].set_consumer_options(consumer, options);
+
         let subscribed = OpenStep::Subscribed {
             queue: id,
             consumer,
@@ -223,10 +241,12 @@ impl Consumers<'_> {
         let Some(subscriber) = self.driver.subscribers.remove(consumer) else {
             return;
         };
+
         let demand = self.watches.demand_mut(subscriber.slot);
         demand.credit -= u64::from(subscriber.further);
         demand.bridges -= u64::from(subscriber.subscription.bridges);
         demand.stopped |= reason == CloseReason::Shutdown;
+
         let input = match reason {
             // A failing bridge is not the fault of any message.
             _ if subscriber.subscription.bridges => Input::Evict { consumer },
@@ -237,6 +257,7 @@ impl Consumers<'_> {
             },
         };
         self.driver.apply(self.cx, subscriber.slot, input);
+
         if reason != CloseReason::Shutdown {
             self.on_role_ended(subscriber.slot, subscriber.role);
         }
@@ -281,7 +302,8 @@ impl Consumers<'_> {
             unacknowledged: stats.acquired,
             is_in_doubt: queue.in_doubt(),
             consumers: active().count() as u64,
-            has_sole_consumer: active().any(|it| it.role == Some(ConsumerRole::Sole)),
+            has_sole_consumer: active()
+                .any(|subscriber| subscriber.role == Some(ConsumerRole::Sole)),
             ..Census::default()
         })
     }
@@ -296,23 +318,27 @@ impl Consumers<'_> {
         let Some(subscriber) = self.driver.subscribers.by_id.get_mut(&consumer) else {
             return;
         };
+
         let slot = subscriber.slot;
         let consumes = !subscriber.subscription.browses;
         if consumes {
             let demand = self.watches.demand_mut(slot);
-            demand.credit = demand.credit + u64::from(further)
-                - u64::from(std::mem::replace(&mut subscriber.further, further));
+            demand.credit = demand.credit + u64::from(further) - u64::from(subscriber.further);
+            subscriber.further = further;
         }
+
         if drain {
-            self.driver
-                .subscribers
-                .drains
-                .insert(consumer, (limit, self.cx.now.mono_ms()));
+            let request = Drain {
+                limit,
+                since_ms: self.cx.now.mono_ms(),
+            };
+            self.driver.subscribers.drains.insert(consumer, request);
             self.topics
                 .on_drain(self.cx, slot, self.driver.slots[slot].id());
         } else {
             self.driver.subscribers.drains.remove(&consumer);
         }
+
         self.driver
             .apply(self.cx, slot, Input::Credit { consumer, limit });
         let queue = &mut self.driver.slots[slot];
@@ -329,13 +355,15 @@ impl Consumers<'_> {
         self.cx.outbox.answer(answer_to, Answer::Halted);
     }
 
-    /// Answers the drains of consumers that have used their credit or that the queue has nothing for.
+    /// Answers the drains of consumers that have used their credit or that the queue has nothing
+    /// for.
     pub(crate) fn answer_drains(&mut self) {
         if self.driver.subscribers.drains.is_empty() {
             return;
         }
+
         let mut drains = std::mem::take(&mut self.driver.subscribers.drains);
-        drains.retain(|&consumer, &mut (limit, since_ms)| {
+        drains.retain(|&consumer, &mut Drain { limit, since_ms }| {
             let Subscriber {
                 link,
                 slot,
@@ -343,6 +371,7 @@ impl Consumers<'_> {
                 ..
             } = self.driver.subscribers.by_id[&consumer];
             let queue = &self.driver.slots[slot];
+
             let is_held = (self.watches.holds_drains(slot) || self.topics().awaits_fan_out(slot))
                 && !subscription.browses
                 && self.cx.now.mono_ms() < since_ms + POLL_WAIT_MS;
@@ -351,6 +380,7 @@ impl Consumers<'_> {
                 self.driver.slots.is_ready(slot) && (subscription.browses || !queue.is_matching());
             let waits =
                 queue.credit_of(consumer) > 0 && (is_busy || is_held || !queue.quiet_for(consumer));
+
             if !waits {
                 self.driver
                     .apply(self.cx, slot, Input::Credit { consumer, limit: 0 });
@@ -369,12 +399,13 @@ impl Consumers<'_> {
         mut outcome: Outcome,
         receipt: Option<Receipt>,
     ) {
-        let settled = self.driver.slots.find(id).is_some_and(|slot| {
+        let mut settled = false;
+        if let Some(slot) = self.driver.slots.find(id) {
             merge_earlier_annotations(&self.driver.slots[slot], key, &mut outcome);
-            self.driver
-                .apply(self.cx, slot, Input::Settle { key, outcome })
-                .settled()
-        });
+            let input = Input::Settle { key, outcome };
+            settled = self.driver.apply(self.cx, slot, input).settled();
+        }
+
         // A dead letter's settlement is complete only when the entry is in the dead-letter queue.
         if let Some(receipt) = receipt
             && !(settled && self.driver.relocations.hold_receipt(id, key, receipt))
@@ -384,7 +415,8 @@ impl Consumers<'_> {
     }
 }
 
-/// A consumer names only the annotations to add, but the queue stores all that were ever added.
+/// Adds an entry's earlier annotations to those of `outcome`. A consumer sends only the new ones,
+/// but the queue stores the complete set.
 #[inline]
 pub(super) fn merge_earlier_annotations(queue: &Queue, key: DeliveryKey, outcome: &mut Outcome) {
     if let Outcome::ReturnSeen { annotations, .. } | Outcome::ReturnModified { annotations, .. } =

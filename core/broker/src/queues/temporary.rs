@@ -7,16 +7,18 @@ use packhorse_model::{DuplicateId, SortedMap};
 use packhorse_store::{Meta, MetaKind};
 use std::sync::Arc;
 
-/// How many connection ids stay reserved for each user. The limit is per user, so that nobody can displace another's.
+/// How many connection ids stay reserved for each user. The limit is per user, so that nobody can
+/// displace another's.
 const RESERVED_PER_USER: usize = 1024;
 /// Beyond this many ids of all users, the user with the most loses one.
 const RESERVED_IN_ALL: usize = 1 << 17;
 
 /// Registry only: the user of each connection id under which temporary destinations were created.
 ///
-/// A name that a client chooses is its connection id and a number, and message ids reveal the former. Without this table,
-/// another user could log in under that id while its client is away, create the destination again and get its replies.
-/// The table is stored, because all clients are away after a restart.
+/// A name that a client chooses is its connection id and a number, and message ids reveal the
+/// former. Without this table, another user could log in under that id while its client is away,
+/// create the destination again and get its replies. The table is stored, because all clients are
+/// away after a restart.
 #[derive(Debug, Default)]
 pub(super) struct ReservedIds {
     users: SortedMap<DuplicateId, Arc<str>>,
@@ -48,18 +50,15 @@ impl Reservation {
 }
 
 impl ReservedIds {
-    /// Reserves the connection id in `alias` for `user`, unless that user has it. Fails if it belongs to another user.
+    /// Reserves the connection id in `alias` for `user`, unless that user has it. Fails if it
+    /// belongs to another user.
     pub(super) fn reserve(
         &mut self,
         alias: &str,
         user: Option<&Arc<str>>,
     ) -> Result<Option<Reservation>, Error> {
-        let id = DuplicateId::of(
-            alias
-                .rsplit_once(':')
-                .map_or(alias, |(id, _)| id)
-                .as_bytes(),
-        );
+        let connection_id = alias.rsplit_once(':').map_or(alias, |(id, _)| id);
+        let id = DuplicateId::of(connection_id.as_bytes());
         match (self.users.get(&id), user) {
             (Some(holder), _) if Some(holder) != user => {
                 let text = "another user has created temporary destinations under this connection id; use another id";
@@ -100,18 +99,12 @@ impl ReservedIds {
 
     /// Ends a reservation if one more for `user` would exceed a limit, and returns its id.
     fn make_room(&mut self, user: &Arc<str>) -> Option<DuplicateId> {
-        let loser = if self
-            .by_user
-            .get(user)
-            .is_some_and(|ids| ids.len() >= RESERVED_PER_USER)
-        {
+        let own_ids = self.by_user.get(user);
+        let loser = if own_ids.is_some_and(|ids| ids.len() >= RESERVED_PER_USER) {
             user.clone()
         } else if self.users.len() >= RESERVED_IN_ALL {
-            self.by_user
-                .iter()
-                .max_by_key(|(_, ids)| ids.len())?
-                .0
-                .clone()
+            let (with_most_ids, _) = self.by_user.iter().max_by_key(|(_, ids)| ids.len())?;
+            with_most_ids.clone()
         } else {
             return None;
         };

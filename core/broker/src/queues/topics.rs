@@ -1,8 +1,10 @@
-//! Which queues fan out, and to which targets (`docs/decisions/0021-topics.md`). Registry only, except for `hosted`.
+//! Which queues fan out, and to which targets (`docs/decisions/0021-topics.md`). Registry only,
+//! except for `hosted`.
 //!
-//! A *source* is the queue of a topic, or a forwarder whose messages have reached their broker. A *target* is a
-//! subscription or the queue of a virtual topic, on any shard, or a forwarder. The targets of each source are worked
-//! out when sources and subscriptions come and go, so that a publish looks nothing up.
+//! A *source* is the queue of a topic, or a forwarder whose messages have reached their broker. A
+//! *target* is a subscription or the queue of a virtual topic, on any shard, or a forwarder. The
+//! targets of each source are worked out when sources and subscriptions come and go, so that a
+//! publish looks nothing up.
 
 mod backlog;
 mod cluster;
@@ -39,12 +41,13 @@ use publishers::Publishers;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Sources are named by slot, and targets by id.
+/// The routing tables from sources to targets. Sources are identified by slot, and targets by id.
 #[derive(Debug, Default)]
 pub(super) struct Topics {
     sources: Names<usize>,
-    /// Subscriptions, and the queues of virtual topics. The latter get only what is published on this broker, and other
-    /// brokers do not forward to them: lanes move their messages like those of any queue.
+    /// Subscriptions, and the queues of virtual topics. The latter get only what is published on
+    /// this broker, and other brokers do not forward to them: lanes move their messages like those
+    /// of any queue.
     bound: SortedMap<QueueId, BoundQueue>,
     by_pattern: Bindings<QueueId>,
     by_name: SortedSet<(QueueName, QueueId)>,
@@ -52,7 +55,8 @@ pub(super) struct Topics {
     quorum_queues: SortedSet<QueueId>,
     /// The sources of each target.
     feeds: SortedMap<QueueId, SortedSet<usize>>,
-    /// Forwarders to a subscription of this cluster, after its key. A local queue of that subscription replaces them.
+    /// The forwarders that stand in for a subscription on another node, each with the digest of
+    /// that subscription. A local queue of the subscription replaces them.
     stand_ins: SortedMap<QueueId, u64>,
     /// The slots of all forwarders, by their topics.
     forwarders: Names<usize>,
@@ -60,9 +64,11 @@ pub(super) struct Topics {
     deferred: Deferred,
     /// Sources that have messages to pass on.
     backlogged: SortedSet<usize>,
-    /// Targets on other shards whose drains wait for a backlog, and since when, in monotonic milliseconds.
+    /// Targets on other shards whose drains wait for a backlog, and since when, in monotonic
+    /// milliseconds.
     polls: Vec<(QueueId, u64)>,
-    /// The subscriptions with a request on a detour, and the later requests that must not overtake it.
+    /// The subscriptions with a request that is passing through other shards, so that it arrives
+    /// after any consumer's close. Each has the later requests, which must not overtake that one.
     detours: SortedMap<SubscriptionKey, Vec<TopicsMail>>,
     limited: LimitedSources,
     retained: retained::Retained,
@@ -86,7 +92,8 @@ struct BoundQueue {
     consumers: u64,
     /// The shards of all links that have joined since there was no consumer.
     consumer_shards: SortedSet<ShardId>,
-    /// Its acknowledgement has waited for the other nodes in this run, and need not do so again.
+    /// The other nodes have learned of the subscription in this run, so a new consumer need not
+    /// wait for them.
     is_propagated: bool,
 }
 
@@ -111,9 +118,9 @@ pub(super) struct Source {
 #[derive(Clone, Debug)]
 struct Target {
     place: Place,
-    /// Its copies name their topic, because its pattern has wildcards.
+    /// The target's pattern has wildcards, so its copies get an annotation with their topic.
     is_annotated: bool,
-    /// A message must match one of them, if there are any.
+    /// A message must match one of these selectors. If there are none, all messages match.
     selectors: Vec<Arc<Selector>>,
     no_local: Option<ClientKey>,
     /// Entries of the source below this number are older than the subscription.
@@ -159,7 +166,7 @@ impl Topics {
         }
     }
 
-    /// Counts what must not outlast the clients.
+    /// Counts the table entries that must be gone when all clients have left, to detect leaks.
     pub(super) fn transient_len(&self) -> usize {
         let transient = self.bound.range(QueueId::FIRST_TRANSIENT..).count();
         transient
@@ -209,13 +216,12 @@ impl TopicsMut<'_> {
     fn open_source(&mut self, slot: usize, audience: Option<Audience>) {
         let name = self.driver.slots[slot].name().clone();
         self.driver.slots[slot].set_fans_out(true);
-        self.driver.sources.insert(
-            slot,
-            Box::new(Source {
-                audience,
-                ..Source::default()
-            }),
-        );
+        let source = Box::new(Source {
+            audience,
+            ..Source::default()
+        });
+        self.driver.sources.insert(slot, source);
+
         for subscription in self.topics.by_pattern.matching(&name) {
             self.connect_subscription(slot, subscription, 0);
         }
@@ -228,19 +234,22 @@ impl TopicsMut<'_> {
         let Some(mut source) = self.driver.sources.remove(slot) else {
             return;
         };
+
         let queue = &mut self.driver.slots[slot];
         queue.set_fans_out(false);
         source.publishers.retain(cx, queue.id(), |_| false);
         for target in source.targets.keys() {
             self.topics.feeds.entry(*target).or_default().remove(&slot);
         }
+
         self.topics.sources.remove(queue.name(), slot);
         self.topics.backlogged.remove(&slot);
         self.topics.retained.truncate(slot, 0);
         self.topics.limited.remove(cx, slot, queue.id());
     }
 
-    /// Makes a queue a target of all matching sources. With `gets_backlog`, also of what they hold now.
+    /// Makes a queue a target of all matching sources. With `gets_backlog`, also of what they hold
+    /// now.
     fn bind(
         &mut self,
         cx: &mut Context,
@@ -250,14 +259,16 @@ impl TopicsMut<'_> {
         gets_backlog: bool,
     ) {
         let pattern = binding.topic.clone();
-        let served = binding
-            .digest()
-            .map(|key| self.disconnect_stand_ins(key, &pattern))
-            .unwrap_or_default();
+        let served = match binding.digest() {
+            Some(key) => self.disconnect_stand_ins(key, &pattern),
+            None => SortedSet::new(),
+        };
+
         let place = match self.driver.slots.find(id) {
             Some(slot) => Place::Slot(slot),
             None => Place::Remote(self.topics.rounds.add_queue(id, cx.outbox.owner(id))),
         };
+
         self.topics.by_pattern.insert(&pattern, id);
         self.topics.by_name.insert((name.clone(), id));
         let queue = BoundQueue {
@@ -270,6 +281,7 @@ impl TopicsMut<'_> {
             is_propagated: false,
         };
         self.topics.bound.insert(id, queue);
+
         for source in self.topics.sources.matching(&pattern) {
             let since = if gets_backlog || served.contains(&source) {
                 0
@@ -302,7 +314,8 @@ impl TopicsMut<'_> {
         }
     }
 
-    /// Makes the sources of a virtual topic's queue persist all messages for as long as it is a quorum queue.
+    /// Makes the sources of a virtual topic's queue persist all messages for as long as it is a
+    /// quorum queue.
     pub(crate) fn follow_queue_type(&mut self, topology: &Topology, id: QueueId) {
         let bound = self.topics.bound.get(&id);
         if bound.is_some_and(|queue| topology.is_declared_as_quorum(&queue.name)) {
@@ -323,7 +336,8 @@ impl TopicsMut<'_> {
         self.driver.slots[slot].set_feeds_quorum_queue(feeds_quorum_queue);
     }
 
-    /// Returns the sources that fed them. Waiting for the next routing would give the subscription messages twice.
+    /// Disconnects the forwarders that stand in for a subscription, and returns their sources. If
+    /// they stayed until the next update of the routes, the subscription would get messages twice.
     fn disconnect_stand_ins(&mut self, key: u64, pattern: &Pattern) -> SortedSet<usize> {
         let of_key = self
             .topics
@@ -335,12 +349,14 @@ impl TopicsMut<'_> {
             self.driver
                 .slots
                 .get(*id)
-                .is_some_and(|it| subscribes_to(pattern, it.name()))
+                .is_some_and(|forwarder| subscribes_to(pattern, forwarder.name()))
         };
         let ids: Vec<_> = of_key.filter(matches).collect();
         let sources =
             SortedSet::from_iter(ids.iter().flat_map(|id| self.topics.sources_feeding(*id)));
-        ids.into_iter().for_each(|id| self.disconnect(id));
+        for id in ids {
+            self.disconnect(id);
+        }
         sources
     }
 
@@ -365,8 +381,11 @@ impl TopicsMut<'_> {
         if let Place::Remote(queue) = place {
             self.topics.rounds.remove_queue(queue);
         }
+
         announce(cx, binding.topic.clone());
-        if let Some(digest) = binding.digest().filter(|_| binding.is_durable()) {
+        if binding.is_durable()
+            && let Some(digest) = binding.digest()
+        {
             cx.outbox.post(Body::Lanes(LanesMail::Unsubscribed(digest)));
         }
     }
@@ -384,6 +403,7 @@ impl TopicsMut<'_> {
         {
             return;
         }
+
         let audience = self
             .driver
             .sources
@@ -394,17 +414,14 @@ impl TopicsMut<'_> {
         {
             let selectors = Vec::from_iter(binding.selector.clone());
             let is_annotated = binding.topic.has_wildcards();
-            self.connect(
-                source,
-                id,
-                Target {
-                    place,
-                    is_annotated,
-                    selectors,
-                    no_local: binding.no_local,
-                    since,
-                },
-            );
+            let target = Target {
+                place,
+                is_annotated,
+                selectors,
+                no_local: binding.no_local,
+                since,
+            };
+            self.connect(source, id, target);
         }
     }
 
@@ -435,32 +452,36 @@ impl TopicsMut<'_> {
             .expect("the queue fans out")
     }
 
-    /// Forgets a topic, subscription or forwarder that is being deleted. A topic takes its subscriptions with it.
+    /// Forgets a topic, subscription or forwarder that is being deleted. A topic takes its
+    /// subscriptions with it.
     pub(super) fn remove_from_topics(&mut self, cx: &mut Context, slot: usize) {
         let id = self.driver.slots[slot].id();
         self.topics.hosted.remove_queue(slot, id);
         if cx.shard() != REGISTRY {
             return cx.outbox.send(REGISTRY, TopicsMail::Deleted(id).into());
         }
+
         self.close_source(cx, slot);
         self.remove_forgotten_ids(cx, slot);
         self.unbind(cx, id);
+
         let queue = &self.driver.slots[slot];
         if self.topics.forwarders.remove(queue.name(), slot) && self.view().lacks_forwarders() {
             announce(cx, Pattern::any());
         }
+
         if queue.id().kind() == QueueKind::Topic {
             self.topics.deferred.forget(queue.id());
-            let ends = self
-                .view()
-                .exact_subscriptions(queue.name())
-                .map(|id| TopicsMail::End(id, DiscardReason::TopicDeleted));
-            ends.for_each(|end| cx.outbox.post(end.into()));
+            for subscription in self.view().exact_subscriptions(queue.name()) {
+                let end = TopicsMail::End(subscription, DiscardReason::TopicDeleted);
+                cx.outbox.post(end.into());
+            }
             announce(cx, Pattern::of_topic(queue.name()));
         }
     }
 
-    /// Makes a forwarder deliver to the local subscriptions of `audience`, or stop that.
+    /// Makes a forwarder deliver to the local subscriptions of `audience`. `None` stops its
+    /// deliveries.
     pub(crate) fn deliver_forwarded(
         &mut self,
         cx: &mut Context,
@@ -476,7 +497,8 @@ impl TopicsMut<'_> {
         }
     }
 
-    /// Gives a forwarder the messages of `topic` that match one of `selectors`, or all if that is empty.
+    /// Gives a forwarder the messages of `topic` that match one of `selectors`, or all if that is
+    /// empty.
     pub(crate) fn feed_forwarder(
         &mut self,
         id: QueueId,
@@ -487,26 +509,25 @@ impl TopicsMut<'_> {
         let Some(slot) = self.driver.slots.find(id) else {
             return;
         };
+
         self.disconnect(id);
         self.topics
             .forwarders
             .insert(self.driver.slots[slot].name(), slot);
+
         if let Some(source) = topic.and_then(|topic| self.driver.slots.find(topic)) {
             let no_local = cluster_key.and_then(|key| self.topics.elsewhere.no_local(key));
-            self.connect(
-                source,
-                id,
-                Target {
-                    place: Place::Slot(slot),
-                    is_annotated: false,
-                    selectors,
-                    no_local,
-                    since: 0,
-                },
-            );
-            self.topics
-                .stand_ins
-                .extend(cluster_key.map(|key| (id, key)));
+            let target = Target {
+                place: Place::Slot(slot),
+                is_annotated: false,
+                selectors,
+                no_local,
+                since: 0,
+            };
+            self.connect(source, id, target);
+            if let Some(key) = cluster_key {
+                self.topics.stand_ins.insert(id, key);
+            }
         }
     }
 }
@@ -543,7 +564,8 @@ impl<'a> TopicView<'a> {
             .map(|queue| (&queue.name, self.occupancy(queue.place)))
     }
 
-    /// Counts the copies that have left their topic, and may not have reached the shard of their queue.
+    /// Counts the copies that have left their topic, and may not have reached the shard of their
+    /// queue.
     pub(crate) fn copies_in_transit(self) -> u64 {
         self.topics.rounds.copies_in_transit()
     }
@@ -566,7 +588,8 @@ impl<'a> TopicView<'a> {
             .map(|(id, queue)| (*id, &*queue.binding))
     }
 
-    /// Returns the subscriptions in the order of their queues' names, starting after the name `after`.
+    /// Returns the subscriptions in the order of their queues' names, starting after the name
+    /// `after`.
     pub(crate) fn subscriptions_by_name(
         self,
         after: Option<&'a str>,
@@ -631,10 +654,12 @@ impl<'a> TopicView<'a> {
             unrouted,
             ..
         } = self.driver.sources.get(slot)?;
+
         let stats = queue.stats();
         let of_kind = |kind| targets.keys().filter(move |id| id.kind() == kind);
         let forwarders = self.topics.forwarders.named(queue.name()).iter();
         let outgoing = forwarders.filter(|slot| self.driver.sources.get(**slot).is_none());
+
         Some(TopicReport {
             name: queue.name().to_string(),
             subscriptions: of_kind(QueueKind::Subscription)

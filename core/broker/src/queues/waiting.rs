@@ -1,11 +1,11 @@
-//! Messages that would take a queue above its *ceiling*, twice its limits. They wait in memory, unconfirmed and in
-//! order of arrival, until they fit.
+//! Messages that would take a queue above its *ceiling*, twice its limits. They wait in memory,
+//! unconfirmed and in order of arrival, until they fit.
 //!
-//! Credit alone cannot enforce the ceiling: every producer needs at least one credit, credit says nothing about
-//! size, and credit that was granted under a higher limit may still be used.
+//! Credit alone cannot enforce the ceiling: every producer needs at least one credit, credit says
+//! nothing about size, and credit that was granted under a higher limit may still be used.
 //!
-//! The credit of a *relay*, a producer without an address, ignores the queue. Its messages wait at the limits already,
-//! and only for a while.
+//! The credit of a *relay*, a producer without an address, ignores the queue. Its messages wait at
+//! the limits already, and only for a while.
 
 use super::driver::Driver;
 use super::limits::{Rejection, describe_full};
@@ -51,21 +51,31 @@ impl Sender {
     }
 }
 
+/// When a waiting message arrived.
+#[derive(Clone, Copy, Debug)]
+struct Arrival {
+    /// The message's key in [`Waiting::messages`].
+    number: u64,
+    /// In monotonic microseconds.
+    at_us: u64,
+}
+
 /// The waiting messages of one queue.
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
     /// Messages by arrival number.
     messages: SortedMap<u64, Message<'static>>,
-    /// The arrival numbers of each sender's messages, and their arrival times in monotonic microseconds.
-    senders: SortedMap<Sender, VecDeque<(u64, u64)>>,
+    /// The arrivals of each sender's messages, oldest first.
+    senders: SortedMap<Sender, VecDeque<Arrival>>,
     relays: SortedSet<LinkRef>,
-    /// When a message was last admitted.
+    /// When a message was last admitted, in monotonic microseconds.
     admitted_at_us: u64,
     /// When transactions were last failed to break a deadlock.
     failed_at_us: u64,
     /// Open transactions that lost a message here. Their further messages are discarded at once.
     failed: SortedSet<TxnId>,
-    /// Open transactions that filled the queue together with one that has since committed or prepared.
+    /// Open transactions that filled the queue together with one that has since committed or
+    /// prepared.
     fillers: SortedSet<TxnId>,
     /// The dead-letter queue has a limit, so dropping the oldest messages may not free capacity.
     drops_may_fail: bool,
@@ -132,7 +142,10 @@ impl Waiting {
     /// Returns whether a message does not fit now, but may later.
     fn lacks_capacity(&self, queue: &Queue, message: &Message<'_>) -> bool {
         let length = message.payload.length();
-        let is_relayed = matches!(message.completion, Completion::Enqueue { from, .. } if self.relays.contains(&from));
+        let is_relayed = match message.completion {
+            Completion::Enqueue { from, .. } => self.relays.contains(&from),
+            Completion::Stage(_) => false,
+        };
         let can_wait = match queue.on_full() {
             OnFull::Block => !queue.never_fits(length),
             // A queue within its limits drops nothing, so waiting would not free capacity.
@@ -163,17 +176,20 @@ impl Waiting {
         self.senders
             .entry(Sender::of(&message))
             .or_default()
-            .push_back((number, now_us));
+            .push_back(Arrival {
+                number,
+                at_us: now_us,
+            });
         self.messages.insert(number, message);
     }
 
     /// Returns the sender of the first message, if that fits.
     fn next_sender(&self, queue: &Queue) -> Option<Sender> {
-        self.messages
-            .values()
-            .next()
-            .filter(|message| !self.lacks_capacity(queue, message))
-            .map(Sender::of)
+        let (_, message) = self.messages.first_key_value()?;
+        if self.lacks_capacity(queue, message) {
+            return None;
+        }
+        Some(Sender::of(message))
     }
 
     fn is_relay(&self, sender: Sender) -> bool {
@@ -183,26 +199,27 @@ impl Waiting {
     /// Returns the sender of each relayed message that has waited for `timeout_us`.
     fn timed_out(&self, now_us: u64, timeout_us: u64) -> Vec<Sender> {
         let mut senders = Vec::new();
-        for (&sender, arrivals) in self
-            .senders
-            .iter()
-            .filter(|(sender, _)| self.is_relay(**sender))
-        {
-            let late = arrivals
-                .iter()
-                .take_while(|(_, at_us)| now_us.saturating_sub(*at_us) >= timeout_us);
-            senders.extend(late.map(|_| sender));
+        for (&sender, arrivals) in &self.senders {
+            if !self.is_relay(sender) {
+                continue;
+            }
+            for arrival in arrivals {
+                if now_us.saturating_sub(arrival.at_us) < timeout_us {
+                    break;
+                }
+                senders.push(sender);
+            }
         }
         senders
     }
 
     fn pop(&mut self, sender: Sender) -> Option<Message<'static>> {
-        let numbers = self.senders.get_mut(&sender)?;
-        let (number, _) = numbers.pop_front()?;
-        if numbers.is_empty() {
+        let arrivals = self.senders.get_mut(&sender)?;
+        let arrival = arrivals.pop_front()?;
+        if arrivals.is_empty() {
             self.senders.remove(&sender);
         }
-        self.messages.remove(&number)
+        self.messages.remove(&arrival.number)
     }
 
     /// Returns the senders that must stop waiting.
@@ -215,9 +232,10 @@ impl Waiting {
         let filled_by_transactions = queue.open_work(self.next_length()).fills;
         let mut stalled = Vec::new();
         let mut deadlocked = Vec::new();
+
         for (&sender, arrivals) in &self.senders {
-            let (_, since_us) = arrivals[0];
-            let waited_us = now_us.saturating_sub(since_us.max(self.admitted_at_us));
+            let since_us = arrivals[0].at_us.max(self.admitted_at_us);
+            let waited_us = now_us.saturating_sub(since_us);
             match sender {
                 Sender::Txn(txn) if queue.is_rolled_back(txn) || waited_us >= WAIT_TIMEOUT_US => {
                     stalled.push(sender)
@@ -237,10 +255,13 @@ impl Waiting {
                 _ => {}
             }
         }
+
         if !deadlocked.is_empty() && now_us >= self.failed_at_us + DEADLOCK_TIMEOUT_US {
             self.failed_at_us = now_us;
-            // One of several is spared for another timeout: it may fit once the others have rolled back.
-            stalled.extend(&deadlocked[usize::from(deadlocked.len() > 1)..]);
+            // One of several is spared for another timeout: it may fit once the others have rolled
+            // back.
+            let spared = usize::from(deadlocked.len() > 1);
+            stalled.extend(&deadlocked[spared..]);
         }
         stalled
     }
@@ -285,7 +306,8 @@ impl WaitingMessages {
         self.queues[slot].relays.insert(link);
     }
 
-    /// Forgets a producer, and rejects its unsettled messages, because its close is answered only after them.
+    /// Forgets a producer, and rejects its unsettled messages, because its close is answered only
+    /// after them.
     pub(super) fn close_producer(
         &mut self,
         cx: &mut Context,
@@ -294,14 +316,16 @@ impl WaitingMessages {
         link: LinkRef,
     ) {
         self.queues[slot].relays.remove(&link);
-        // A link also leaves when the limits are removed, and then its messages are about to be admitted.
+        // A link also leaves when the limits are removed, and then its messages are about to be
+        // admitted.
         if driver.slots[slot].limited() {
             while self.reject_oldest(cx, driver, slot, Sender::Link(link)) {}
         }
     }
 
-    /// Call this before a transaction commits or prepares. Transactions that fill the queue together all keep their
-    /// overdraft, so that the result for the others does not depend on which one ends first.
+    /// Call this before a transaction commits or prepares. Transactions that fill the queue
+    /// together all keep their overdraft, so that the result for the others does not depend on
+    /// which one ends first.
     pub(super) fn remember_fillers(&mut self, slot: usize, queue: &Queue) {
         if blocks(queue) && queue.open_work(0).fills {
             self.queues[slot].fillers.clear();
@@ -317,18 +341,16 @@ impl WaitingMessages {
         slot: usize,
         queue: &Queue,
     ) {
-        let target = topology.directory().by_name(&topology.dead_letter_target(
-            cx,
-            queue.id(),
-            Reason::Overflow,
-        ));
+        let name = topology.dead_letter_target(cx, queue.id(), Reason::Overflow);
+        let target = topology.directory().by_name(&name);
         self.queues[slot].drops_may_fail = queue.jammed()
             || target
                 .and_then(|target| topology.route(target.id))
                 .is_some_and(|route| route.limited);
     }
 
-    /// Makes a message wait, or rejects it if that is pointless or the memory for waiting messages is used up.
+    /// Makes a message wait, or rejects it if that is pointless or the memory for waiting messages
+    /// is used up.
     #[cold]
     pub(super) fn hold(
         &mut self,
@@ -342,12 +364,15 @@ impl WaitingMessages {
         if waiting.has_failed(&message) || self.bytes + memory_of(&message) > budget {
             return self.reject_at_ceiling(cx, driver, slot, &message);
         }
+
         self.bytes += memory_of(&message);
         let sender = Sender::of(&message);
         let link_credit = (cx.config.link_credit_bytes / message.payload.length().max(1))
             .min(cx.config.link_credit_max.into());
         waiting.push(message.into_owned(), cx.now.mono_us);
         driver.slots.wake(slot);
+
+        // One full queue may hold only half of a relay's credit, which also serves other queues.
         if waiting.is_relay(sender)
             && waiting.senders[&sender].len() as u64 > (link_credit / 2).max(1)
         {
@@ -363,16 +388,17 @@ impl WaitingMessages {
         slot: usize,
         sender: Sender,
     ) -> bool {
-        self.pop(slot, sender)
-            .map(|message| self.reject_at_ceiling(cx, driver, slot, &message))
-            .is_some()
+        let Some(message) = self.pop(slot, sender) else {
+            return false;
+        };
+        self.reject_at_ceiling(cx, driver, slot, &message);
+        true
     }
 
     fn pop(&mut self, slot: usize, sender: Sender) -> Option<Message<'static>> {
-        self.queues
-            .get_mut(slot)?
-            .pop(sender)
-            .inspect(|message| self.bytes -= memory_of(message))
+        let message = self.queues.get_mut(slot)?.pop(sender)?;
+        self.bytes -= memory_of(&message);
+        Some(message)
     }
 
     /// Takes the first message of a queue, if it fits now.
@@ -382,7 +408,8 @@ impl WaitingMessages {
         queue: &Queue,
         now_us: u64,
     ) -> Option<Message<'static>> {
-        let message = self.pop(slot, self.queues[slot].next_sender(queue)?)?;
+        let sender = self.queues[slot].next_sender(queue)?;
+        let message = self.pop(slot, sender)?;
         self.queues[slot].admitted_at_us = now_us;
         Some(message)
     }
@@ -405,14 +432,17 @@ impl WaitingMessages {
         let waiting = &mut self.queues[slot];
         waiting.failed.retain(|txn| queue.is_open(*txn));
         waiting.fillers.retain(|txn| queue.is_open(*txn));
+
         let stalled = waiting.stalled(queue, cx.now.mono_us, is_attached);
         let timed_out = waiting.timed_out(cx.now.mono_us, self.relay_timeout_us);
+
         for &sender in &timed_out {
             self.reject_oldest(cx, driver, slot, sender);
         }
         for &sender in &stalled {
             while self.reject_oldest(cx, driver, slot, sender) {}
         }
+
         !stalled.is_empty() || !timed_out.is_empty()
     }
 
@@ -428,12 +458,10 @@ impl WaitingMessages {
         slot: usize,
         id: QueueId,
     ) {
-        for message in self
-            .queues
-            .remove(slot)
-            .into_iter()
-            .flat_map(|waiting| waiting.messages.into_values())
-        {
+        let Some(waiting) = self.queues.remove(slot) else {
+            return;
+        };
+        for message in waiting.messages.into_values() {
             self.bytes -= memory_of(&message);
             Rejection::deleted().send(cx, driver, id, &message);
         }
@@ -459,20 +487,22 @@ impl WaitingMessages {
             None => describe_full(queue, Limit::Messages),
         };
         let error = Error::new(ErrorKind::Full, text);
+
         match message.completion {
-            Completion::Stage(txn) => drop(self.queues[slot].failed.insert(txn)),
-            // The producer expects a queue that blocks to lose nothing, and has no other way to learn of this.
+            Completion::Stage(txn) => {
+                self.queues[slot].failed.insert(txn);
+            }
+            // The producer expects a queue that blocks to lose nothing, and has no other way to
+            // learn of this.
             Completion::Enqueue {
                 from,
                 confirm: None,
             } => cx.outbox.answer(from, Answer::Ended(error.clone())),
             Completion::Enqueue { .. } => {}
         }
+
         driver.slots.wake(slot);
-        Rejection {
-            error,
-            cause: Cause::Full,
-        }
-        .send(cx, driver, id, message);
+        let cause = Cause::Full;
+        Rejection { error, cause }.send(cx, driver, id, message);
     }
 }

@@ -14,7 +14,7 @@ struct Watch {
     is_watched: bool,
     /// Another broker may have messages, so an empty queue does not complete a drain.
     holds_drains: bool,
-    /// Holds the part that the queue does not know.
+    /// The part of the demand that the queue does not track. [`Watches::demand`] adds the rest.
     demand: Demand,
 }
 
@@ -37,22 +37,24 @@ pub(crate) struct Demand {
     pub(crate) consumers: u64,
     /// Consumers that are links of a bridge.
     pub(crate) bridges: u64,
-    /// Their credit, including what exceeds the read-ahead of their links.
+    /// The consumers' total credit, including what exceeds the read-ahead of their links.
     pub(crate) credit: u64,
-    /// Ready messages that they have refused, and that therefore use none of the credit.
+    /// Ready messages that the consumers have refused, and that therefore use none of the credit.
     pub(crate) unwanted: u64,
-    /// Some have a selector, and none is exclusive.
+    /// Some consumers have a selector, and none is exclusive.
     pub(crate) selects: bool,
     /// When a consumer last had credit to grant, in monotonic milliseconds.
     pub(crate) credited_ms: Option<u64>,
     /// The number of drains so far, and the time of the latest.
     pub(crate) polls: u64,
     pub(crate) polled_ms: u64,
-    /// Nothing may leave: the queue is paused, or a shutdown has closed a consumer whose messages are not flagged yet.
+    /// Nothing may leave: the queue is paused, or a shutdown has closed a consumer whose messages
+    /// are not flagged yet.
     pub(crate) stopped: bool,
 }
 
-/// Returns how many messages of `mean_bytes` another broker may send. It waits even if clients would be rejected.
+/// Returns how many messages of `mean_bytes` another broker may send. A broker always waits for
+/// capacity, even if the queue rejects the messages of clients.
 pub(crate) fn capacity_for_peers(queue: &Queue, mean_bytes: u64) -> u64 {
     if queue.on_full() == OnFull::DropOldest {
         return queue.share(1, mean_bytes).unwrap_or(0);
@@ -62,14 +64,13 @@ pub(crate) fn capacity_for_peers(queue: &Queue, mean_bytes: u64) -> u64 {
     }
 
     let (messages, bytes) = queue.free_capacity();
-    messages
-        .into_iter()
-        .chain(bytes.map(|bytes| bytes.div_ceil(mean_bytes.max(1))))
-        .min()
-        .unwrap_or(u64::MAX)
+    let by_count = messages.unwrap_or(u64::MAX);
+    let by_size = bytes.map_or(u64::MAX, |bytes| bytes.div_ceil(mean_bytes.max(1)));
+    by_count.min(by_size)
 }
 
-/// Returns whether a queue may deliver only once it has a home. A node of an older version would ignore one.
+/// Returns whether a queue may deliver only once it has a home. A node of an older version would
+/// ignore one.
 pub(crate) fn needs_home(cx: &Context, queue: &Queue) -> bool {
     Gate::wants_home(queue)
         && cx
@@ -92,7 +93,8 @@ impl Watches {
         self.changed.push(id);
     }
 
-    /// Stops the deliveries of a queue that has just come to need a home, until the lanes have seen that.
+    /// Stops the deliveries of a queue that has just come to need a home, until the lanes have seen
+    /// that.
     pub(super) fn await_home(&mut self, cx: &Context, queue: &mut Queue) {
         if !Gate::of(queue).is_some_and(|gate| gate.is_homed) && needs_home(cx, queue) {
             Gate::closed().install(queue);
@@ -151,9 +153,11 @@ impl Watches {
         drain: bool,
         has_credit: impl FnOnce() -> bool,
     ) {
-        if !((drain || self.is_watched(slot)) && has_credit()) {
+        let is_relevant = drain || self.is_watched(slot);
+        if !is_relevant || !has_credit() {
             return;
         }
+
         let Watch {
             is_watched,
             holds_drains,
@@ -161,7 +165,7 @@ impl Watches {
         } = self.queues.get_or_default(slot);
         demand.credited_ms = Some(now_ms);
         if drain {
-            demand.polls = demand.polls + 1;
+            demand.polls += 1;
             demand.polled_ms = now_ms;
             *holds_drains = *is_watched;
         }
@@ -175,6 +179,7 @@ impl Watches {
                 ..Demand::default()
             };
         }
+
         let (consumers, credit) = queue.consumer_demand();
         let selects = queue.has_selector_demand() && queue.exclusive_consumer().is_none();
         let demand = self

@@ -1,7 +1,9 @@
-//! Makes a non-persistent entry persistent when it moves to a quorum queue, or dies on its way to one, and when a
-//! persistent message leaves a transient queue.
+//! Makes a non-persistent entry persistent as it moves. That is needed when it is moved or
+//! dead-lettered to a quorum queue, and when a message that was sent as persistent leaves a
+//! transient queue.
 //!
-//! The store cannot move such an entry, because recovery skips its record. So the target gets a new record with the content.
+//! The store cannot move such an entry, because recovery skips its record. So the target gets a new
+//! record with the content.
 
 use crate::content::amqp091::stored_routing_keys;
 use crate::content::is_standard;
@@ -38,9 +40,11 @@ pub(super) fn persistent(head: Head) -> Head {
     }
 }
 
-/// Returns whether only its transient queue has kept an entry from being persistent.
+/// Returns whether an entry was sent as persistent, and is non-persistent only because its queue is
+/// transient.
 ///
-/// On a full disk the entry moves as it is, because it would be lost if it waited until its queue ends.
+/// On a full disk the entry moves as it is, because it would be lost if it waited until its queue
+/// ends.
 pub(super) fn was_sent_persistent(cx: &Context, source: QueueId, relocation: &Relocation) -> bool {
     let has_space = match relocation.content {
         Content::Body(place) => cx.storage.can_store(place.length.into()),
@@ -49,9 +53,11 @@ pub(super) fn was_sent_persistent(cx: &Context, source: QueueId, relocation: &Re
     source.is_transient() && relocation.head.flags.has(HeadFlags::DURABLE_SAID) && has_space
 }
 
-/// Returns whether an entry that moves from the queue `source` to `target` must be persistent there.
+/// Returns whether an entry that moves from the queue `source` to `target` must be persistent
+/// there.
 ///
-/// A letter is persistent while it waits for its exchange, because a shutdown does not wait for that.
+/// A dead letter for a quorum queue becomes persistent before its exchange routes it, because a
+/// shutdown does not wait for the routing.
 pub(super) fn is_needed(
     cx: &mut Context,
     topology: &Topology,
@@ -91,7 +97,7 @@ impl Promotion {
         Promotion::Loading
     }
 
-    /// Returns what follows [`Promotion::Loading`].
+    /// Returns the state after [`Promotion::Loading`], given the store's reply.
     pub(super) fn from_loaded(loaded: &Loaded) -> Promotion {
         let body = loaded.bodies.first();
         let body = body.filter(|body| body.sequence == loaded.load.from);
@@ -109,7 +115,8 @@ impl Promotion {
         matches!(self, Promotion::Body(_) | Promotion::Large { .. })
     }
 
-    /// Writes the new record, if there is one. It must precede the removal of the old entry, which may delete its file.
+    /// Writes the new record, if there is one. It must precede the removal of the old entry, which
+    /// may delete its file.
     pub(super) fn write(self, cx: &mut Context, to: EntryKey, relocation: &Relocation) {
         let batch = cx.storage.batch();
         let content = match self {

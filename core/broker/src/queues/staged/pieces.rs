@@ -1,17 +1,20 @@
 //! The bodies of the messages that a transaction adds to one queue.
 //!
-//! Bodies are packed into buffers called *pieces*. The queue refers to a body by its offset and the number of its piece.
-//! Piece numbers ascend over the life of the part. This module knows nothing of queues, transactions or the body cache.
+//! Bodies are packed into buffers called *pieces*. The queue refers to a body by its offset and the
+//! number of its piece. Piece numbers ascend over the life of the part. This module knows nothing
+//! of queues, transactions or the body cache.
 
 use crate::mail::Payload;
 use bytes::Bytes;
 use packhorse_model::{Content, Head, Resident};
 use packhorse_store::{Batch, Body, Stored, TxnOp};
 
-/// A body of at least this size that arrived in several frames becomes a piece of its own instead of being copied.
+/// A body of at least this size that arrived in several frames becomes a piece of its own instead
+/// of being copied.
 const SHARE_FROM_BYTES: usize = 64 << 10;
 
-/// Maximum capacity of a piece that holds several bodies. It equals the amount that is written ahead at once.
+/// Maximum capacity of a piece that holds several bodies. It equals the amount that is written
+/// ahead at once.
 const MAX_CAPACITY: usize = 1 << 20;
 
 /// Minimum capacity of a piece that is not the first of its kind.
@@ -73,7 +76,8 @@ pub(super) struct Piece {
     pub(super) bytes: Bodies,
     /// The number of its bodies that have not been written ahead.
     unwritten: u32,
-    /// For a volatile piece, each message's priority level and its index among the messages of the part.
+    /// For a volatile piece, each message's priority level and its index among the messages of the
+    /// part.
     pub(super) adds: Vec<(u8, u32)>,
 }
 
@@ -111,6 +115,7 @@ impl Pieces {
     pub(super) fn add(&mut self, level: u8, kind: Kind, payload: Payload<'_>) -> Content {
         let index = self.adds;
         self.adds += 1;
+
         let content = match payload {
             Payload::Large { id, length } => return Content::Large { id, length },
             Payload::Slice(bytes) => self.copy(kind, bytes),
@@ -126,6 +131,7 @@ impl Pieces {
                 }
             }
         };
+
         self.bytes += u64::from(content.length);
         if kind == Kind::Volatile
             && let Some(piece) = self.find(content.buffer)
@@ -136,14 +142,18 @@ impl Pieces {
     }
 
     fn copy(&mut self, kind: Kind, bytes: &[u8]) -> Resident {
-        // Piece numbers must ascend over the bodies of one kind, so only the last piece of that kind can grow.
+        // Piece numbers must ascend over the bodies of one kind, so only the last piece of that
+        // kind can grow.
         let last = self.pieces.iter().rposition(|piece| piece.kind == kind);
-        let fits = |buffer: &Bodies| matches!(buffer, Bodies::Growing(buffer) if buffer.capacity() - buffer.len() >= bytes.len());
+        let fits = |bodies: &Bodies| match bodies {
+            Bodies::Growing(buffer) => buffer.capacity() - buffer.len() >= bytes.len(),
+            Bodies::Sealed(_) => false,
+        };
         let piece = match last {
             Some(at) if fits(&self.pieces[at].bytes) => &mut self.pieces[at],
             last => {
-                // The first piece fits exactly one body, because many transactions have no more. Each later piece is
-                // twice as large as the previous one.
+                // The first piece fits exactly one body, because many transactions have no more.
+                // Each later piece is twice as large as the previous one.
                 let previous = last.map(|at| self.pieces[at].bytes.len());
                 let capacity =
                     previous.map_or(0, |length| (2 * length).clamp(MIN_CAPACITY, MAX_CAPACITY));
@@ -153,6 +163,7 @@ impl Pieces {
                 )
             }
         };
+
         piece.unwritten += 1;
         let Bodies::Growing(buffer) = &mut piece.bytes else {
             unreachable!("the piece can grow")
@@ -196,6 +207,7 @@ impl Pieces {
         else {
             return;
         };
+
         let piece = &mut self.pieces[at];
         if let Bodies::Growing(buffer) = &mut piece.bytes {
             buffer.truncate(body.offset as usize);
@@ -203,6 +215,7 @@ impl Pieces {
         if kind == Kind::Volatile {
             piece.adds.pop();
         }
+
         piece.unwritten -= 1;
         self.bytes -= u64::from(body.length);
         if piece.unwritten == 0 {
@@ -210,7 +223,8 @@ impl Pieces {
         }
     }
 
-    /// Returns shared handles to the pieces that `ops` refer to, and renumbers the references to index that list.
+    /// Returns shared handles to the pieces that `ops` refer to, and renumbers the references to
+    /// index that list.
     pub(super) fn share(&mut self, ops: &mut [TxnOp]) -> Vec<Bytes> {
         let mut shared: Vec<Bytes> = Vec::new();
         let mut last = None;
@@ -228,7 +242,8 @@ impl Pieces {
         shared
     }
 
-    /// Adds the pieces that `ops` use to the batch, and drops those whose bodies are now all written.
+    /// Adds the pieces that `ops` use to the batch, and drops those whose bodies are now all
+    /// written.
     pub(super) fn hand_over(&mut self, ops: &mut [TxnOp], batch: &mut Batch) {
         let mut last = None;
         for body in bodies(ops) {
@@ -243,6 +258,7 @@ impl Pieces {
             };
             last = Some((number, body.piece));
         }
+
         let written = self.pieces.extract_if(.., |piece| piece.unwritten == 0);
         self.bytes -= written.map(|piece| piece.bytes.len() as u64).sum::<u64>();
     }

@@ -1,6 +1,8 @@
-//! Passes on the entries of a source: committed messages, arrivals from other brokers, and publishes that had to wait.
+//! Passes on the entries of a source: committed messages, arrivals from other brokers, and
+//! publishes that had to wait.
 //!
-//! An entry leaves the source in the batch that adds its copies, so a crash keeps either it or all of them.
+//! An entry leaves the source in the batch that adds its copies, so a crash keeps either it or all
+//! of them.
 
 use super::fan_out::Publication;
 use super::{TopicView, Topics, TopicsMut};
@@ -9,11 +11,12 @@ use crate::mail::{Payload, REGISTRY, Report, TargetMail};
 use crate::queues::POLL_WAIT_MS;
 use packhorse_model::{Content, EntryKey, QueueId, QueueKind};
 
-/// When a source tries again that has used up its turn or waits for the store.
+/// The retry delay of a source that has used up its turn's budget or waits for the store.
 const RETRY_US: u64 = 1_000;
 
 impl TopicsMut<'_> {
-    /// Follows the dispatch of a topic, subscription or forwarder. Returns when it needs the next one at the latest.
+    /// Passes messages on and updates limits after the dispatch of a topic, subscription or
+    /// forwarder. Returns the deadline of its next dispatch.
     pub(in crate::queues) fn serve_topics(&mut self, cx: &mut Context, slot: usize) -> Option<u64> {
         if self.driver.sources.get(slot).is_none() {
             let queue = &self.driver.slots[slot];
@@ -25,12 +28,14 @@ impl TopicsMut<'_> {
             }
             return None;
         }
+
         self.pass_on_backlog(cx, slot);
         if self.source_mut(slot).unreported > 0 {
             self.report_unrouted(cx, slot);
         }
         self.measure_targets(cx, slot);
         self.forget_passed_publishers(cx, slot);
+
         // Nothing that waits for the cluster may keep a timer or a consumer's drain waiting.
         let may_pass_on = !self.topics.awaits_routes(self.driver.slots[slot].id());
         if may_pass_on && self.driver.slots[slot].has_backlog() {
@@ -38,28 +43,34 @@ impl TopicsMut<'_> {
         } else {
             self.topics.backlogged.remove(&slot);
         }
-        (may_pass_on && self.driver.slots[slot].ready() > 0).then_some(cx.now.mono_us + RETRY_US)
+        let must_retry = may_pass_on && self.driver.slots[slot].ready() > 0;
+        must_retry.then_some(cx.now.mono_us + RETRY_US)
     }
 
     pub(super) fn pass_on_backlog(&mut self, cx: &mut Context, slot: usize) {
         if self.topics.awaits_routes(self.driver.slots[slot].id()) {
             return;
         }
+
         let queue = &mut self.driver.slots[slot];
         // Another broker sends a message again unless its arrival is durable.
         if queue.id().kind() == QueueKind::Topic {
             queue.release_submitted(&mut cx.storage.turn(cx.now));
         }
-        while !cx.storage.pressure().pauses_reading
-            && self.may_fan_out(cx)
-            && self.pass_on_next(cx, slot).is_some()
-        {}
+
+        while !cx.storage.pressure().pauses_reading && self.may_fan_out(cx) {
+            if self.pass_on_next(cx, slot).is_none() {
+                break;
+            }
+        }
     }
 
+    /// Fans out the next entry of a source. Returns `None` if there is none, or if it must wait.
     fn pass_on_next(&mut self, cx: &mut Context, slot: usize) -> Option<()> {
         let (sequence, head, content) = self.driver.lend(cx, slot, |queue, turn, out| {
             queue.next_to_pass_on(turn, out)
         })?;
+
         let (payload, prefix) = match content {
             Content::Body(place) => (Payload::Shared(cx.storage.cache().get(place)?), Vec::new()),
             Content::Large { id, length } if self.source_mut(slot).has_selectors() => {
@@ -77,18 +88,17 @@ impl TopicsMut<'_> {
         if !cx.storage.has_space_for(&head, &payload) {
             return None;
         }
+
         let publisher = self.source_mut(slot).publishers.of(sequence);
-        self.fan_out(
-            cx,
-            slot,
-            &Publication {
-                head,
-                payload,
-                prefix: &prefix,
-                publisher,
-                sequence,
-            },
-        );
+        let publication = Publication {
+            head,
+            payload,
+            prefix: &prefix,
+            publisher,
+            sequence,
+        };
+        self.fan_out(cx, slot, &publication);
+
         self.driver.lend(cx, slot, |queue, turn, _| {
             queue.remove_passed_on(head.level(), sequence, turn)
         });
@@ -104,6 +114,7 @@ impl TopicsMut<'_> {
         self.topics.rounds.send(cx);
         self.topics.hosted.intake.send_report(cx);
         self.report_blocked(cx, count_blocked);
+
         for (id, since_ms) in std::mem::take(&mut self.topics.polls) {
             if self.topics.has_backlog_for(id) && cx.now.mono_ms() < since_ms + POLL_WAIT_MS {
                 self.topics.polls.push((id, since_ms));
@@ -116,10 +127,9 @@ impl TopicsMut<'_> {
 
     pub(super) fn on_report(&mut self, cx: &mut Context, report: Report) {
         self.topics.rounds.on_report(cx, &report);
-        report
-            .fills
-            .iter()
-            .for_each(|(id, _)| self.wake_limited_sources(*id));
+        for (id, _) in &report.fills {
+            self.wake_limited_sources(*id);
+        }
     }
 }
 
@@ -132,7 +142,8 @@ impl Topics {
 }
 
 impl TopicView<'_> {
-    /// Returns whether messages whose publisher may have its answer already are still on the way to a subscription.
+    /// Returns whether messages that may already be confirmed are still on their way to a
+    /// subscription.
     pub(in crate::queues) fn awaits_fan_out(self, slot: usize) -> bool {
         let queue = &self.driver.slots[slot];
         super::is_bindable(queue.id())

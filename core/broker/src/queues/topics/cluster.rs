@@ -1,4 +1,5 @@
-//! The durable and shared subscriptions on the other nodes of a cluster, and what they mean for those on this node.
+//! The durable and shared subscriptions on the other nodes of a cluster, and what they mean for
+//! those on this node.
 
 use super::{Subscriptions, TopicView, TopicsMut, announce};
 use crate::context::Context;
@@ -13,7 +14,7 @@ use packhorse_routing::subscribes_to;
 use packhorse_store::OtherNode;
 use std::cell::LazyCell;
 
-/// The latest list of each node.
+/// The latest list of named subscriptions from each other node.
 #[derive(Debug, Default)]
 pub(super) struct Elsewhere(SortedMap<BrokerId, Names>);
 
@@ -21,7 +22,8 @@ pub(super) struct Elsewhere(SortedMap<BrokerId, Names>);
 struct Names {
     is_connected: bool,
     by_key: SortedMap<u64, NamedSubscription>,
-    /// By definition. It outlasts the session, because messages are still kept for the node.
+    /// The client that each no-local subscription excludes, by the digest of its definition. This
+    /// outlasts the session, because messages are still kept for the node.
     no_local: SortedMap<u64, ClientKey>,
 }
 
@@ -32,12 +34,16 @@ impl Elsewhere {
             .find_map(|names| names.no_local.get(&definition).copied())
     }
 
+    /// Returns the digest of a subscription's name. Skips the hashing if no node has sent a list.
+    fn lookup_key(&self, binding: &Binding) -> Option<u64> {
+        if self.0.is_empty() {
+            return None;
+        }
+        binding.key.as_ref().map(|key| key.digest())
+    }
+
     fn with_key_of(&self, binding: &Binding) -> impl Iterator<Item = &NamedSubscription> {
-        let key = binding
-            .key
-            .as_ref()
-            .filter(|_| !self.0.is_empty())
-            .map(|key| key.digest());
+        let key = self.lookup_key(binding);
         self.0
             .values()
             .filter_map(move |names| names.by_key.get(&key?))
@@ -45,11 +51,7 @@ impl Elsewhere {
 
     /// Returns the nodes on which the name of this subscription has another definition.
     pub(super) fn differing(&self, binding: &Binding) -> impl Iterator<Item = BrokerId> {
-        let key = binding
-            .key
-            .as_ref()
-            .filter(|_| !self.0.is_empty())
-            .map(|key| key.digest());
+        let key = self.lookup_key(binding);
         let differs = move |names: &Names| {
             key.and_then(|key| names.by_key.get(&key))
                 .is_some_and(|other| Some(other.definition) != binding.digest())
@@ -67,8 +69,8 @@ impl Elsewhere {
 }
 
 impl TopicView<'_> {
-    /// Lists this node's subscriptions, except for those without a consumer that the recipient knows anyway.
-    /// Beyond `max_bytes`, those without a consumer are left out first.
+    /// Lists this node's subscriptions, except for those without a consumer that the recipient
+    /// knows anyway. Beyond `max_bytes`, those without a consumer are left out first.
     pub(crate) fn named_subscriptions(
         self,
         max_bytes: usize,
@@ -83,11 +85,14 @@ impl TopicView<'_> {
                 active: self.consumers(id) > 0,
             })
         };
+
         let listed = self
             .bindings()
             .filter(|(id, binding)| self.consumers(*id) > 0 || !is_known(binding));
-        let (mut names, mut bytes): (Vec<_>, _) = (listed.filter_map(describe).collect(), 0);
+        let mut names: Vec<_> = listed.filter_map(describe).collect();
         sort_by(&mut names, |a, b| b.active.cmp(&a.active));
+
+        let mut bytes = 0;
         names.retain(|name| {
             bytes += name.encode().len();
             bytes <= max_bytes
@@ -97,9 +102,9 @@ impl TopicView<'_> {
 
     /// Tells the other nodes that a subscription has gained its first consumer or lost its last.
     pub(super) fn announce_activity(self, cx: &mut Context, id: QueueId) {
-        if let Some(binding) = self
-            .binding(id)
-            .filter(|it| it.key.is_some() && cx.network.cluster.is_some())
+        if cx.network.cluster.is_some()
+            && let Some(binding) = self.binding(id)
+            && binding.key.is_some()
         {
             announce(cx, binding.topic.clone());
         }
@@ -117,7 +122,8 @@ impl TopicView<'_> {
             .is_some_and(|binding| self.topics.elsewhere.is_active(binding))
     }
 
-    /// Returns whether a message for a topic would now reach all its subscriptions that other nodes have stored.
+    /// Returns whether a message for a topic would now reach all its subscriptions that other nodes
+    /// have stored.
     pub(crate) fn reaches_all(
         self,
         topology: &Topology,
@@ -127,6 +133,7 @@ impl TopicView<'_> {
         let Some(slot) = self.driver.slots.find(topic) else {
             return false;
         };
+
         let targets = self
             .driver
             .sources
@@ -141,24 +148,26 @@ impl TopicView<'_> {
                 .or_else(|| self.binding(*target)?.digest())
         };
         let keys = LazyCell::new(|| SortedSet::from_iter(targets.filter_map(key_of)));
+
         let matches = |pattern| subscribes_to(&pattern, self.driver.slots[slot].name());
-        let is_missed = |binding: Binding| {
+        let is_unreached_subscription = |binding: Binding| {
             binding.digest().is_some_and(|key| !keys.contains(&key)) && matches(binding.topic)
         };
-        let is_missing = |name: QueueName| {
+        let is_missing_virtual_queue = |name: QueueName| {
             virtual_topic_of(&name).is_some_and(matches)
                 && topology.directory().by_name(name.as_str()).is_none()
         };
+
         !nodes.iter().any(|node| {
             node.subscriptions
                 .iter()
                 .filter_map(|stored| Binding::decode(stored).ok())
-                .any(is_missed)
+                .any(is_unreached_subscription)
                 || node
                     .virtual_queues
                     .iter()
                     .filter_map(|name| QueueName::new(name).ok())
-                    .any(is_missing)
+                    .any(is_missing_virtual_queue)
         })
     }
 
@@ -171,17 +180,19 @@ impl TopicView<'_> {
                         .topics
                         .elsewhere
                         .differing(binding)
-                        .all(|it| it != node)
+                        .all(|other| other != node)
             }
             None => self.topics.hosted.may_pair(id, node),
         }
     }
 
-    /// Applies the rules for joining, replacing and removing a subscription to its parts on other nodes.
+    /// Applies the rules for joining, replacing and removing a subscription to its parts on other
+    /// nodes.
     pub(super) fn check_other_nodes(self, cx: &Context, join: &Join) -> Result<(), Error> {
         let Some(key) = &join.binding.key else {
             return Ok(());
         };
+
         for other in self.topics.elsewhere.with_key_of(&join.binding) {
             let differs = Some(other.definition) != join.binding.digest();
             if differs {
@@ -208,42 +219,37 @@ impl TopicsMut<'_> {
 }
 
 impl Subscriptions<'_> {
-    /// Takes a node's new list. Returns the subscriptions of this shard whose pairing with that node may have changed.
+    /// Takes a node's new list. Returns the subscriptions of this shard whose pairing with that
+    /// node may have changed.
     pub(crate) fn set_names_of(
         &mut self,
         node: BrokerId,
         is_legacy: bool,
         list: Vec<NamedSubscription>,
     ) -> Vec<QueueId> {
-        let old = self
-            .queues
-            .topics_mut()
-            .topics
-            .elsewhere
-            .0
-            .remove(&node)
-            .unwrap_or_default()
-            .by_key;
+        let elsewhere = &mut self.queues.topics_mut().topics.elsewhere;
+        let old = elsewhere.0.remove(&node).unwrap_or_default().by_key;
         let no_local = list
             .iter()
             .filter_map(|name| Some((name.definition, ClientKey(name.no_local?))))
             .collect();
         let new: SortedMap<_, _> = list.into_iter().map(|name| (name.key, name)).collect();
+
         let mut replaced = Vec::new();
         let mut changed = Vec::new();
         let mut differing = vec![SortedSet::new(); self.cx.config.shards.into()];
         for (id, binding) in self.queues.topics().bindings() {
-            let Some((key, definition)) = binding
-                .key
-                .as_ref()
-                .map(|key| key.digest())
-                .zip(binding.digest())
-            else {
+            let (Some(key), Some(definition)) = (&binding.key, binding.digest()) else {
                 continue;
             };
-            let [before, now] = [&old, &new]
-                .map(|names| names.get(&key).filter(|name| name.definition != definition));
-            // Only a consumer that has just attached is known to be newer than the definition on this node.
+            let key = key.digest();
+
+            // The other node's subscription of this name, if its definition differs.
+            let before = old.get(&key).filter(|name| name.definition != definition);
+            let now = new.get(&key).filter(|name| name.definition != definition);
+
+            // Only a consumer that has just attached is known to be newer than the definition on
+            // this node.
             if (is_legacy || !binding.is_durable())
                 && now.is_some_and(|name| name.active)
                 && now != before
@@ -253,29 +259,32 @@ impl Subscriptions<'_> {
             } else if before.is_some() != now.is_some() && self.cx.owns(id) {
                 changed.push(id);
             }
-            differing[usize::from(self.cx.outbox.owner(id).0)].extend(now.map(|_| id));
+            if now.is_some() {
+                differing[usize::from(self.cx.outbox.owner(id).0)].insert(id);
+            }
         }
-        for (differing, shard) in differing
-            .into_iter()
-            .zip(0..)
-            .filter(|(_, shard)| ShardId(*shard) != REGISTRY)
-        {
-            self.cx.outbox.send(
-                ShardId(shard),
-                TargetMail::NodeList(node, Some(differing)).into(),
-            );
+
+        for (differing, shard) in differing.into_iter().zip(0..) {
+            if ShardId(shard) != REGISTRY {
+                let list = TargetMail::NodeList(node, Some(differing));
+                self.cx.outbox.send(ShardId(shard), list.into());
+            }
         }
-        self.queues.topics_mut().topics.elsewhere.0.insert(
-            node,
-            Names {
-                is_connected: true,
-                by_key: new,
-                no_local,
-            },
-        );
-        replaced
-            .into_iter()
-            .for_each(|id| self.end_subscription(id, DiscardReason::SubscriptionReplaced));
+
+        let names = Names {
+            is_connected: true,
+            by_key: new,
+            no_local,
+        };
+        self.queues
+            .topics_mut()
+            .topics
+            .elsewhere
+            .0
+            .insert(node, names);
+        for id in replaced {
+            self.end_subscription(id, DiscardReason::SubscriptionReplaced);
+        }
         self.end_abandoned();
         changed
     }
@@ -283,26 +292,26 @@ impl Subscriptions<'_> {
     /// Forgets the consumers of the nodes that are not connected any more.
     pub(crate) fn retain_nodes(&mut self, connected: &SortedSet<BrokerId>) {
         let mut has_changed = false;
-        self.queues
-            .topics_mut()
-            .topics
-            .elsewhere
-            .0
-            .retain(|node, names| {
-                if !connected.contains(node) && std::mem::take(&mut names.is_connected) {
-                    has_changed |= !std::mem::take(&mut names.by_key).is_empty();
-                    self.cx
-                        .outbox
-                        .send_to_others(|| TargetMail::NodeList(*node, None).into());
-                }
-                names.is_connected || !names.no_local.is_empty()
-            });
+        let elsewhere = &mut self.queues.topics_mut().topics.elsewhere;
+        elsewhere.0.retain(|node, names| {
+            if names.is_connected && !connected.contains(node) {
+                names.is_connected = false;
+                has_changed |= !names.by_key.is_empty();
+                names.by_key = SortedMap::new();
+                self.cx
+                    .outbox
+                    .send_to_others(|| TargetMail::NodeList(*node, None).into());
+            }
+            names.is_connected || !names.no_local.is_empty()
+        });
+
         if has_changed {
             self.end_abandoned();
         }
     }
 
-    /// Ends the non-durable subscriptions that only held messages for consumers on other nodes, once those have left.
+    /// Ends the non-durable subscriptions that only held messages for consumers on other nodes,
+    /// once those have left.
     fn end_abandoned(&mut self) {
         let shared = self
             .queues

@@ -1,7 +1,9 @@
-//! Messages for topics that cannot be routed, mostly because this node does not know the subscriptions on other nodes yet.
+//! Messages for topics that cannot be routed, mostly because this node does not know the
+//! subscriptions on other nodes yet.
 //!
-//! For a short time they wait in memory, unconfirmed, and after that they are refused. Those whose producer would not
-//! learn of a refusal are stored in their topic's queue, which passes nothing on meanwhile.
+//! For a short time they wait in memory, unconfirmed, and after that they are refused. Those whose
+//! producer would not learn of a refusal are stored in their topic's queue, which passes nothing on
+//! meanwhile.
 
 use super::{TopicView, Topics, TopicsMut};
 use crate::context::Context;
@@ -24,7 +26,8 @@ pub(super) struct Deferred {
     bytes: u64,
     /// The producers of `messages`, whose later messages must not overtake them.
     links: SortedSet<LinkRef>,
-    /// Topics that cannot reach a durable subscription at another broker, because a limit is reached.
+    /// Topics that cannot reach a durable subscription at another broker, because a limit is
+    /// reached.
     without_forwarder: SortedSet<QueueId>,
 }
 
@@ -35,7 +38,8 @@ impl Deferred {
 }
 
 impl Topics {
-    /// Returns whether a queue is a topic whose messages cannot be routed yet. A temporary topic needs no other node.
+    /// Returns whether a queue is a topic whose messages cannot be routed yet. A temporary topic
+    /// needs no other node.
     #[inline]
     pub(in crate::queues) fn awaits_routes(&self, id: QueueId) -> bool {
         let Deferred {
@@ -75,20 +79,23 @@ impl Publisher<'_> {
         if self.topics.deferred.routing == routing || planted(Planted::RouteBeforeJoin) {
             return;
         }
+
         let deferred = &mut self.topics.deferred;
         deferred.routing = routing;
         deferred.bytes = 0;
         deferred.links = SortedSet::new();
         let messages = std::mem::take(&mut deferred.messages);
+
         for slot in self.topics.sources.values() {
             self.driver.slots.wake(slot);
         }
-        messages
-            .into_iter()
-            .for_each(|(id, message)| self.publish(cx, id, message));
+        for (id, message) in messages {
+            self.publish(cx, id, message);
+        }
     }
 
-    /// Keeps further topic messages in their topic's queue if they need another shard, and defers none.
+    /// Prepares for a shutdown: refuses the deferred messages, and keeps later ones in their
+    /// topic's queue if they need another shard.
     pub(in crate::queues) fn stop_routing(&mut self, cx: &mut Context) {
         self.topics.rounds.stop();
         self.refuse_deferred(cx);
@@ -111,6 +118,7 @@ impl Publisher<'_> {
             ),
             Completion::Stage(_) => (None, true),
         };
+
         let must_follow = link.is_some_and(|link| deferred.links.contains(&link));
         if deferred.routing == Routing::Deferred && (may_refuse || must_follow) {
             deferred.links.extend(link);
@@ -121,11 +129,8 @@ impl Publisher<'_> {
             }
         } else if may_refuse {
             let error = describe(deferred.routing, self.driver.slots[slot].name());
-            Rejection {
-                error,
-                cause: Cause::OperationFailed,
-            }
-            .send(cx, self.driver, id, &message);
+            let cause = Cause::OperationFailed;
+            Rejection { error, cause }.send(cx, self.driver, id, &message);
         } else {
             self.publish_to(cx, slot, message);
         }
@@ -140,6 +145,7 @@ fn describe(routing: Routing, topic: &QueueName) -> Error {
         );
         return Error::new(ErrorKind::Limit, text);
     }
+
     let text = format!(
         "this node has not joined its cluster, so it does not know the subscriptions of topic \"{topic}\"; try again \
          later, or use another node"

@@ -1,4 +1,5 @@
-//! Gives a message to all matching targets, on any shard, in one batch in which they share its body.
+//! Gives a message to all matching targets, on any shard, in one batch in which they share its
+//! body.
 
 use super::publishers::Messages;
 use super::{Place, Source, Target, TopicsMut};
@@ -35,7 +36,8 @@ impl Source {
 }
 
 impl TopicsMut<'_> {
-    /// Publishes to a topic outside a transaction. Returns whether the confirm must wait for durability.
+    /// Publishes to a topic outside a transaction. Returns whether the confirm must wait for
+    /// durability.
     pub(in crate::queues) fn publish_to_topic(
         &mut self,
         cx: &mut Context,
@@ -45,7 +47,9 @@ impl TopicsMut<'_> {
         if self.driver.slots[slot].has_backlog() {
             self.pass_on_backlog(cx, slot);
         }
-        // An entry in the topic keeps a file while a selector reads it, and while another shard may delete a target.
+
+        // An entry in the topic keeps a file while a selector reads it, and while another shard may
+        // delete a target.
         let needs_entry = message.payload.file().is_some()
             && (cx.config.shards > 1 || self.source_mut(slot).has_selectors());
         let queue = &self.driver.slots[slot];
@@ -63,6 +67,7 @@ impl TopicsMut<'_> {
             self.source_mut(slot).note(cx, id, entry, message.publisher);
             return enqueue(cx, self.driver, slot, message);
         }
+
         let Message {
             head,
             payload,
@@ -80,15 +85,13 @@ impl TopicsMut<'_> {
         if !self.fan_out(cx, slot, &publication) {
             cx.storage.discard(&publication.payload);
         }
+
         if let Some(identity) = identity {
-            self.driver.apply(
-                cx,
-                slot,
-                Input::Identify {
-                    identity,
-                    persistent: head.persistent(),
-                },
-            );
+            let input = Input::Identify {
+                identity,
+                persistent: head.persistent(),
+            };
+            self.driver.apply(cx, slot, input);
         }
         if self.driver.slots[slot].limited() {
             self.measure_targets(cx, slot);
@@ -102,7 +105,8 @@ impl TopicsMut<'_> {
             && self.topics.rounds.has_capacity()
     }
 
-    /// Returns whether any target took the message.
+    /// Copies a message to the targets of a source, and retains and counts it. Returns whether any
+    /// target took the message.
     pub(super) fn fan_out(
         &mut self,
         cx: &mut Context,
@@ -115,6 +119,7 @@ impl TopicsMut<'_> {
             .remove(slot)
             .expect("the queue fans out");
         let is_routed = self.copy_to_targets(cx, slot, &source, message);
+
         if let limit @ 1.. = self.driver.slots[slot].policy().retroactive_messages
             && !matches!(source.audience, Some(Audience::Subscription { .. }))
         {
@@ -122,6 +127,7 @@ impl TopicsMut<'_> {
                 .retained
                 .add(cx, slot, self.topics.serial, message, limit);
         }
+
         source.published += 1;
         if !is_routed {
             if cx.advisories.includes(AdvisoryKind::NoConsumer) && source.audience.is_none() {
@@ -135,6 +141,7 @@ impl TopicsMut<'_> {
             source.unreported += 1;
             self.driver.slots.wake(slot);
         }
+
         self.topics.work += 1 + source.targets.len();
         self.driver.sources.insert(slot, source);
         is_routed
@@ -155,6 +162,7 @@ impl TopicsMut<'_> {
             publisher,
             sequence,
         } = *message;
+
         let start = payload.bytes().unwrap_or(prefix);
         let topic = self.driver.slots[slot].name().clone();
         let location = Location {
@@ -169,23 +177,23 @@ impl TopicsMut<'_> {
         let fields =
             LazyCell::new(|| MessageFields::new(&head, start, payload.length()).at(location));
         let annotation = LazyCell::new(|| topic_annotation(&head, start, &topic));
-        let takes = |Target {
-                         selectors,
-                         no_local,
-                         since,
-                         ..
-                     }: &Target| {
-            sequence >= *since
-                && *no_local != Some(publisher)
+
+        let takes = |target: &Target| {
+            let selectors = &target.selectors;
+            sequence >= target.since
+                && target.no_local != Some(publisher)
                 && (selectors.is_empty()
                     || selectors.iter().any(|selector| selector.matches(&*fields)))
         };
+
         // A forwarded message has served its delay at the publisher's broker.
         let applies_defaults = source.audience.is_none();
+        // The body is kept at most once for all persistent copies, and once for all others.
         let mut in_store = None;
         let mut in_memory = None;
         let mut is_routed = false;
         self.topics.serial += 1;
+
         for (&id, target) in source.targets.iter().filter(|(_, target)| takes(target)) {
             is_routed = true;
             let annotations = if target.is_annotated {
@@ -201,6 +209,7 @@ impl TopicsMut<'_> {
                 };
                 *kept.get_or_insert_with(|| cx.storage.keep(payload.clone(), persistent))
             };
+
             let to = match target.place {
                 Place::Slot(to) => to,
                 Place::Remote(to) => {
@@ -212,11 +221,13 @@ impl TopicsMut<'_> {
                         annotations,
                     };
                     self.topics.rounds.add(cx, to, &copy, |cx| {
-                        keep(cx, true).1.expect("the body is in the batch")
+                        let (_, stored) = keep(cx, true);
+                        stored.expect("the body is in the batch")
                     });
                     continue;
                 }
             };
+
             let mut head = head.for_queue(id);
             if applies_defaults {
                 self.driver.slots[to].apply_default_times(&mut head);
@@ -228,18 +239,23 @@ impl TopicsMut<'_> {
                     dead_letter: None,
                 })
             });
-            let to_store = overlay.clone().filter(|_| head.persistent());
-            let entered = self.driver.apply(
-                cx,
-                to,
-                Input::Enqueue(Enqueue {
-                    head,
-                    content,
-                    stored,
-                    overlay,
-                }),
-            );
-            if let (Some(_), Some(sequence)) = (&to_store, entered.sequence()) {
+            let to_store = if head.persistent() {
+                overlay.clone()
+            } else {
+                None
+            };
+
+            let input = Input::Enqueue(Enqueue {
+                head,
+                content,
+                stored,
+                overlay,
+            });
+            let entered = self.driver.apply(cx, to, input);
+
+            if to_store.is_some()
+                && let Some(sequence) = entered.sequence()
+            {
                 let entry = EntryKey {
                     queue: id,
                     sequence,
@@ -251,15 +267,14 @@ impl TopicsMut<'_> {
                     overlay: to_store,
                 });
             }
-            if let (None, Some(sequence)) = (stored, entered.sequence()) {
-                cx.storage.register_volatile(
-                    content,
-                    head.level(),
-                    EntryKey {
-                        queue: id,
-                        sequence,
-                    },
-                );
+            if stored.is_none()
+                && let Some(sequence) = entered.sequence()
+            {
+                let key = EntryKey {
+                    queue: id,
+                    sequence,
+                };
+                cx.storage.register_volatile(content, head.level(), key);
             }
         }
         is_routed

@@ -1,4 +1,5 @@
-//! The subscriptions and virtual-topic queues whose messages are on this shard. The registry decides their fate.
+//! The subscriptions and virtual-topic queues whose messages are on this shard. The registry
+//! decides when they are created and deleted.
 
 use super::{Subscriptions, Topics, TopicsMut, is_bindable};
 use crate::context::Context;
@@ -65,7 +66,8 @@ impl Hosted {
 }
 
 impl Topics {
-    /// Counts the producers on the registry that wait for a queue of this shard, if that is another.
+    /// Counts the producers on the registry that wait for a queue of this shard. Returns 0 on the
+    /// registry itself.
     pub(in crate::queues) fn count_blocked_elsewhere(&self, id: QueueId) -> u64 {
         self.hosted
             .blocked
@@ -97,17 +99,16 @@ impl Targets for Driver {
 /// Carries out the registry's decisions on the shard that owns the queue.
 impl Subscriptions<'_> {
     pub(in crate::queues) fn on_target_mail(&mut self, mail: TargetMail) {
-        let TopicsMut {
-            topics: Topics { hosted, .. },
-            driver,
-            ..
-        } = self.queues.topics_mut();
+        let TopicsMut { topics, driver } = self.queues.topics_mut();
+        let hosted = &mut topics.hosted;
+
         match mail {
             TargetMail::Create(queue) => self.create_hosted(queue),
             TargetMail::Announce(queue) => {
                 self.topology.announce(self.cx, &queue);
                 if driver.slots.find(queue.id).is_none() {
-                    // It was deleted as unused while the flush stalled, before any other shard knew of it.
+                    // It was deleted as unused while the flush stalled, before any other shard knew
+                    // of it.
                     self.cx.send_when_durable(
                         self.cx.shard(),
                         Body::Topology(TopologyMail::Deleted(queue.id)),
@@ -120,13 +121,9 @@ impl Subscriptions<'_> {
                 }
             }
             TargetMail::Pair(id, differing) => {
-                hosted.named.extend(
-                    driver
-                        .slots
-                        .find(id)
-                        .filter(|_| id.is_transient())
-                        .map(|_| id),
-                );
+                if id.is_transient() && driver.slots.find(id).is_some() {
+                    hosted.named.insert(id);
+                }
                 for node in differing {
                     hosted.differing.entry(node).or_default().insert(id);
                 }
@@ -144,6 +141,7 @@ impl Subscriptions<'_> {
                         .collect(),
                     _ => hosted.named.iter().copied().collect(),
                 };
+
                 if let Some(differing) = differing {
                     hosted.differing.insert(node, differing);
                 }
@@ -196,13 +194,12 @@ impl Subscriptions<'_> {
             if id.kind() == QueueKind::Subscription && !is_defined {
                 self.end_hosted(id, DiscardReason::Unsubscribed);
             } else if self.cx.shard() != REGISTRY {
-                let TopicsMut {
-                    topics: Topics { hosted, .. },
-                    driver,
-                    ..
-                } = self.queues.topics_mut();
+                let TopicsMut { topics, driver } = self.queues.topics_mut();
+                let hosted = &mut topics.hosted;
                 let slot = driver.slots.find(id).expect("the queue was just listed");
-                hosted.named.extend(is_defined.then_some(id));
+                if is_defined {
+                    hosted.named.insert(id);
+                }
                 hosted.intake.report(self.cx);
                 hosted.intake.observe(self.cx, slot, &driver.slots[slot]);
             }
@@ -218,7 +215,9 @@ impl Subscriptions<'_> {
         if id.kind() != QueueKind::Subscription || id.is_transient() {
             return self.queues.create(self.cx, self.topology, queue);
         }
-        // This shard writes the record, so that it precedes all else that the shard writes about the queue.
+
+        // This shard writes the record, so that it precedes all else that the shard writes about
+        // the queue.
         let name = name.clone();
         let settings = (**settings).clone();
         self.cx.storage.batch().push(Op::QueueCreate {
@@ -232,23 +231,20 @@ impl Subscriptions<'_> {
     }
 
     fn end_hosted(&mut self, id: QueueId, reason: DiscardReason) {
-        let TopicsMut {
-            topics: Topics { hosted, .. },
-            driver,
-            ..
-        } = self.queues.topics_mut();
+        let TopicsMut { topics, driver } = self.queues.topics_mut();
+        let hosted = &mut topics.hosted;
         let Some(slot) = driver.slots.find(id) else {
             return;
         };
         if !driver.slots[slot].has_work_in_progress() {
             return self.queues.delete(self.cx, id, reason);
         }
+
         hosted.named.remove(&id);
         hosted.ended.insert(id, reason);
-        driver
-            .subscribers
-            .links_of(slot)
-            .for_each(|link| self.cx.outbox.answer(link, Answer::Ended(Error::deleted())));
+        for link in driver.subscribers.links_of(slot) {
+            self.cx.outbox.answer(link, Answer::Ended(Error::deleted()));
+        }
     }
 }
 

@@ -10,7 +10,8 @@ use packhorse_queue::KnownIds;
 use packhorse_store::{Meta, MetaKind};
 
 impl TopicsMut<'_> {
-    /// Forgets the ids of the source in `slot` if it is a topic that has neither targets nor retained messages.
+    /// Forgets the ids of the source in `slot` if it is a topic that has neither targets nor
+    /// retained messages.
     pub(super) fn forget_ids_if_unsubscribed(&mut self, cx: &mut Context, slot: usize) {
         let has_targets = !self.source_mut(slot).targets.is_empty();
         let topic = &mut self.driver.slots[slot];

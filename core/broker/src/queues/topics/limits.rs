@@ -1,4 +1,5 @@
-//! The limits of a source apply to its fullest target, so that a message is refused for all targets or for none.
+//! The limits of a source apply to its fullest target, so that a message is refused for all targets
+//! or for none.
 
 use super::{Place, TopicView, TopicsMut};
 use crate::context::Context;
@@ -9,9 +10,10 @@ use packhorse_model::{OnFull, QueueId, SortedMap, SortedSet};
 #[derive(Debug, Default)]
 pub(super) struct LimitedSources {
     slots: SortedSet<usize>,
-    /// Those that were measured in this turn, if there are other shards.
+    /// The sources that were measured in this turn. Empty if there is only one shard.
     measured: SortedSet<usize>,
-    /// What the other shards were told: for each source, how many of its producers wait for which of their queues.
+    /// What the other shards were told: for each source, how many of its producers wait for which
+    /// of their queues.
     reported: SortedMap<usize, SortedMap<QueueId, u64>>,
 }
 
@@ -37,19 +39,19 @@ impl LimitedSources {
         let changed = blocked
             .iter()
             .filter(|(target, producers)| before.get(target) != Some(producers));
+
         for (&target, &producers) in ended.chain(changed) {
-            cx.outbox.send(
-                cx.outbox.owner(target),
-                TargetMail::Blocked {
-                    target,
-                    source,
-                    producers,
-                }
-                .into(),
-            );
+            let mail = TargetMail::Blocked {
+                target,
+                source,
+                producers,
+            };
+            cx.outbox.send(cx.outbox.owner(target), mail.into());
         }
-        self.reported
-            .extend((!blocked.is_empty()).then_some((slot, blocked)));
+
+        if !blocked.is_empty() {
+            self.reported.insert(slot, blocked);
+        }
     }
 }
 
@@ -86,19 +88,23 @@ impl TopicsMut<'_> {
             queue.set_downstream((0, 0));
             return self.topics.limited.remove(cx, slot, queue.id());
         }
+
         let view = self.view();
-        let fullest = (view.targets(slot))
-            .filter(|(_, place)| !view.drops_oldest(*place))
-            .map(|(_, place)| view.occupancy(place))
-            .fold((0, 0), |most, next| {
-                (next.0.max(most.0), next.1.max(most.1))
-            });
-        self.driver.slots[slot].set_downstream(fullest);
+        let mut most_messages = 0;
+        let mut most_bytes = 0;
+        for (_, place) in view.targets(slot) {
+            if !view.drops_oldest(place) {
+                let (messages, bytes) = view.occupancy(place);
+                most_messages = messages.max(most_messages);
+                most_bytes = bytes.max(most_bytes);
+            }
+        }
+        self.driver.slots[slot].set_downstream((most_messages, most_bytes));
+
         self.topics.limited.slots.insert(slot);
-        self.topics
-            .limited
-            .measured
-            .extend((cx.config.shards > 1).then_some(slot));
+        if cx.config.shards > 1 {
+            self.topics.limited.measured.insert(slot);
+        }
     }
 
     pub(super) fn wake_limited_sources(&mut self, target: QueueId) {
@@ -111,7 +117,8 @@ impl TopicsMut<'_> {
         }
     }
 
-    /// Tells the other shards how many producers wait for their queues. `count_blocked` counts those of a source.
+    /// Tells the other shards how many producers wait for their queues. `count_blocked` counts
+    /// those of a source.
     pub(super) fn report_blocked(
         &mut self,
         cx: &mut Context,
@@ -124,12 +131,13 @@ impl TopicsMut<'_> {
             if source.full().is_some()
                 && let producers @ 1.. = count_blocked(slot)
             {
-                let remote = view
-                    .targets(slot)
-                    .filter(|(_, place)| matches!(place, Place::Remote(_)));
-                let targets =
-                    remote.filter(|(_, place)| source.is_filled_by(view.occupancy(*place)));
-                blocked.extend(targets.map(|(id, _)| (id, producers)));
+                for (id, place) in view.targets(slot) {
+                    if matches!(place, Place::Remote(_))
+                        && source.is_filled_by(view.occupancy(place))
+                    {
+                        blocked.insert(id, producers);
+                    }
+                }
             }
             self.topics.limited.report(cx, slot, source.id(), blocked);
         }

@@ -1,6 +1,7 @@
 //! Overlapping members of a composite destination, such as `t.a.*,t.*.b`.
 //!
-//! Each member has a subscription. A topic feeds only the first that matches it, so the consumer gets one copy.
+//! Each member has a subscription. A topic feeds only the first that matches it, so the consumer
+//! gets one copy.
 
 use super::TopicsMut;
 use crate::mail::{MAX_MEMBERS, SubscriptionKey};
@@ -18,6 +19,7 @@ impl TopicsMut<'_> {
         if queue.preceding == patterns {
             return;
         }
+
         queue.preceding = patterns;
         for source in self.topics.sources.matching(&queue.binding.topic) {
             let since = self
@@ -34,7 +36,8 @@ impl TopicsMut<'_> {
         }
     }
 
-    /// Derives the preceding members throughout the composite of a subscription that another node has defined.
+    /// Derives the preceding members throughout the composite of a subscription that another node
+    /// has defined.
     pub(super) fn derive_overlaps(&mut self, topology: &Topology, id: QueueId) {
         let subscriptions = topology.subscriptions();
         let Some(key) = subscriptions
@@ -43,6 +46,7 @@ impl TopicsMut<'_> {
         else {
             return;
         };
+
         let first = key
             .preceding_members()
             .next()
@@ -54,6 +58,7 @@ impl TopicsMut<'_> {
                 index,
             ))
         };
+
         let mut preceding = Vec::new();
         for (id, binding) in (0..MAX_MEMBERS).map_while(member) {
             if self.topics.bound.contains_key(&id) {
@@ -66,10 +71,8 @@ impl TopicsMut<'_> {
     /// Derives the preceding members of the recovered subscriptions from their names.
     pub(super) fn restore_overlaps(&mut self, topology: &Topology) {
         let subscriptions = topology.subscriptions();
-        for (id, key) in subscriptions
-            .iter()
-            .filter_map(|(id, binding)| Some((id, binding.key.as_ref()?)))
-        {
+        for (id, binding) in subscriptions.iter() {
+            let Some(key) = &binding.key else { continue };
             let members = key
                 .preceding_members()
                 .filter_map(|key| subscriptions.by_key(&key));

@@ -1,4 +1,5 @@
-//! Who published the messages that wait in a topic's queue, as far as no-local subscriptions need to know.
+//! Who published the messages that wait in a topic's queue, as far as no-local subscriptions need
+//! to know.
 
 use super::{Source, TopicsMut};
 use crate::context::Context;
@@ -13,7 +14,7 @@ pub(super) enum Messages {
         first: Sequence,
         end: Sequence,
     },
-    /// Those of a prepared branch, which have no sequence numbers yet.
+    /// The messages of a prepared branch, which have no sequence numbers yet.
     Branch(TxnId),
 }
 
@@ -27,17 +28,12 @@ impl Messages {
 
     fn from_key(mut key: &[u8]) -> Option<(QueueId, Messages)> {
         let topic = QueueId::get(&mut key).ok()?;
-        let entries = || {
-            Wire::decode(key)
-                .ok()
-                .map(|(first, end)| Messages::Entries { first, end })
-        };
-        Some((
-            topic,
-            TxnId::from_bytes(key)
-                .map(Messages::Branch)
-                .or_else(entries)?,
-        ))
+        if let Some(txn) = TxnId::from_bytes(key) {
+            return Some((topic, Messages::Branch(txn)));
+        }
+
+        let (first, end) = Wire::decode(key).ok()?;
+        Some((topic, Messages::Entries { first, end }))
     }
 }
 
@@ -52,16 +48,11 @@ pub(super) struct Publishers(SortedMap<Messages, Note>);
 
 impl Publishers {
     pub(super) fn of(&self, sequence: Sequence) -> ClientKey {
-        match self
-            .0
-            .range(
-                ..=Messages::Entries {
-                    first: sequence,
-                    end: Sequence::MAX,
-                },
-            )
-            .next_back()
-        {
+        let upper_bound = Messages::Entries {
+            first: sequence,
+            end: Sequence::MAX,
+        };
+        match self.0.range(..=upper_bound).next_back() {
             Some((Messages::Entries { end, .. }, note)) if sequence < *end => note.publisher,
             _ => ClientKey::NONE,
         }
@@ -73,13 +64,9 @@ impl Publishers {
         topic: QueueId,
         keep: impl Fn(Messages) -> bool,
     ) {
-        for messages in self
-            .0
-            .keys()
-            .copied()
-            .filter(|messages| !keep(*messages))
-            .collect::<Vec<_>>()
-        {
+        let noted = self.0.keys().copied();
+        let obsolete: Vec<_> = noted.filter(|messages| !keep(*messages)).collect();
+        for messages in obsolete {
             self.remove(cx, topic, messages);
         }
     }
@@ -93,7 +80,8 @@ impl Publishers {
 }
 
 impl Source {
-    /// Notes the publisher of a part that goes to its home. After a restart, only an earlier note knows it.
+    /// Notes the publisher of a part that goes to its home. After a restart, only an earlier note
+    /// knows it.
     pub(in crate::queues) fn note_part(
         &mut self,
         cx: &mut Context,
@@ -124,13 +112,16 @@ impl Source {
         messages: Messages,
         publisher: ClientKey,
     ) {
-        let concerned = self
+        let mut excluding = self
             .targets
             .iter()
-            .filter(|(_, target)| target.no_local == Some(publisher));
-        let Some(is_stored) = concerned.map(|(id, _)| !id.is_transient()).max() else {
+            .filter(|(_, target)| target.no_local == Some(publisher))
+            .peekable();
+        if excluding.peek().is_none() {
             return;
-        };
+        }
+
+        let is_stored = excluding.any(|(id, _)| !id.is_transient());
         if is_stored {
             cx.storage.set_meta(
                 MetaKind::Publisher,
@@ -138,13 +129,11 @@ impl Source {
                 Some(publisher.0.encode()),
             );
         }
-        self.publishers.0.insert(
-            messages,
-            Note {
-                publisher,
-                is_stored,
-            },
-        );
+        let note = Note {
+            publisher,
+            is_stored,
+        };
+        self.publishers.0.insert(messages, note);
     }
 }
 
@@ -154,23 +143,20 @@ impl TopicsMut<'_> {
             && let Some(slot) = self.driver.slots.find(topic)
             && let Ok(client) = u64::decode(meta.value.as_deref().unwrap_or_default())
         {
-            self.source_mut(slot).publishers.0.insert(
-                messages,
-                Note {
-                    publisher: ClientKey(client),
-                    is_stored: true,
-                },
-            );
+            let note = Note {
+                publisher: ClientKey(client),
+                is_stored: true,
+            };
+            self.source_mut(slot).publishers.0.insert(messages, note);
         }
     }
 
     pub(super) fn forget_passed_publishers(&mut self, cx: &mut Context, slot: usize) {
-        let (queue, Some(source)) = (
-            &mut self.driver.slots[slot],
-            self.driver.sources.get_mut(slot),
-        ) else {
+        let queue = &mut self.driver.slots[slot];
+        let Some(source) = self.driver.sources.get_mut(slot) else {
             return;
         };
+
         let topic = queue.id();
         let floor = queue.backlog_floor();
         while let Some(passed @ Messages::Entries { end, .. }) =
@@ -179,11 +165,14 @@ impl TopicsMut<'_> {
         {
             source.publishers.remove(cx, topic, passed);
         }
+
         if !queue.has_backlog() {
-            let is_decided = |messages| matches!(messages, Messages::Branch(txn) if !self.driver.staged.contains(topic, txn));
             source
                 .publishers
-                .retain(cx, topic, |messages| !is_decided(messages));
+                .retain(cx, topic, |messages| match messages {
+                    Messages::Branch(txn) => self.driver.staged.contains(topic, txn),
+                    Messages::Entries { .. } => true,
+                });
         }
     }
 }

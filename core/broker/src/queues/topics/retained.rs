@@ -1,4 +1,5 @@
-//! The latest messages of topics, which a new retroactive subscription gets first. They are kept in memory only.
+//! The latest messages of topics, which a new retroactive subscription gets first. They are kept in
+//! memory only.
 
 use super::fan_out::Publication;
 use super::{Source, TopicsMut};
@@ -8,7 +9,8 @@ use bytes::Bytes;
 use packhorse_model::{Head, HeadFlags, QueueId, Sequence, SortedMap, sort_by};
 use std::collections::VecDeque;
 
-/// All topics together may use this fraction of `limits.memory_bytes`, up to what one turn can replay.
+/// All topics together may use this fraction of `limits.memory_bytes`, up to what one turn can
+/// replay.
 const MEMORY_DIVISOR: u64 = 16;
 const MAX_BYTES: u64 = 16 << 20;
 /// Estimated memory of a message without its content.
@@ -45,6 +47,7 @@ impl Retained {
         let Some(content) = message.payload.bytes().map(Bytes::copy_from_slice) else {
             return;
         };
+
         self.bytes += content.len() as u64 + OVERHEAD_BYTES;
         self.by_age.insert(serial, slot);
         let kept = Message {
@@ -54,6 +57,7 @@ impl Retained {
             publisher: message.publisher,
         };
         self.messages.entry(slot).or_default().push_back(kept);
+
         self.truncate(slot, limit as usize);
         while self.bytes > MAX_BYTES.min(cx.config.memory_bytes / MEMORY_DIVISOR)
             && let Some((_, &oldest)) = self.by_age.first_key_value()
@@ -78,21 +82,16 @@ impl Retained {
 }
 
 impl TopicsMut<'_> {
-    /// Gives a new subscription the retained messages of its topics, in the order of their publication.
+    /// Gives a new subscription the retained messages of its topics, in the order of their
+    /// publication.
     pub(super) fn replay(&mut self, cx: &mut Context, subscription: QueueId) {
         let mut all = Vec::new();
         for slot in Vec::from_iter(self.topics.sources_feeding(subscription)) {
             let limit = self.driver.slots[slot].policy().retroactive_messages;
             self.topics.retained.truncate(slot, limit as usize);
-            all.extend(
-                self.topics
-                    .retained
-                    .messages
-                    .get(&slot)
-                    .into_iter()
-                    .flatten()
-                    .map(|it| (slot, it.clone())),
-            );
+            if let Some(messages) = self.topics.retained.messages.get(&slot) {
+                all.extend(messages.iter().map(|message| (slot, message.clone())));
+            }
             if limit > 0 {
                 // What still waits in the topic is newer than these messages.
                 self.source_mut(slot)
@@ -101,21 +100,21 @@ impl TopicsMut<'_> {
                     .and_modify(|target| target.since = 0);
             }
         }
-        sort_by(&mut all, |a, b| a.1.serial.cmp(&b.1.serial));
-        for (
-            slot,
-            Message {
+
+        sort_by(&mut all, |(_, a), (_, b)| a.serial.cmp(&b.serial));
+        for (slot, message) in all {
+            let Message {
                 mut head,
                 content,
                 publisher,
                 ..
-            },
-        ) in all
-        {
-            // Nothing was promised for these copies, so they need not exceed what one batch may store.
+            } = message;
+            // Replayed copies have no durability guarantee, so they become non-persistent once the
+            // batch is full.
             if cx.storage.is_batch_full() {
                 head.flags = head.flags.without(HeadFlags::PERSISTENT);
             }
+
             let payload = Payload::Shared(content);
             if head.expires_ms().is_none_or(|at_ms| at_ms > cx.broker_ms())
                 && cx.storage.has_space_for(&head, &payload)

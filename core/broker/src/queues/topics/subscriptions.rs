@@ -31,7 +31,8 @@ impl TopicView<'_> {
         self.binding(id).map(|_| (id, binding.clone()))
     }
 
-    /// Returns the named subscription that a client's request is about, and the shard of that client.
+    /// Returns the named subscription that a client's request is about, and the shard of that
+    /// client.
     fn subject(self, request: &TopicsMail) -> Option<(SubscriptionKey, ShardId)> {
         let (key, link) = match request {
             TopicsMail::Join(join) => (join.binding.key.as_ref()?, join.from),
@@ -45,7 +46,8 @@ impl TopicView<'_> {
     }
 }
 
-/// Creates and ends subscriptions. That creates and deletes queues, so it is a client of the whole set.
+/// Creates and ends subscriptions. That creates and deletes queues, so it is a client of the whole
+/// set.
 pub(crate) struct Subscriptions<'a> {
     pub(in crate::queues) queues: &'a mut QueueSet,
     pub(in crate::queues) cx: &'a mut Context,
@@ -57,23 +59,25 @@ impl Subscriptions<'_> {
         let Some((key, from)) = self.queues.topics().subject(&mail) else {
             return self.handle(mail);
         };
+
         let topics = self.queues.topics_mut().topics;
         if let Some(later) = topics.detours.get_mut(&key) {
             return later.push(mail);
         }
-        let id = self
-            .topology
-            .subscriptions()
-            .by_key(&key)
-            .map(|(id, _)| id)
-            .filter(|id| !self.cx.owns(*id));
-        let Some((id, queue)) =
-            id.and_then(|id| Some((id, topics.bound.get(&id).filter(|it| it.consumers > 0)?)))
-        else {
+
+        let Some((id, _)) = self.topology.subscriptions().by_key(&key) else {
             return self.handle(mail);
         };
-        // A consumer may have closed just before, on this connection or on one whose client id it has taken over. The
-        // request takes the way of that news, from the link's shard over the queue's, and so arrives behind it.
+        if self.cx.owns(id) {
+            return self.handle(mail);
+        }
+        let Some(queue) = topics.bound.get(&id).filter(|queue| queue.consumers > 0) else {
+            return self.handle(mail);
+        };
+
+        // A consumer may have just closed, on this connection or on one whose client id it has
+        // taken over. That close travels from the link's shard through the queue's shard to the
+        // registry. The request takes the same path, so that it arrives after the close.
         let shares =
             matches!(&mail, TopicsMail::Join(join) if conflict(&queue.binding, join).is_none());
         let others = queue
@@ -81,17 +85,17 @@ impl Subscriptions<'_> {
             .iter()
             .copied()
             .filter(|shard| !shares && *shard != from);
-        let way = others
+        let hops_in_reverse = others
             .chain([from])
             .flat_map(|shard| [self.cx.outbox.owner(id), shard]);
-        let arrival = (
-            REGISTRY,
-            TopicsMail::Synchronized(Box::new((key.clone(), mail))).into(),
-        );
-        let (first, body) = way.fold(arrival, |(to, body), via| {
-            (via, TargetMail::Forward(to, Box::new(body)).into())
-        });
-        self.cx.outbox.send(first, body);
+
+        let mut next_hop = REGISTRY;
+        let mut body: Body = TopicsMail::Synchronized(Box::new((key.clone(), mail))).into();
+        for hop in hops_in_reverse {
+            body = TargetMail::Forward(next_hop, Box::new(body)).into();
+            next_hop = hop;
+        }
+        self.cx.outbox.send(next_hop, body);
         topics.detours.insert(key, Vec::new());
     }
 
@@ -142,17 +146,12 @@ impl Subscriptions<'_> {
             TopicsMail::End(id, reason) => self.delete_subscription(id, reason),
             TopicsMail::Synchronized(request) => {
                 let (key, request) = *request;
-                let later = self
-                    .queues
-                    .topics_mut()
-                    .topics
-                    .detours
-                    .remove(&key)
-                    .unwrap_or_default();
+                let detours = &mut self.queues.topics_mut().topics.detours;
+                let later = detours.remove(&key).unwrap_or_default();
                 self.handle(request);
-                later
-                    .into_iter()
-                    .for_each(|request| self.on_topics_mail(request));
+                for request in later {
+                    self.on_topics_mail(request);
+                }
             }
             TopicsMail::CreateVirtual(queue) => {
                 let id = queue.id;
@@ -175,7 +174,8 @@ impl Subscriptions<'_> {
 
     fn is_in_use(&self, id: QueueId) -> bool {
         let topics = self.queues.topics();
-        // A subscription that is not shared may still have its own client's lost connection on another node.
+        // A subscription that is not shared may still have its own client's lost connection on
+        // another node.
         let is_shared = topics.binding(id).is_some_and(|binding| binding.shared);
         topics.consumers(id) > 0 || is_shared && topics.is_active_elsewhere(id)
     }
@@ -215,6 +215,7 @@ impl Subscriptions<'_> {
         let (id, binding) = topics
             .find_subscription(self.topology, key)
             .ok_or_else(missing)?;
+
         if self.cx.hides(user, binding.topic.as_str()) {
             return Err(missing());
         }
@@ -223,6 +224,7 @@ impl Subscriptions<'_> {
             .access
             .authorize(user, Right::Receive, binding.topic.as_str())?;
         self.check_removal(user, id)?;
+
         if topics.consumers(id) > 0 || topics.is_active_elsewhere(id) {
             return Err(Error::new(
                 ErrorKind::Locked,
@@ -232,7 +234,8 @@ impl Subscriptions<'_> {
         Ok(id)
     }
 
-    /// Passes a decision on to the shard of the queue. Another shard learns of a stored one when that is durable.
+    /// Passes a decision on to the shard of the queue. Another shard learns of a stored one when
+    /// that is durable.
     fn tell_owner(&mut self, id: QueueId, mail: TargetMail) {
         if self.cx.owns(id) {
             self.on_target_mail(mail);
@@ -249,36 +252,44 @@ impl Subscriptions<'_> {
         let Some(queue) = self.queues.topics_mut().topics.bound.get_mut(&id) else {
             return;
         };
+
         let before = queue.consumers;
         queue.consumers = if from.is_some() {
             before + 1
         } else {
             before.saturating_sub(1)
         };
-        queue.consumer_shards.retain(|_| queue.consumers > 0);
+        if queue.consumers == 0 {
+            queue.consumer_shards.clear();
+        }
         if let Some(shard) = from {
             queue.consumer_shards.insert(shard);
         }
+
         if before == 0 || queue.consumers == 0 {
             self.queues.topics().announce_activity(self.cx, id);
         }
     }
 
-    /// Deletes the queues of the subscriptions that had ended. The registry binds all others, and those of virtual topics.
+    /// Deletes the queues of the subscriptions that had ended. The registry binds all others, and
+    /// those of virtual topics.
     pub(crate) fn restore_subscriptions(&mut self) {
         self.restore_hosted();
         if self.cx.shard() != REGISTRY {
             return;
         }
+
         let directory = self.topology.directory();
         let defined = self
             .topology
             .subscriptions()
             .iter()
             .filter_map(|(id, _)| directory.by_id(id));
-        for &QueueDefinition { id, ref name, .. } in
-            defined.chain(directory.queues().filter(|it| it.id.has_virtual_topic()))
-        {
+        for &QueueDefinition { id, ref name, .. } in defined.chain(
+            directory
+                .queues()
+                .filter(|queue| queue.id.has_virtual_topic()),
+        ) {
             match self.topology.subscriptions().by_id(id) {
                 Some(binding) => {
                     self.queues
@@ -299,11 +310,12 @@ impl Subscriptions<'_> {
                     .expect_report(self.cx.outbox.owner(id));
             }
         }
+
         self.queues.topics_mut().restore_overlaps(self.topology);
     }
 
-    /// Gives a request the filters of the existing subscription, unless it is meant to replace that and discard its
-    /// messages.
+    /// Gives a request the filters of the existing subscription, unless it is meant to replace that
+    /// and discard its messages.
     fn adopt_filters(&mut self, join: &mut Join) -> Result<(), Error> {
         let Join {
             user,
@@ -316,6 +328,7 @@ impl Subscriptions<'_> {
         let Some((id, current)) = self.queues.topics().find_subscription(self.topology, key) else {
             return Ok(());
         };
+
         if join.is_lookup {
             // JMS clients ignore an error in the reply to the close that follows.
             self.check_removal(user, id)?;
@@ -362,6 +375,7 @@ impl Subscriptions<'_> {
             is_lookup,
             ..
         } = &*join;
+
         let topic = self.topology.directory().topic(wanted.topic.as_str());
         if !wanted.topic.has_wildcards()
             && topic.is_none_or(|topic| self.queues.get(topic.id).is_none())
@@ -371,6 +385,7 @@ impl Subscriptions<'_> {
                 format!("topic \"{}\" was deleted", wanted.topic),
             ));
         }
+
         let Some(key) = &wanted.key else {
             return self.create_for(join);
         };
@@ -386,9 +401,11 @@ impl Subscriptions<'_> {
             ));
         }
         self.queues.topics().check_other_nodes(self.cx, join)?;
+
         let Some((id, current)) = existing else {
             return self.create_for(join);
         };
+
         // Knowing the name must not be enough to destroy a subscription to another topic.
         if current.topic != wanted.topic
             || !self.cx.may_use_temporary(user, current.topic.as_name())
@@ -397,17 +414,20 @@ impl Subscriptions<'_> {
                 .access
                 .authorize(user, Right::Receive, current.topic.as_str())?;
         }
-        if let Some(problem) =
-            conflict(&current, join).filter(|_| self.queues.topics().consumers(id) > 0)
+
+        if self.queues.topics().consumers(id) > 0
+            && let Some(problem) = conflict(&current, join)
         {
             return Err(Error::new(
                 ErrorKind::Locked,
                 format!("{key} has an active consumer, {problem}"),
             ));
         }
+
         if !current.takes_same_messages(wanted) {
             return self.create_for(join);
         }
+
         self.topology
             .define_subscription(self.cx, id, Some(wanted.clone().into()));
         self.topology.record_subscription(self.cx, id);
@@ -425,7 +445,8 @@ impl Subscriptions<'_> {
         Ok(id)
     }
 
-    /// Creates a subscription, in place of any that has the same key. Unless it is durable, it lives on `consumer_shard`.
+    /// Creates a subscription, in place of any that has the same key. Unless it is durable, it
+    /// lives on `consumer_shard`.
     pub(crate) fn create_subscription(
         &mut self,
         user: &Principal,
@@ -451,7 +472,8 @@ impl Subscriptions<'_> {
         self.topology.record_subscription(self.cx, id);
     }
 
-    /// Creates a missing subscription of the catalog. The node that defined it has checked the limits.
+    /// Creates a missing subscription of the catalog. The node that defined it has checked the
+    /// limits.
     pub(crate) fn copy_subscription(&mut self, record: &Record) -> Option<QueueId> {
         let creator = record.creator.as_deref().map(Arc::from);
         let binding = record.binding.as_ref()?;
@@ -469,13 +491,16 @@ impl Subscriptions<'_> {
         binding: &Binding,
         consumer_shard: ShardId,
     ) -> Result<QueueId, Error> {
-        binding.key.iter().try_for_each(check_key)?;
+        if let Some(key) = &binding.key {
+            check_key(key)?;
+        }
         if binding.is_durable() && binding.topic.as_name().is_temporary() {
             return Err(Error::new(
                 ErrorKind::Invalid,
                 "a temporary topic cannot have a durable subscription",
             ));
         }
+
         let replaced = binding
             .key
             .as_ref()
@@ -492,6 +517,7 @@ impl Subscriptions<'_> {
         if let Some(replaced) = replaced {
             self.end_subscription(replaced, DiscardReason::SubscriptionReplaced);
         }
+
         let id = queue.id;
         let binding = Arc::new(binding.clone());
         let owner = self.cx.outbox.owner(id);
@@ -502,10 +528,12 @@ impl Subscriptions<'_> {
                 .outbox
                 .send(owner, TargetMail::Create(queue.clone()).into());
         }
+
         self.topology
             .define_subscription(self.cx, id, Some(binding.clone()));
         if binding.is_durable() {
-            // A queue without a definition is deleted at the next start, so only copies may reach it before that.
+            // A queue without a definition is deleted at the next start, so only copies may reach
+            // it before that.
             self.tell_owner(id, TargetMail::Announce(queue.clone()));
             if !self.cx.owns(id) {
                 self.queues
@@ -515,6 +543,7 @@ impl Subscriptions<'_> {
                     .write_after(self.cx, owner);
             }
         }
+
         if binding.key.is_some() && !self.cx.owns(id) {
             let differing = self
                 .queues
@@ -527,7 +556,9 @@ impl Subscriptions<'_> {
                 .outbox
                 .send(owner, TargetMail::Pair(id, differing).into());
         }
-        // In a cluster, the subscription may be older on another node, which stops getting this node's messages now.
+
+        // In a cluster, the subscription may be older on another node, which stops getting this
+        // node's messages now.
         let gets_backlog = binding.key.is_some() && self.cx.network.cluster.is_some();
         self.queues
             .topics_mut()
@@ -535,13 +566,15 @@ impl Subscriptions<'_> {
         Ok(id)
     }
 
-    /// Ends a subscription for an operator. The command reports only this node's messages, so other nodes keep theirs.
+    /// Ends a subscription for an operator. The command reports only this node's messages, so other
+    /// nodes keep theirs.
     pub(crate) fn delete_subscription(&mut self, id: QueueId, reason: DiscardReason) {
         self.topology.record_local_unsubscription(self.cx, id);
         self.end_subscription(id, reason);
     }
 
-    /// Ends a subscription and its consumers. Its queue stays until transactions that consumed from it are decided.
+    /// Ends a subscription and its consumers. Its queue stays until transactions that consumed from
+    /// it are decided.
     pub(crate) fn end_subscription(&mut self, id: QueueId, reason: DiscardReason) {
         self.topology.define_subscription(self.cx, id, None);
         self.queues.topics_mut().unbind(self.cx, id);
@@ -555,17 +588,16 @@ fn conflict(current: &Binding, join: &Join) -> Option<&'static str> {
         Some("which must close before the subscription can be removed")
     } else if !(current.shared && join.binding.shared) {
         Some("and can have several only if all ask to share it")
+    } else if !current.takes_same_messages(&join.binding) {
+        Some("so its topic and filters cannot change")
     } else {
-        (!current.takes_same_messages(&join.binding))
-            .then_some("so its topic and filters cannot change")
+        None
     }
 }
 
 fn check_key(key: &SubscriptionKey) -> Result<(), Error> {
-    let text = match (
-        key.name.len(),
-        key.client_id.as_ref().map_or(0, String::len),
-    ) {
+    let client_id_bytes = key.client_id.as_ref().map_or(0, String::len);
+    let text = match (key.name.len(), client_id_bytes) {
         (1..=MAX_KEY_BYTES, ..=MAX_KEY_BYTES) => return Ok(()),
         (1..=MAX_KEY_BYTES, bytes) => {
             format!("a subscriber's client id must have at most {MAX_KEY_BYTES} bytes, got {bytes}")
