@@ -1,6 +1,8 @@
-//! A shard's side of the store: the batch of the turn, the waiters for durability, bodies and back-pressure.
+//! A shard's side of the store: the batch of the turn, the waiters for durability, bodies and
+//! back-pressure.
 //!
-//! Writes and reads are collected during the turn and reach the store together in [`Storage::submit`].
+//! Writes and reads are collected during the turn and reach the store together in
+//! [`Storage::submit`].
 
 mod bodies;
 mod confirms;
@@ -33,11 +35,11 @@ use std::collections::VecDeque;
 
 /// Unflushed bytes at which producers get no new credit.
 const WITHHOLD_CREDIT_BYTES: u64 = 16 << 20;
-/// Unflushed bytes above which publishing connections are not read, unless the store sets a lower limit. Reading
-/// resumes at half of that.
+/// Unflushed bytes above which publishing connections are not read, unless the store sets a lower
+/// limit. Reading resumes at half of that.
 const PAUSE_READING_BYTES: u64 = 128 << 20;
 
-/// About what an operation adds to a batch beside its body.
+/// Estimated size of an operation in a batch, without its body.
 const OP_BYTES: usize = 64;
 
 /// Size of a batch from which work that can wait is left to the next turn.
@@ -62,7 +64,8 @@ pub(crate) struct Pressure {
     pub(crate) withholds_credit: bool,
     /// Flushes lag so far that publishing connections are not read.
     pub(crate) pauses_reading: bool,
-    /// Free space is below the watermark, so producers lose their credit and new queues are refused.
+    /// Free space is below the watermark, so producers lose their credit and new queues are
+    /// refused.
     pub(crate) low_space: bool,
 }
 
@@ -81,7 +84,7 @@ pub(crate) struct Storage {
     volatile: VolatileBuffer,
     loads: VecDeque<Load>,
     loads_in_flight: u64,
-    /// Loads for operators, with the ids of their commands.
+    /// The loads whose results bypass the cache, each with who waits for it.
     peeks: Vec<(Load, Peeker)>,
     is_paged: bool,
     page_loads: PageLoads,
@@ -158,7 +161,8 @@ impl Storage {
         &mut self.batch
     }
 
-    /// Keeps this turn's batch, and all later ones, from the store until [`Storage::complete_held`] is called as often.
+    /// Keeps this turn's batch, and all later ones, from the store. Each call needs a matching
+    /// [`Storage::complete_held`].
     pub(crate) fn hold_batch(&mut self) -> Ticket {
         assert!(!self.batch.is_empty(), "an empty batch has no ticket");
         self.held.hold();
@@ -214,9 +218,11 @@ impl Storage {
         (turn, &self.ring)
     }
 
-    /// Sends `due` when everything that this shard has written so far is durable, after all earlier waiters.
+    /// Sends `due` when everything that this shard has written so far is durable, after all earlier
+    /// waiters.
     ///
-    /// An empty batch is no reason to send at once: the write that `due` reports may be in an earlier batch.
+    /// An empty batch is no reason to send at once: the write that `due` reports may be in an
+    /// earlier batch.
     pub(crate) fn when_durable(&mut self, due: Due, outbox: &mut Outbox) {
         if !self.batch.is_empty() {
             self.batch.require_flush();
@@ -234,6 +240,7 @@ impl Storage {
         if link.connection == STORE_OUTBOX {
             self.take_outbox_row(tag);
         }
+
         match self.waiters.last_mut(self.ticket) {
             Some(Due::Confirm {
                 link: same, last, ..
@@ -285,7 +292,8 @@ impl Storage {
         self.can_store(payload.bytes_in_memory()) || !head.persistent() || payload.file().is_some()
     }
 
-    /// Returns whether `bytes` fit on the disk beside the bodies of this turn and of open transactions.
+    /// Returns whether `bytes` fit on the disk beside the bodies of this turn and of open
+    /// transactions.
     #[inline]
     pub(crate) fn can_store(&self, bytes: u64) -> bool {
         self.batch.content_bytes() as u64 + self.ring.pinned() + bytes < self.capacity.body_bytes
@@ -296,13 +304,14 @@ impl Storage {
         self.unflushed_bytes = store.unflushed_bytes() + self.held.bytes();
         self.capacity = store.capacity();
         self.capacity.body_bytes = self.capacity.body_bytes.saturating_sub(self.held.bytes());
+
         let limit = PAUSE_READING_BYTES.min(self.capacity.unflushed_bytes);
-        self.pressure.pauses_reading = self.unflushed_bytes
-            > if self.pressure.pauses_reading {
-                limit / 2
-            } else {
-                limit
-            };
+        let pause_above = if self.pressure.pauses_reading {
+            limit / 2
+        } else {
+            limit
+        };
+        self.pressure.pauses_reading = self.unflushed_bytes > pause_above;
         self.pressure.withholds_credit =
             self.unflushed_bytes >= WITHHOLD_CREDIT_BYTES.min(limit / 2);
     }
@@ -323,15 +332,18 @@ impl Storage {
             }
             self.ticket = self.ticket.next();
         }
+
         while let Some((ticket, batch)) = self.held.pop_complete() {
             assert_eq!(store.submit(batch), ticket, "tickets are consecutive");
         }
+
         self.large.submit(store);
         self.page_loads.submit(self.waiters.durable(), store);
+
         // A load that does not fit waits for the next flush, which frees memory and starts a turn.
-        while let Some(load) = self
-            .loads
-            .pop_front_if(|_| self.ring.has_room_for_load(self.loads_in_flight))
+        while !self.loads.is_empty()
+            && self.ring.has_room_for_load(self.loads_in_flight)
+            && let Some(load) = self.loads.pop_front()
         {
             self.loads_in_flight += 1;
             store.load(load);

@@ -30,8 +30,9 @@ enum Poll {
 
 #[derive(Debug, Default)]
 struct Target {
-    /// The messages and bytes of all copies so far.
-    received: (u64, u64),
+    /// The number and the total size of all copies so far.
+    received_messages: u64,
+    received_bytes: u64,
     reported: Fill,
     /// The number of the last round that has reserved a position, counted from 1.
     last_reserved: u64,
@@ -66,16 +67,20 @@ impl Intake {
             stored: None,
             volatile: None,
         };
-        self.reserved.extend(awaits_release.then(Vec::new));
+
+        if awaits_release {
+            self.reserved.push_back(Vec::new());
+        }
         let number = self.released + self.reserved.len() as u64;
         let report = self.report.get_or_insert_with(|| Report::new(cx.shard()));
         report.rounds += 1;
-        for RoundCopy {
-            to,
-            message: index,
-            is_annotated,
-        } in copies
-        {
+
+        for copy in copies {
+            let RoundCopy {
+                to,
+                message: index,
+                is_annotated,
+            } = copy;
             let RoundMessage {
                 head,
                 content,
@@ -86,30 +91,35 @@ impl Intake {
             let stored = is_recorded(&head, matches!(content, Content::Large { .. }));
             let Some((slot, queue)) = queues.find(to) else {
                 // The deletion reaches the store before the record, which then ignores this copy.
-                report
-                    .positions
-                    .extend(stored.then_some(Position { sequence: 0, head }));
+                if stored {
+                    report.positions.push(Position { sequence: 0, head });
+                }
                 continue;
             };
+
             if applies_defaults {
                 queue.apply_default_times(&mut head);
             }
             if stored {
                 queue.register(cx.storage.batch());
             }
+
             let target = self.targets.get_or_default(slot);
-            target.received = (target.received.0 + 1, target.received.1 + content.length());
+            target.received_messages += 1;
+            target.received_bytes += content.length();
             if stored {
                 target.last_reserved = number;
             }
+
             let content = bodies.cache(cx, index, content, &head);
-            let annotations = annotations.clone().filter(|_| is_annotated);
-            let overlay = annotations.map(|annotations| {
-                Box::new(Overlay {
-                    annotations,
+            let overlay = match annotations {
+                Some(annotations) if is_annotated => Some(Box::new(Overlay {
+                    annotations: annotations.clone(),
                     dead_letter: None,
-                })
-            });
+                })),
+                _ => None,
+            };
+
             // A copy behind a reserved one is released with it.
             let release = target.last_reserved.checked_sub(self.released + 1);
             let input = match release {
@@ -126,6 +136,7 @@ impl Intake {
                     overlay,
                 }),
             };
+
             let sequence = queues
                 .apply(cx, slot, input)
                 .sequence()
@@ -134,6 +145,7 @@ impl Intake {
                 queue: to,
                 sequence,
             };
+
             if let Some(round) = release {
                 self.reserved[round as usize].push((key, head.level()));
             }
@@ -148,30 +160,33 @@ impl Intake {
     /// Shows the entries of the oldest round to consumers, because its record is durable.
     pub(crate) fn on_release(&mut self, cx: &mut Context, queues: &mut impl Targets) {
         self.released += 1;
-        for (EntryKey { queue, sequence }, level) in self
+        let entries = self
             .reserved
             .pop_front()
-            .expect("a release follows its round")
-        {
+            .expect("a release follows its round");
+        for (EntryKey { queue, sequence }, level) in entries {
             if let Some((slot, _)) = queues.find(queue) {
                 queues.apply(cx, slot, Input::Arrived { level, sequence });
             }
         }
     }
 
-    /// Reports the occupancy of a queue after its dispatch, unless the publishing shard can work it out.
+    /// Reports the occupancy of a queue after its dispatch, unless the publishing shard can work it
+    /// out.
     pub(crate) fn observe(&mut self, cx: &Context, slot: usize, queue: &Queue) {
         let target = self.targets.get_or_default(slot);
         let (messages, bytes) = queue.occupancy();
         let offset = (
-            messages.wrapping_sub(target.received.0),
-            bytes.wrapping_sub(target.received.1),
+            messages.wrapping_sub(target.received_messages),
+            bytes.wrapping_sub(target.received_bytes),
         );
         let fill = Fill {
             offset,
             drops_oldest: queue.on_full() == OnFull::DropOldest,
         };
-        if std::mem::replace(&mut target.reported, fill) != fill {
+
+        if target.reported != fill {
+            target.reported = fill;
             self.report(cx).fills.push((queue.id(), fill));
         }
     }
@@ -185,7 +200,8 @@ impl Intake {
         self.report.is_some()
     }
 
-    /// Mails the report. The turn's batch must be submitted before the mail leaves, because the record may depend on it.
+    /// Mails the report. The turn's batch must be submitted before the mail leaves, because the
+    /// record may depend on it.
     pub(crate) fn send_report(&mut self, cx: &mut Context) {
         if let Some(report) = self.report.take() {
             cx.outbox
@@ -193,12 +209,15 @@ impl Intake {
         }
     }
 
-    /// Asks the publishing shard for a sign that all messages confirmed so far have been sent to this queue.
+    /// Asks the publishing shard for a sign that all messages confirmed so far have been sent to
+    /// this queue.
     pub(crate) fn poll(&mut self, cx: &mut Context, slot: usize, id: QueueId) {
         let poll = &mut self.targets.get_or_default(slot).poll;
-        if std::mem::replace(poll, Poll::Outdated) == Poll::Idle {
+        if *poll == Poll::Idle {
             *poll = Poll::Sent;
             cx.outbox.send(REGISTRY, TopicsMail::Poll(id).into());
+        } else {
+            *poll = Poll::Outdated;
         }
     }
 
@@ -208,7 +227,8 @@ impl Intake {
         }
     }
 
-    /// Returns whether a message whose producer may have its confirm is still on the way to the queue's consumers.
+    /// Returns whether a message whose producer may have its confirm is still on the way to the
+    /// queue's consumers.
     pub(crate) fn awaits_copies(&self, slot: usize) -> bool {
         self.targets
             .get(slot)
@@ -236,16 +256,22 @@ impl Bodies {
         let Content::Body(place @ Resident { offset, length, .. }) = content else {
             return content;
         };
+
         if head.persistent() {
             let buffer = *self
                 .stored
                 .get_or_insert_with(|| cx.storage.cache_stored(self.bytes.clone()));
             return Content::Body(Resident { buffer, ..place });
         }
-        self.volatile.take_if(|(cached, _)| *cached != message);
+
+        if let Some((cached_message, content)) = self.volatile
+            && cached_message == message
+        {
+            return content;
+        }
         let body = Payload::Slice(&self.bytes[offset as usize..][..length as usize]);
-        self.volatile
-            .get_or_insert_with(|| (message, cx.storage.keep(body, false).0))
-            .1
+        let (content, _) = cx.storage.keep(body, false);
+        self.volatile = Some((message, content));
+        content
     }
 }

@@ -19,7 +19,7 @@ pub(crate) struct RemoteQueue(usize);
 
 /// One copy of a message, for a queue of another shard.
 pub(crate) struct RemoteCopy<'a> {
-    /// Differs from that of the previous message.
+    /// Identifies the message, so that consecutive copies of it share one body in the round.
     pub(crate) serial: u64,
     /// The head of the message, before the target's settings apply.
     pub(crate) head: Head,
@@ -29,16 +29,18 @@ pub(crate) struct RemoteCopy<'a> {
     pub(crate) annotations: Option<&'a Bytes>,
 }
 
+/// What the publishing shard knows about a queue of another shard.
 #[derive(Debug)]
 struct Mirror {
     id: QueueId,
     shard: ShardId,
     reported: Fill,
-    /// The messages and bytes of all copies so far.
-    sent: (u64, u64),
+    /// The number and the total size of all copies so far.
+    sent_messages: u64,
+    sent_bytes: u64,
 }
 
-/// What a shard has yet to report on.
+/// A round whose target shard has not reported yet.
 #[derive(Debug, Default)]
 struct Unanswered {
     copies: u64,
@@ -62,7 +64,7 @@ struct Destination {
 pub(crate) struct Rounds {
     queues: slab::Slab<Mirror>,
     by_id: SortedMap<QueueId, RemoteQueue>,
-    /// By shard.
+    /// Indexed by shard number.
     destinations: Vec<Destination>,
     has_open_round: bool,
     unanswered_bytes: usize,
@@ -77,14 +79,16 @@ impl Rounds {
             id,
             shard,
             reported: Fill::default(),
-            sent: (0, 0),
+            sent_messages: 0,
+            sent_bytes: 0,
         }));
         self.by_id.insert(id, queue);
         queue
     }
 
     pub(crate) fn remove_queue(&mut self, queue: RemoteQueue) {
-        self.by_id.remove(&self.queues.remove(queue.0).id);
+        let mirror = self.queues.remove(queue.0);
+        self.by_id.remove(&mirror.id);
     }
 
     /// Notes that the occupancy of this shard's queues is unknown until its first report.
@@ -97,14 +101,15 @@ impl Rounds {
         self.silent.first().copied()
     }
 
-    /// Returns the messages and bytes in a queue. Every copy counts at once, and a removal once it is reported.
+    /// Returns the messages and bytes in a queue. Every copy counts at once, and a removal once it
+    /// is reported.
     pub(crate) fn occupancy(&self, queue: RemoteQueue) -> (u64, u64) {
-        let Mirror {
-            reported: Fill { offset, .. },
-            sent,
-            ..
-        } = self.queues[queue.0];
-        (sent.0.wrapping_add(offset.0), sent.1.wrapping_add(offset.1))
+        let mirror = &self.queues[queue.0];
+        let (message_offset, byte_offset) = mirror.reported.offset;
+        (
+            mirror.sent_messages.wrapping_add(message_offset),
+            mirror.sent_bytes.wrapping_add(byte_offset),
+        )
     }
 
     pub(crate) fn drops_oldest(&self, queue: RemoteQueue) -> bool {
@@ -122,7 +127,8 @@ impl Rounds {
         self.is_stopping = !self.queues.is_empty();
     }
 
-    /// Adds a copy to the round for its queue's shard. `keep` puts the body into the batch, if the copy is recorded.
+    /// Adds a copy to the round for its queue's shard. `keep` puts the body into the batch, if the
+    /// copy is recorded.
     pub(crate) fn add(
         &mut self,
         cx: &mut Context,
@@ -137,13 +143,11 @@ impl Rounds {
             applies_defaults,
             annotations,
         } = *copy;
-        let Mirror {
-            id,
-            shard,
-            ref mut sent,
-            ..
-        } = self.queues[to.0];
-        *sent = (sent.0 + 1, sent.1 + payload.length());
+        let mirror = &mut self.queues[to.0];
+        mirror.sent_messages += 1;
+        mirror.sent_bytes += payload.length();
+        let Mirror { id, shard, .. } = *mirror;
+
         let destination = self.destination(shard);
         let (round, unanswered) = destination.open.get_or_insert_default();
         let mut bytes = size_of::<RoundCopy>();
@@ -167,6 +171,7 @@ impl Rounds {
             });
             bytes += size_of::<RoundMessage>() + payload.bytes_in_memory() as usize;
         }
+
         let message = round.messages.len() - 1;
         if let Some(annotations) = annotations {
             round.messages[message]
@@ -178,7 +183,9 @@ impl Rounds {
             message: message as u32,
             is_annotated: annotations.is_some(),
         });
-        (unanswered.copies, unanswered.bytes) = (unanswered.copies + 1, unanswered.bytes + bytes);
+        unanswered.copies += 1;
+        unanswered.bytes += bytes;
+
         let head = head.for_queue(id);
         if is_recorded(&head, payload.file().is_some()) {
             let content = keep(cx);
@@ -191,7 +198,9 @@ impl Rounds {
                 content,
                 volatile: !head.persistent(),
             });
-            if let Some(annotations) = annotations.filter(|_| head.persistent()).cloned() {
+            if head.persistent()
+                && let Some(annotations) = annotations.cloned()
+            {
                 let entry = EntryKey {
                     queue: id,
                     sequence: 0,
@@ -212,7 +221,8 @@ impl Rounds {
         self.unanswered_bytes += bytes;
     }
 
-    /// Holds this turn's batch, which must not be empty, until `shard` has stored what earlier mail makes it write.
+    /// Holds this turn's batch, which must not be empty, until `shard` has stored what earlier mail
+    /// makes it write.
     pub(crate) fn write_after(&mut self, cx: &mut Context, shard: ShardId) {
         let (round, unanswered) = self.destination(shard).open.get_or_insert_default();
         hold(cx, shard, round, unanswered);
@@ -237,6 +247,7 @@ impl Rounds {
         if !std::mem::take(&mut self.has_open_round) {
             return;
         }
+
         for (destination, shard) in self.destinations.iter_mut().zip(0..) {
             let Some((round, unanswered)) = destination.open.take() else {
                 continue;
@@ -262,6 +273,7 @@ impl Rounds {
                 ..
             } = sent.expect("a report answers a round");
             self.unanswered_bytes -= bytes;
+
             if let Some(ticket) = held {
                 let ops = cx.storage.complete_held(ticket);
                 for at in placeholders {
@@ -272,6 +284,7 @@ impl Rounds {
                 }
             }
         }
+
         self.silent.remove(&report.from);
         for &(id, fill) in &report.fills {
             if let Some(queue) = self.by_id.get(&id) {
@@ -323,12 +336,10 @@ fn place(ops: &mut [Op], position: Position) {
     };
     *sequence = position.sequence;
     *head = position.head;
+
     if let Some(Op::Redeliver { entry, .. }) = rest.first_mut()
-        && *entry
-            == (EntryKey {
-                queue: *queue,
-                sequence: 0,
-            })
+        && entry.queue == *queue
+        && entry.sequence == 0
     {
         entry.sequence = position.sequence;
     }

@@ -1,4 +1,5 @@
-//! Where message bodies are kept: in the batch, in the cache, and in the store when memory is short.
+//! Where message bodies are kept: in the batch, in the cache, and in the store when memory is
+//! short.
 
 use super::Storage;
 use super::ring::{Spill, Spilling};
@@ -9,7 +10,8 @@ use packhorse_store::{Batch, Body, Load, Loaded, Op, Stored, Ticket};
 
 /// Size from which a body that already has its own buffer is shared instead of copied.
 const SHARE_FROM_BYTES: usize = 64 << 10;
-/// Size of an operator's load. No queue asks for this size, so that their results cannot be confused.
+/// Size of an operator's load. No queue asks for this size, so that their results cannot be
+/// confused.
 const PEEK_BYTES: u32 = 255 << 10;
 /// The bookkeeping of a cache buffer, which outweighs a single small body.
 const BUFFER_BYTES: usize = 128;
@@ -35,7 +37,8 @@ pub(super) struct VolatileBuffer {
 impl Storage {
     /// Keeps a body. Returns where to read it, and where the store finds it.
     ///
-    /// If the store does not get the body, the caller must pass its entry to [`Storage::register_volatile`].
+    /// If the store does not get the body, the caller must pass its entry to
+    /// [`Storage::register_volatile`].
     #[inline]
     pub(crate) fn keep(
         &mut self,
@@ -57,14 +60,12 @@ impl Storage {
             }
             Payload::Shared(bytes) => {
                 let length = bytes.len() as u32;
-                (
-                    Content::Body(Resident {
-                        buffer: self.cache_volatile(bytes, Vec::new()),
-                        offset: 0,
-                        length,
-                    }),
-                    None,
-                )
+                let place = Resident {
+                    buffer: self.cache_volatile(bytes, Vec::new()),
+                    offset: 0,
+                    length,
+                };
+                (Content::Body(place), None)
             }
         }
     }
@@ -83,6 +84,7 @@ impl Storage {
         if self.volatile.number == 0 {
             self.volatile.number = self.ring.open();
         }
+
         let offset = self.volatile.bytes.len() as u32;
         self.volatile.bytes.extend_from_slice(bytes);
         Resident {
@@ -92,7 +94,8 @@ impl Storage {
         }
     }
 
-    /// Locates a body of the batch in the cache, which gets the batch's pieces at the end of the turn.
+    /// Locates a body of the batch in the cache, which gets the batch's pieces at the end of the
+    /// turn.
     #[inline]
     fn in_batch(&mut self, body: Body) -> (Content, Option<Stored>) {
         let piece = body.piece as usize;
@@ -102,6 +105,7 @@ impl Storage {
         if self.piece_buffers[piece] == 0 {
             self.piece_buffers[piece] = self.ring.open();
         }
+
         let resident = Resident {
             buffer: self.piece_buffers[piece],
             offset: body.offset,
@@ -110,7 +114,8 @@ impl Storage {
         (Content::Body(resident), Some(Stored::Body(body)))
     }
 
-    /// Records that the cache holds the only copy of an entry's body, which must be spilled before eviction.
+    /// Records that the cache holds the only copy of an entry's body, which must be spilled before
+    /// eviction.
     pub(crate) fn register_volatile(&mut self, content: Content, level: u8, key: EntryKey) {
         match content {
             Content::Body(place) if place.buffer == self.volatile.number => {
@@ -191,7 +196,8 @@ impl Storage {
     pub(crate) fn finish_peek(&mut self, load: Load) -> Option<Peeker> {
         let index = self.peeks.iter().position(|(peek, _)| *peek == load)?;
         self.loads_in_flight -= 1;
-        Some(self.peeks.remove(index).1)
+        let (_, peeker) = self.peeks.remove(index);
+        Some(peeker)
     }
 
     /// Caches the result of a load. Returns the buffer's number.
@@ -205,6 +211,7 @@ impl Storage {
         if self.volatile.number == 0 {
             return;
         }
+
         let next = VolatileBuffer {
             bytes: self.ring.buffer_for(self.volatile.bytes.len()),
             ..Default::default()
@@ -217,6 +224,7 @@ impl Storage {
         if bytes.len() < bytes.capacity() / 2 {
             bytes.shrink_to_fit();
         }
+
         // With many subscribers, the list of entries outweighs the bodies that they share.
         let held =
             BUFFER_BYTES + bytes.capacity() + entries.capacity() * size_of::<(u8, EntryKey)>();
@@ -233,6 +241,7 @@ impl Storage {
             );
             return None;
         }
+
         // The next turn will probably need about as much as this one.
         let copied = self.batch.copied_bytes();
         let mut next = Batch::with_buffer(if copied == 0 {
@@ -241,15 +250,12 @@ impl Storage {
             self.ring.buffer_for(copied)
         });
         next.reserve(self.batch.ops().len());
+
         let mut batch = std::mem::replace(&mut self.batch, next);
         batch.shrink();
         let capacity = batch.copied_capacity();
-        for (index, (piece, buffer)) in batch
-            .seal()
-            .iter()
-            .zip(self.piece_buffers.drain(..))
-            .enumerate()
-        {
+        let pieces = batch.seal().iter().zip(self.piece_buffers.drain(..));
+        for (index, (piece, buffer)) in pieces.enumerate() {
             if buffer != 0 {
                 let held = BUFFER_BYTES + if index == 0 { capacity } else { piece.len() };
                 self.ring.fill(buffer, piece.clone(), held, self.ticket);
@@ -261,7 +267,8 @@ impl Storage {
     fn next_spill(&mut self) -> Option<Spill> {
         let in_batch = self.batch.content_bytes() as u64;
         let limit = self.capacity.unflushed_bytes;
-        // Each flush starts a turn, which continues the spill. A batch stays well below the size of a segment.
+        // Each flush starts a turn, which continues the spill. A batch stays well below the size of
+        // a segment.
         let spilling = if self.unflushed_bytes + in_batch > limit || in_batch > limit / 2 {
             Spilling::Throttled
         } else if self.can_store(0) {
@@ -273,9 +280,11 @@ impl Storage {
         self.ring.reclaim(self.waiters.durable())
     }
 
-    /// Evicts bodies while the cache is over budget. Non-persistent bodies are written to the store first.
+    /// Evicts bodies while the cache is over budget. Non-persistent bodies are written to the store
+    /// first.
     ///
-    /// `spill_entry(level, key, buffer, batch)` marks an entry as stored, or returns `None` if the entry is gone.
+    /// `spill_entry(level, key, buffer, batch)` marks an entry as stored, or returns `None` if the
+    /// entry is gone.
     pub(crate) fn evict(
         &mut self,
         mut spill_entry: impl FnMut(u8, EntryKey, u64, &mut Batch) -> Option<(Head, Resident)>,
@@ -287,6 +296,7 @@ impl Storage {
                 else {
                     continue;
                 };
+
                 let piece =
                     *piece.get_or_insert_with(|| self.batch.share_piece(spill.bytes.clone()));
                 let content = Stored::Body(Body {
@@ -302,14 +312,12 @@ impl Storage {
                     volatile: true,
                 });
             }
-            self.ring.spilled(
-                spill,
-                if piece.is_some() {
-                    self.ticket
-                } else {
-                    Ticket(0)
-                },
-            );
+            let ticket = if piece.is_some() {
+                self.ticket
+            } else {
+                Ticket(0)
+            };
+            self.ring.spilled(spill, ticket);
         }
     }
 }

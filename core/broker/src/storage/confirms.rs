@@ -23,12 +23,12 @@ impl<W> Confirms<W> {
         self.durable
     }
 
-    /// How much waits.
+    /// Returns the number of waiting items.
     pub(crate) fn len(&self) -> usize {
         self.waiting.len()
     }
 
-    /// `work` is due when `after` is durable. Tickets come in ascending order.
+    /// Adds `work`, which is due when `after` is durable. Tickets must not decrease between calls.
     pub(crate) fn wait(&mut self, after: Ticket, work: W) {
         debug_assert!(
             self.waiting.back().is_none_or(|(last, _)| *last <= after),
@@ -37,7 +37,8 @@ impl<W> Confirms<W> {
         self.waiting.push_back((after, work));
     }
 
-    /// The work added last, if it waits for the same ticket: it may be made to cover more.
+    /// Returns the newest item if it waits for `after`, so that the caller can merge more work into
+    /// it.
     pub(crate) fn last_mut(&mut self, after: Ticket) -> Option<&mut W> {
         self.waiting
             .back_mut()
@@ -45,13 +46,13 @@ impl<W> Confirms<W> {
             .map(|(_, work)| work)
     }
 
-    /// The store says that everything up to here is durable.
+    /// Records that all tickets up to `ticket` are durable.
     pub(crate) fn durable_up_to(&mut self, ticket: Ticket) {
         debug_assert!(ticket >= self.durable, "what was durable stays durable");
         self.durable = ticket;
     }
 
-    /// The next due work, in the order it was added.
+    /// Takes the oldest item if its ticket is durable.
     pub(crate) fn release(&mut self) -> Option<W> {
         self.waiting
             .pop_front_if(|(ticket, _)| *ticket <= self.durable)

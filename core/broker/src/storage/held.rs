@@ -1,15 +1,24 @@
-//! Batches that are complete but for what other shards have yet to report, and the batches behind them.
+//! Batches that wait for sequence numbers from other shards, and the later batches that must not
+//! overtake them.
 
 use packhorse_store::{Batch, Op, Ticket};
 use std::collections::VecDeque;
 
-/// A batch takes its ticket at the end of its turn, and reaches the store when no earlier one is held.
+struct HeldBatch {
+    ticket: Ticket,
+    batch: Batch,
+    /// The number of reports that the batch still awaits.
+    awaited: usize,
+}
+
+/// A batch takes its ticket at the end of its turn, and reaches the store when no earlier one is
+/// held.
 #[derive(Default)]
 pub(super) struct HeldBatches {
     /// The reports that the batch of this turn awaits.
     awaited: usize,
-    /// In the order of their tickets, each with the reports that it awaits.
-    batches: VecDeque<(Ticket, Batch, usize)>,
+    /// Ordered by ticket, without gaps.
+    batches: VecDeque<HeldBatch>,
     bytes: u64,
 }
 
@@ -25,29 +34,32 @@ impl HeldBatches {
         if self.awaited == 0 && self.batches.is_empty() {
             return Some(batch);
         }
+
         self.bytes += batch.content_bytes() as u64;
-        self.batches
-            .push_back((ticket, batch, std::mem::take(&mut self.awaited)));
+        self.batches.push_back(HeldBatch {
+            ticket,
+            batch,
+            awaited: std::mem::take(&mut self.awaited),
+        });
         None
     }
 
     /// Counts a report, and lends the operations that it completes.
     pub(super) fn complete(&mut self, ticket: Ticket) -> &mut [Op] {
-        let first = self.batches.front().expect("a batch is held").0;
-        let (_, batch, awaited) = &mut self.batches[(ticket.0 - first.0) as usize];
-        *awaited -= 1;
-        batch.ops_mut()
+        let first = self.batches.front().expect("a batch is held").ticket;
+        let held = &mut self.batches[(ticket.0 - first.0) as usize];
+        held.awaited -= 1;
+        held.batch.ops_mut()
     }
 
     pub(super) fn has_complete(&self) -> bool {
-        self.batches
-            .front()
-            .is_some_and(|(.., awaited)| *awaited == 0)
+        self.batches.front().is_some_and(|held| held.awaited == 0)
     }
 
     #[inline]
     pub(super) fn pop_complete(&mut self) -> Option<(Ticket, Batch)> {
-        let (ticket, batch, _) = self.batches.pop_front_if(|(.., awaited)| *awaited == 0)?;
+        let HeldBatch { ticket, batch, .. } =
+            self.batches.pop_front_if(|held| held.awaited == 0)?;
         self.bytes -= batch.content_bytes() as u64;
         Some((ticket, batch))
     }

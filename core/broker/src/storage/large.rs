@@ -63,8 +63,9 @@ pub(crate) struct LargeBodies {
     last_token: u64,
     writes: Vec<LargeOp>,
     pub(super) reads: Vec<LoadLarge>,
-    /// By the number of the file.
+    /// Who waits for each file that is being written, by the file's id.
     writers: SortedMap<u64, Client>,
+    /// Who waits for each read, by its token.
     pub(super) readers: SortedMap<u64, Client>,
     /// Chunks that were in memory already, for the next turn.
     deferred: Vec<(Client, Bytes)>,
@@ -103,7 +104,7 @@ impl LargeBodies {
         self.writes.push(LargeOp::Abort { id });
     }
 
-    /// Returns the token of the read.
+    /// Requests a range of a file. Returns the token that identifies the result.
     pub(crate) fn read(
         &mut self,
         reader: impl Into<Client>,
@@ -133,7 +134,8 @@ impl LargeBodies {
         }
     }
 
-    /// Answers a read from memory in the next turn, so that a long conversion does not hold up the shard.
+    /// Answers a read from memory in the next turn, so that a long conversion does not hold up the
+    /// shard.
     pub(crate) fn defer(&mut self, reader: impl Into<Client>, chunk: Bytes) {
         self.deferred.push((reader.into(), chunk));
     }
@@ -181,8 +183,12 @@ impl LargeBodies {
     }
 
     pub(super) fn submit(&mut self, store: &mut impl Store) {
-        self.writes.drain(..).for_each(|op| store.large(op));
-        self.reads.drain(..).for_each(|read| store.load_large(read));
+        for op in self.writes.drain(..) {
+            store.large(op);
+        }
+        for read in self.reads.drain(..) {
+            store.load_large(read);
+        }
     }
 
     pub(super) fn has_unsubmitted(&self) -> bool {

@@ -1,18 +1,19 @@
 //! The body cache: the ring of recent buffers of bodies, evicted whole and oldest first.
 //!
-//! An entry holds no reference, only a place (`model::Resident`); "still in memory" is one comparison of buffer numbers. A
-//! buffer is not evicted before its batch is durable, for until then nothing else holds the bytes; a buffer of
-//! non-persistent bodies is first handed to the store ([`Ring::reclaim`]). Must not know queues or protocols.
+//! An entry refers to its body by buffer number and offset ([`Resident`]), so one comparison tells
+//! whether the body is still in memory. A buffer stays until its batch is durable, because the
+//! store cannot serve it earlier. A buffer of non-persistent bodies is first *spilled* to the store
+//! ([`Ring::reclaim`]).
 
 use bytes::Bytes;
 use packhorse_model::{EntryKey, Planted, Resident, planted};
 use packhorse_store::Ticket;
 use std::collections::VecDeque;
 
-/// What the ring knows of one buffer.
+/// The state of one buffer. `held` is the memory that it occupies, in bytes.
 #[derive(Debug)]
 enum Slot {
-    /// Bytes are still being copied into it; its place in the order is taken.
+    /// The buffer has its number, and bodies are still being copied into it.
     Open,
     /// Bodies that are in the store, or will be once the ticket is durable.
     Stored {
@@ -26,12 +27,12 @@ enum Slot {
         held: usize,
         entries: Vec<(u8, EntryKey)>,
     },
-    /// Nothing was put into it.
+    /// The buffer has no bodies that are needed.
     Empty,
 }
 
-/// Asked of the caller when memory is short: these bodies exist nowhere else. Hand those of entries that still live to the
-/// store and tell [`Ring::spilled`]; the buffer goes when that ticket is durable.
+/// A buffer with the only copy of its bodies. To free it, the caller writes the bodies of the
+/// remaining entries to the store, and then calls [`Ring::spilled`].
 #[derive(Debug)]
 pub(crate) struct Spill {
     pub(crate) buffer: u64,
@@ -46,10 +47,11 @@ pub(crate) struct Spill {
 pub(crate) enum Spilling {
     #[default]
     Allowed,
-    /// Not before the next flush.
+    /// Too much is unflushed. Spilling resumes after the next flush.
     Throttled,
-    /// The disk is full. Bodies that cannot be spilled block eviction, so the cache may grow to twice its budget: consumers must
-    /// be able to load the messages whose acknowledgement frees the disk.
+    /// The disk is full. Bodies that cannot be spilled block eviction, so the cache may grow to
+    /// twice its budget: consumers must be able to load the messages whose acknowledgement frees
+    /// the disk.
     NoSpace,
 }
 
@@ -60,16 +62,17 @@ pub(crate) struct Ring {
     /// For each slot, the claimed bytes that lapse when it is evicted.
     claims: VecDeque<u64>,
     claimed: u64,
-    /// Number of the first slot; the first buffer ever is 1, for 0 means "not in memory".
+    /// The number of the first slot's buffer. Numbers start at 1, because 0 means "not in memory".
     oldest: u64,
     /// Memory held by all buffers.
     bytes: u64,
-    /// Memory of bodies elsewhere that cannot be evicted: those of transactions.
+    /// Memory of the bodies that open transactions hold outside the cache. It cannot be evicted.
     pinned: u64,
-    /// Buffers of bodies that were read.
+    /// The number of buffers whose bodies were already in the store when they were cached.
     read: u64,
-    /// Buffers of bodies that no store has; none is older than the number.
+    /// The number of [`Slot::Volatile`] buffers.
     volatile: u64,
+    /// No volatile buffer has a lower number, so the search for the oldest starts here.
     volatile_from: u64,
     budget: u64,
     /// The part of the budget that is used outside the cache.
@@ -77,24 +80,25 @@ pub(crate) struct Ring {
     spilling: Spilling,
     /// The most that may be pinned.
     pinned_max: u64,
-    /// Memory of evicted buffers, for the next ones: memory that was touched before costs nothing to touch again.
+    /// Allocations of evicted buffers. Reusing them avoids page faults.
     spare: Vec<Vec<u8>>,
 }
 
-/// Buffers kept for the next turns, and the smallest worth keeping.
+/// Maximum allocations that are kept for reuse.
 const SPARES: usize = 16;
+/// Smaller allocations are not worth keeping.
 const SPARE_FROM_BYTES: usize = 16 << 10;
-/// About what a load brings.
+/// Estimated size of the result of a load.
 const LOAD_BYTES: u64 = 320 << 10;
-/// The largest buffer made ahead.
+/// Maximum size of a preallocated or reused buffer.
 const LARGEST_BYTES: usize = 1 << 20;
-/// Enough for the batches and loads in flight.
+/// The cache size that other memory cannot displace. It covers the batches and loads in flight.
 const LEAST_BYTES: u64 = 8 << 20;
 /// What the cache may hold beyond twice the claims.
 const UNCLAIMED_BYTES: u64 = 4 << 20;
 
 impl Ring {
-    /// A ring for about `budget` bytes, and what it pins besides.
+    /// Creates a cache of about `budget` bytes. Transactions may pin up to `pinned_max` bytes.
     pub(crate) fn new(budget: u64, pinned_max: u64) -> Ring {
         Ring {
             oldest: 1,
@@ -105,27 +109,27 @@ impl Ring {
         }
     }
 
-    /// Numbers below this one are not in memory.
+    /// Returns the lowest buffer number that is still in memory.
     pub(crate) fn oldest(&self) -> u64 {
         self.oldest
     }
 
-    /// Bytes held, those elsewhere too.
+    /// Returns the memory of cached and pinned bodies.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes + self.pinned
     }
 
-    /// Bytes held elsewhere.
+    /// Returns the memory of the bodies that transactions hold outside the cache.
     pub(crate) fn pinned(&self) -> u64 {
         self.pinned
     }
 
-    /// Whether so much is held elsewhere that it should become less soon.
+    /// Returns whether transactions pin more than half of their limit.
     pub(crate) fn pins_much(&self) -> bool {
         self.pinned > self.pinned_max / 2
     }
 
-    /// Whether so many more bytes may be held elsewhere.
+    /// Returns whether `bytes` more can be pinned within the limit.
     pub(crate) fn may_pin(&self, bytes: u64) -> bool {
         self.pinned.saturating_add(bytes) <= self.pinned_max
     }
@@ -139,7 +143,7 @@ impl Ring {
         self.pinned = (self.pinned + after).saturating_sub(before);
     }
 
-    /// Whether they are more than they should be.
+    /// Returns whether cached and pinned bodies exceed the memory limit.
     pub(crate) fn is_short(&self) -> bool {
         self.bytes() > self.limit()
     }
@@ -152,8 +156,9 @@ impl Ring {
         }
     }
 
-    /// Reserves `bytes`, but at most half of the budget, and another quarter for the store and the allocator. What exceeds
-    /// three quarters displaces the rest of the cache, down to [`LEAST_BYTES`].
+    /// Reserves `bytes`, but at most half of the budget, and another quarter for the store and the
+    /// allocator. What exceeds three quarters displaces the rest of the cache, down to
+    /// [`LEAST_BYTES`].
     pub(super) fn reserve(&mut self, bytes: u64) {
         let excess = bytes
             .saturating_sub(self.budget / 4 * 3)
@@ -181,7 +186,7 @@ impl Ring {
         self.spilling = spilling;
     }
 
-    /// An empty buffer for about so many bytes.
+    /// Returns an empty buffer for about `bytes`, reusing an allocation if one fits.
     pub(crate) fn buffer_for(&mut self, bytes: usize) -> Vec<u8> {
         let fits = |spare: &Vec<u8>| spare.capacity() >= bytes && spare.capacity() / 4 <= bytes;
         match self.spare.iter().position(fits) {
@@ -197,27 +202,27 @@ impl Ring {
         self.oldest + self.slots.len() as u64 - 1
     }
 
-    /// Whether another run of bodies may be read while so many are under way. One always may, unless one that was read cannot be
-    /// evicted because what lies before it waits for a flush.
-    pub(crate) fn has_room_for_load(&self, under_way: u64) -> bool {
-        let fits = self.bytes() + (under_way + 1) * LOAD_BYTES <= self.limit();
-        fits || (under_way == 0 && (!self.is_short() || self.read == 0))
+    /// Returns whether another load may start. A single load may exceed the limit, so that
+    /// consumers make progress, unless the cache is over its limit and still holds the result of an
+    /// earlier load.
+    pub(crate) fn has_room_for_load(&self, in_flight: u64) -> bool {
+        let fits = self.bytes() + (in_flight + 1) * LOAD_BYTES <= self.limit();
+        fits || (in_flight == 0 && (!self.is_short() || self.read == 0))
     }
 
-    /// Bytes of an opened buffer that the store gets with this ticket, and the memory they hold. `Ticket(0)`: the store has
-    /// them already.
+    /// Fills an open buffer with bodies that the store has once `after` is durable. `Ticket(0)`
+    /// means that it has them already. `held` is the buffer's memory.
     pub(crate) fn fill(&mut self, buffer: u64, bytes: Bytes, held: usize, after: Ticket) {
-        self.set(
-            buffer,
-            if bytes.is_empty() {
-                Slot::Empty
-            } else {
-                Slot::Stored { bytes, held, after }
-            },
-        );
+        let slot = if bytes.is_empty() {
+            Slot::Empty
+        } else {
+            Slot::Stored { bytes, held, after }
+        };
+        self.set(buffer, slot);
     }
 
-    /// Bytes of an opened buffer that nothing else has, and the memory they hold.
+    /// Fills an open buffer with the only copy of the bodies of `entries`. `held` is the buffer's
+    /// memory.
     pub(crate) fn fill_volatile(
         &mut self,
         buffer: u64,
@@ -225,17 +230,15 @@ impl Ring {
         held: usize,
         entries: Vec<(u8, EntryKey)>,
     ) {
-        self.set(
-            buffer,
-            Slot::Volatile {
-                bytes,
-                held,
-                entries,
-            },
-        );
+        let slot = Slot::Volatile {
+            bytes,
+            held,
+            entries,
+        };
+        self.set(buffer, slot);
     }
 
-    /// Another entry has its body in this buffer of non-persistent bodies.
+    /// Adds an entry to those whose bodies are in a volatile buffer.
     pub(crate) fn also_in(&mut self, buffer: u64, entry: (u8, EntryKey)) {
         let slot = buffer
             .checked_sub(self.oldest)
@@ -245,7 +248,8 @@ impl Ring {
         }
     }
 
-    /// The entries of a spilled buffer are on their way into the store with this ticket.
+    /// Takes back a spilled buffer, which can be evicted once `after` is durable. `Ticket(0)` means
+    /// that none of its entries remained.
     pub(crate) fn spilled(&mut self, spill: Spill, after: Ticket) {
         let Spill {
             buffer,
@@ -253,19 +257,15 @@ impl Ring {
             held,
             ..
         } = spill;
-        // None of its entries lives any more.
-        let none = after == Ticket(0);
-        self.set(
-            buffer,
-            if none {
-                Slot::Empty
-            } else {
-                Slot::Stored { bytes, held, after }
-            },
-        );
+        let slot = if after == Ticket(0) {
+            Slot::Empty
+        } else {
+            Slot::Stored { bytes, held, after }
+        };
+        self.set(buffer, slot);
     }
 
-    /// The bytes of a body, shared; `None` if it is not in memory.
+    /// Returns a shared handle to a body, or `None` if it is not in memory.
     pub(crate) fn get(&self, place: Resident) -> Option<Bytes> {
         if place.length == 0 {
             return Some(Bytes::new());
@@ -274,7 +274,7 @@ impl Ring {
         Some(bytes.slice(place.offset as usize..place.offset as usize + place.length as usize))
     }
 
-    /// The bytes of a body, borrowed; `None` if it is not in memory.
+    /// Borrows a body. Returns `None` if it is not in memory.
     pub(crate) fn look(&self, place: Resident) -> Option<&[u8]> {
         if place.length == 0 {
             return Some(&[]);
@@ -283,14 +283,16 @@ impl Ring {
         Some(&bytes[place.offset as usize..place.offset as usize + place.length as usize])
     }
 
-    /// Evicts what memory is short of and the store has up to `durable`. `Some`: the oldest buffer must be spilled first.
+    /// Evicts durable buffers while the cache is over its limit. Returns a volatile buffer if the
+    /// caller must spill it before more can be evicted.
     pub(crate) fn reclaim(&mut self, durable: Ticket) -> Option<Spill> {
         loop {
             let short = self.is_short();
             match self.slots.front() {
                 Some(Slot::Empty) => {}
                 Some(Slot::Stored { after, .. }) if short && *after <= durable => {}
-                // What comes behind one that waits for its flush would pile up meanwhile; in the store it counts.
+                // Spill even if the oldest buffer waits for its flush. Volatile buffers would
+                // otherwise pile up behind it, whereas spilled bytes cause back-pressure.
                 _ if short && self.volatile > 0 && self.spilling != Spilling::Throttled => {
                     return self.oldest_volatile();
                 }
@@ -300,8 +302,8 @@ impl Ring {
         }
     }
 
-    /// Evicts stored buffers while the cache far exceeds the claims. Stops at a buffer of non-persistent bodies, which
-    /// the caller must pass to [`Ring::put_back`].
+    /// Evicts stored buffers while the cache far exceeds the claims. Stops at a buffer of
+    /// non-persistent bodies, which the caller must pass to [`Ring::put_back`].
     pub(super) fn trim(&mut self, durable: Ticket) -> Option<Spill> {
         while self.bytes > UNCLAIMED_BYTES + 2 * self.claimed {
             match self.slots.front()? {
@@ -315,15 +317,13 @@ impl Ring {
     }
 
     /// Returns a buffer with the entries that still need it, and frees it if there are none.
-    pub(super) fn put_back(
-        &mut self,
-        Spill {
+    pub(super) fn put_back(&mut self, spill: Spill) {
+        let Spill {
             buffer,
             bytes,
             held,
             entries,
-        }: Spill,
-    ) {
+        } = spill;
         if entries.is_empty() {
             self.set(buffer, Slot::Empty);
             self.keep(bytes);
@@ -342,8 +342,10 @@ impl Ring {
                 self.keep(bytes);
             }
         }
+
         self.claimed -= self.claims.pop_front().unwrap_or(0);
         self.oldest += 1;
+
         let enough = 2 * self.slots.len().max(1024);
         if self.slots.capacity() > 2 * enough {
             self.slots.shrink_to(enough);
@@ -368,6 +370,7 @@ impl Ring {
         else {
             unreachable!("matched above")
         };
+
         self.bytes -= held as u64;
         self.volatile -= 1;
         self.volatile_from = buffer + 1;
@@ -379,7 +382,7 @@ impl Ring {
         })
     }
 
-    /// Keeps the memory of an evicted buffer, if nobody else has a part of it.
+    /// Keeps the allocation of an evicted buffer for reuse, unless it is still shared.
     fn keep(&mut self, bytes: Bytes) {
         if self.spare.len() < SPARES
             && (SPARE_FROM_BYTES..=LARGEST_BYTES).contains(&bytes.len())
@@ -405,6 +408,7 @@ impl Ring {
             matches!(self.slots[index], Slot::Open),
             "buffer {number} is filled once"
         );
+
         match &slot {
             Slot::Stored { held, after, .. } => {
                 self.bytes += *held as u64;

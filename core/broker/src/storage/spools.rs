@@ -1,4 +1,5 @@
-//! Temporary files that hold a body as a client has sent it. They are never synced, and no entry refers to them.
+//! Temporary files that hold a body as a client has sent it. They are never synced, and no entry
+//! refers to them.
 
 use super::large::{Client, LargeBodies};
 use crate::mail::LinkRef;

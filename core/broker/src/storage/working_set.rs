@@ -1,7 +1,9 @@
-//! Estimates how much of the body cache is still needed, so that the rest is reused long before the budget is reached.
+//! Estimates how much of the body cache is still needed, so that the rest is reused long before the
+//! budget is reached.
 //!
-//! Each queue claims what it has put into the cache and not consumed. The claim lapses with the newest buffer that the
-//! queue can have used. A wrong estimate costs memory or a read, never a message.
+//! Each queue claims what it has put into the cache and not consumed. The claim lapses with the
+//! newest buffer that the queue can have used. A wrong estimate costs memory or a read, never a
+//! message.
 
 use super::Storage;
 use packhorse_model::{Content, EntryKey, Resident};
@@ -62,8 +64,8 @@ impl Storage {
         claim.buffer = self.ring.claim(claim.bytes);
     }
 
-    /// Evicts the oldest buffers while the cache far exceeds all claims. This writes nothing to the store: live
-    /// non-persistent bodies move to a new buffer.
+    /// Evicts the oldest buffers while the cache far exceeds all claims. This writes nothing to the
+    /// store: live non-persistent bodies move to a new buffer.
     ///
     /// `vacate` is [`packhorse_queue::Queue::vacate`] for the entry's queue.
     pub(crate) fn release_unclaimed(
@@ -71,35 +73,43 @@ impl Storage {
         mut vacate: impl FnMut(u8, EntryKey, u64, &mut dyn FnMut(Resident) -> Resident) -> bool,
     ) {
         self.seal_volatile();
+
         let mut copied = 0;
         while copied < COPY_BYTES
             && let Some(mut old) = self.ring.trim(self.durable())
         {
             // The subscriptions of a topic share a body, and their entries follow each other.
             let mut last: Option<(Resident, Resident)> = None;
-            let blocked = old.entries.iter().position(|&(level, key)| {
-                !vacate(level, key, old.buffer, &mut |from| {
-                    let to = last
-                        .filter(|(same, _)| *same == from)
-                        .map(|(_, to)| to)
-                        .unwrap_or_else(|| {
-                            copied += from.length as usize;
-                            self.copy_volatile(
-                                &old.bytes[from.offset as usize..][..from.length as usize],
-                            )
-                        });
+            let mut vacated = 0;
+            for &(level, key) in &old.entries {
+                let mut copy_body = |from: Resident| {
+                    let to = match last {
+                        Some((last_from, last_to)) if last_from == from => last_to,
+                        _ => {
+                            let body = &old.bytes[from.offset as usize..][..from.length as usize];
+                            copied += body.len();
+                            self.copy_volatile(body)
+                        }
+                    };
                     last = Some((from, to));
                     self.register_volatile(Content::Body(to), level, key);
                     self.ring.claim(MESSAGE_BYTES + u64::from(to.length));
                     to
-                })
-            });
-            old.entries.drain(..blocked.unwrap_or(old.entries.len()));
+                };
+                if !vacate(level, key, old.buffer, &mut copy_body) {
+                    break;
+                }
+                vacated += 1;
+            }
+
+            let is_blocked = vacated < old.entries.len();
+            old.entries.drain(..vacated);
             self.ring.put_back(old);
-            if blocked.is_some() {
+            if is_blocked {
                 break;
             }
         }
+
         self.seal_volatile();
     }
 }
