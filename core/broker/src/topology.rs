@@ -1,7 +1,8 @@
 //! Which queues exist, and how that changes.
 //!
-//! The registry shard writes the record of a new queue, and the queue's own shard writes changes and deletion. Other
-//! shards learn of a new queue once it is durable, and after the queue's shard, so no request reaches a queue too early.
+//! The registry shard writes the record of a new queue, and the queue's own shard writes changes
+//! and deletion. Other shards learn of a new queue once it is durable, and after the queue's shard,
+//! so no request reaches a queue too early.
 
 pub(crate) mod arguments;
 mod creators;
@@ -87,7 +88,8 @@ pub(crate) struct Topology {
     waiters: SortedMap<Address, WaitersByUser>,
 }
 
-/// One user may be refused a queue that another may create.
+/// The waiters for one address. They are grouped by user, because one user may be refused a queue
+/// that another may create.
 type WaitersByUser = SortedMap<Option<Arc<str>>, Vec<Waiter>>;
 
 /// Returns the settings of a queue that is created on first use.
@@ -126,18 +128,18 @@ impl Topology {
         self.next_id = self.next_id.max(next);
     }
 
-    /// Takes in the creator of a queue, after all queues. A crash during a deletion can leave one without its queue.
+    /// Restores the creator of a queue. Must follow the recovery of all queues, because it removes
+    /// a creator whose queue was deleted just before a crash.
     pub(crate) fn recover_creator(&mut self, cx: &mut Context, meta: &Meta) {
-        if let Some(deleted) = self
-            .creators
-            .recover(meta)
-            .filter(|id| self.directory.by_id(*id).is_none())
+        if let Some(id) = self.creators.recover(meta)
+            && self.directory.by_id(id).is_none()
         {
-            self.creators.remove(cx, deleted);
+            self.creators.remove(cx, id);
         }
     }
 
-    /// Replaces the address in `queues.dead_letter` by a name. That depends on which queues were recovered.
+    /// Replaces the address in `queues.dead_letter` by a name. That depends on which queues were
+    /// recovered.
     pub(crate) fn resolve_default_dead_letter_queue(&self, cx: &mut Context) {
         if let Ok(name) = self.queue_name(&cx.config.dead_letter_queue) {
             Arc::make_mut(&mut cx.config).dead_letter_queue = name.to_string();
@@ -165,6 +167,7 @@ impl Topology {
         {
             return Topology::notify(cx, vec![waiter], Err(&error));
         }
+
         let user = user.user().cloned();
         let waiters = self
             .waiters
@@ -174,18 +177,17 @@ impl Topology {
             .or_default();
         waiters.push(waiter);
         if waiters.len() == 1 {
-            cx.outbox.send(
-                REGISTRY,
-                Body::Topology(TopologyMail::Create {
-                    address,
-                    from: cx.shard(),
-                    user,
-                }),
-            );
+            let request = Body::Topology(TopologyMail::Create {
+                address,
+                from: cx.shard(),
+                user,
+            });
+            cx.outbox.send(REGISTRY, request);
         }
     }
 
-    /// Registry only: creates a missing queue with its own settings. Returns false if its creation had already begun.
+    /// Registry only: creates a missing queue with its own settings. Returns false if its creation
+    /// had already begun.
     pub(crate) fn declare(
         &mut self,
         cx: &mut Context,
@@ -216,6 +218,7 @@ impl Topology {
         if self.id_of(address).is_some() {
             return Ok(false);
         }
+
         let name = address.name();
         if name.is_temporary() && own.is_some() {
             return Err(Error::new(
@@ -224,8 +227,10 @@ impl Topology {
             ));
         }
         if name.is_temporary() {
-            return self.create_proxy(cx, name, user).map(|()| true);
+            self.create_proxy(cx, name, user)?;
+            return Ok(true);
         }
+
         self.check_creation(cx, user, address.kind(), name)?;
         self.begin_creation(cx, user, address, own.map(|own| (own, Choosers::default())));
         Ok(true)
@@ -239,19 +244,16 @@ impl Topology {
             .or_else(|| self.creating.get(address).copied())
     }
 
-    /// Registry only: creates a missing queue of the catalog. The node that defined it has checked the limits.
+    /// Registry only: creates a missing queue of the catalog. The node that defined it has checked
+    /// the limits.
     pub(crate) fn copy_queue(
         &mut self,
         cx: &mut Context,
         address: &Address,
         record: &Record,
     ) -> QueueId {
-        self.begin_creation(
-            cx,
-            record.creator.as_deref().map(Arc::from).as_ref(),
-            address,
-            record.settings(),
-        )
+        let creator = record.creator.as_deref().map(Arc::from);
+        self.begin_creation(cx, creator.as_ref(), address, record.settings())
     }
 
     fn begin_creation(
@@ -263,7 +265,8 @@ impl Topology {
     ) -> QueueId {
         let name = address.name();
         let mut id = self.draw_id(address.kind());
-        // A dead-letter queue that is named after its source must not get the topic's messages as well.
+        // A dead-letter queue that is named after its source must not get the topic's messages as
+        // well.
         if id.kind() == QueueKind::Queue
             && virtual_topic_of(name).is_some()
             && !self.is_dead_letter_queue(&cx.config, name)
@@ -271,17 +274,17 @@ impl Topology {
             id = id.for_virtual_topic();
         }
         self.creating.insert(address.clone(), id);
-        let settings = stored_settings(
-            &cx.config,
-            declared
-                .as_ref()
-                .map_or(&PolicyPatch::default(), |(own, _)| own),
-        );
+
+        let settings = match &declared {
+            Some((own, _)) => stored_settings(&cx.config, own),
+            None => stored_settings(&cx.config, &PolicyPatch::default()),
+        };
         let queue = QueueDefinition {
             id,
             name: name.clone(),
             settings: settings.clone().into(),
         };
+
         cx.storage.batch().push(Op::QueueCreate {
             id,
             name: name.clone(),
@@ -291,15 +294,19 @@ impl Topology {
         if let Some((own, choosers)) = declared {
             self.record_own_settings(cx, id, own, choosers);
         }
+
         // A dead-letter queue is never refused, but it counts for the user who asked for it.
         if let Some(user) = user.or_else(|| self.chooser_of_target(name)).cloned() {
             self.creators.record(cx, id, user);
         }
+
         self.record_creation(cx, &queue);
-        cx.when_durable(match id.has_virtual_topic() {
-            true => Due::mail(REGISTRY, TopicsMail::CreateVirtual(queue).into()),
-            false => Due::mail(cx.outbox.owner(id), Body::Queues(QueuesMail::Create(queue))),
-        });
+        let creation = if id.has_virtual_topic() {
+            Due::mail(REGISTRY, TopicsMail::CreateVirtual(queue).into())
+        } else {
+            Due::mail(cx.outbox.owner(id), Body::Queues(QueuesMail::Create(queue)))
+        };
+        cx.when_durable(creation);
         id
     }
 
@@ -314,6 +321,7 @@ impl Topology {
             cx.access
                 .check_queue_limit(user, self.creators.count(user))?;
         }
+
         if kind != QueueKind::Queue || !self.is_dead_letter_queue(&cx.config, name) {
             self.hosts.check_creation(cx, kind, name, || {
                 self.count_in_host(split_host(name.as_str()).0)
@@ -331,12 +339,13 @@ impl Topology {
         Ok(())
     }
 
-    /// Registry only: counts the queues of the virtual host with this prefix, and those that are being created there.
+    /// Registry only: counts the queues of the virtual host with this prefix, and those that are
+    /// being created there.
     pub(crate) fn count_in_host(&self, prefix: &str) -> usize {
         let creating = self
             .creating
             .keys()
-            .filter(|it| split_host(it.name().as_str()).0 == prefix);
+            .filter(|address| split_host(address.name().as_str()).0 == prefix);
         self.directory.count_in_host(prefix) + creating.count()
     }
 
@@ -350,9 +359,12 @@ impl Topology {
     fn describe_limit(&self) -> Option<String> {
         let count = self.directory.len() + self.creating.len();
         let limit = self.max_queues;
-        (count >= limit as usize).then(|| {
-            format!("there are {count} queues and limits.max_queues is {limit}; delete queues or raise the limit")
-        })
+        if count < limit as usize {
+            return None;
+        }
+        Some(format!(
+            "there are {count} queues and limits.max_queues is {limit}; delete queues or raise the limit"
+        ))
     }
 
     pub(crate) fn alarm(&self) -> Option<Alarm> {
@@ -376,14 +388,12 @@ impl Topology {
                 user,
             } => {
                 if let Err(error) = self.create(cx, user.as_ref(), &address, None) {
-                    cx.outbox.send(
-                        from,
-                        Body::Topology(TopologyMail::Refused {
-                            address,
-                            user,
-                            error,
-                        }),
-                    );
+                    let refusal = Body::Topology(TopologyMail::Refused {
+                        address,
+                        user,
+                        error,
+                    });
+                    cx.outbox.send(from, refusal);
                 }
             }
             TopologyMail::Refused {
@@ -408,7 +418,8 @@ impl Topology {
         }
     }
 
-    /// Replaces the own settings of a queue of this shard. They apply at once, before they are durable.
+    /// Replaces the own settings of a queue of this shard. They apply at once, before they are
+    /// durable.
     pub(crate) fn change_settings(
         &mut self,
         cx: &mut Context,
@@ -421,6 +432,7 @@ impl Topology {
             id,
             settings: settings.clone(),
         });
+
         cx.outbox.send_to_others(|| {
             Body::Topology(TopologyMail::Changed {
                 id,
@@ -451,6 +463,7 @@ impl Topology {
         self.directory
             .insert(queue.id, queue.name.clone(), queue.settings.clone());
         self.refresh_policy(cx, queue.id);
+
         let address = match queue.id.kind() {
             QueueKind::Forwarder => return,
             QueueKind::Topic => Address::Topic(queue.name.clone()),
@@ -460,13 +473,15 @@ impl Topology {
         Topology::settle(cx, queue.id);
         cx.outbox
             .post(Body::Links(LinksMail::QueueCreated(queue.id)));
+
         let by_user = self.waiters.remove(&address).unwrap_or_default();
-        by_user
-            .into_values()
-            .for_each(|waiters| Topology::notify(cx, waiters, Ok(queue)));
+        for waiters in by_user.into_values() {
+            Topology::notify(cx, waiters, Ok(queue));
+        }
     }
 
-    /// Other shards hear of a deletion from the registry, so that the name is free there when they ask for it again.
+    /// Removes a deleted queue from this shard's tables, and passes the deletion on. Other shards
+    /// learn of it from the registry, so that the name is free there when they ask for it again.
     fn remove(&mut self, cx: &mut Context, id: QueueId) {
         self.creators.remove(cx, id);
         self.remove_policy(cx, id);
@@ -474,24 +489,29 @@ impl Topology {
         let Some(queue) = self.directory.remove(id) else {
             return;
         };
-        // The node that deleted the queue has removed its bindings, and later ones belong to a successor.
+
+        // The node that deleted the queue has removed its bindings, and later ones belong to a
+        // successor.
         let has_bindings =
             cx.shard() == REGISTRY && id.kind() == QueueKind::Queue && !self.evicting.contains(&id);
         if id.kind() == QueueKind::Queue {
             cx.catalog.drop_routes(&mut cx.storage, queue.name.as_str());
         }
+
         // The queue's tombstone goes first, so that other nodes know why the bindings end.
         self.record_deletion(cx, &queue);
         if has_bindings {
             ExchangeEditor { cx, topology: self }.forget_queue(queue.name.as_str());
         }
         Topology::settle(cx, id);
+
         if id.is_transient() {
             // Its shard tells all others directly.
             return cx
                 .outbox
                 .post(Body::Links(LinksMail::QueueDeleted(id, queue.name)));
         }
+
         if cx.shard() == REGISTRY {
             cx.outbox
                 .send_to_others(|| Body::Topology(TopologyMail::Deleted(id)));
@@ -518,10 +538,8 @@ impl Topology {
 
     /// Tells the named queue whether it is a dead-letter queue now.
     fn update_dead_letter_role(&self, cx: &mut Context, name: &str) {
-        if let Some(target) = self
-            .directory
-            .by_name(name)
-            .filter(|queue| queue.id.kind() == QueueKind::Queue)
+        if let Some(target) = self.directory.by_name(name)
+            && target.id.kind() == QueueKind::Queue
         {
             let is_dead_letter_queue = self.is_dead_letter_queue(&cx.config, &target.name);
             cx.outbox.post(Body::Queues(QueuesMail::DeadLetterRole {

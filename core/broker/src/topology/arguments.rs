@@ -8,7 +8,7 @@ use packhorse_model::{MAX_DURATION_MS, PolicyPatch, QueueName, REROUTING_QUEUE, 
 use packhorse_queue::ConsumerOptions;
 use std::ops::RangeInclusive;
 
-/// The beginnings of the arguments that RabbitMQ or its plugins act on, and Packhorse cannot.
+/// Prefixes of the arguments that RabbitMQ or its plugins support, and Packhorse does not.
 const UNSUPPORTED: [&str; 6] = [
     "x-stream-",
     "x-max-age",
@@ -20,13 +20,14 @@ const UNSUPPORTED: [&str; 6] = [
 
 pub(crate) const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
 
-/// What a classic queue of RabbitMQ does by default, and how a quorum queue differs.
+/// The settings that match the defaults of RabbitMQ's classic queues.
 const CLASSIC: [(&str, &str); 4] = [
     ("max_deliveries", "0"),
     ("prioritized", "false"),
     ("discard_expired", "true"),
     ("dead_letter", REROUTING_QUEUE),
 ];
+/// The settings in which a quorum queue differs from [`CLASSIC`].
 const QUORUM: [(&str, &str); 2] = [("max_deliveries", "21"), ("prioritized", "true")];
 
 #[derive(Clone, Copy)]
@@ -45,7 +46,7 @@ pub(crate) fn canonical(table: Table<'_>) -> bytes::Bytes {
     let mut entries = Vec::from_iter(
         table
             .iter()
-            .map(|(name, it)| (name, it.as_integer().map_or(it, Value::I64))),
+            .map(|(name, value)| (name, value.as_integer().map_or(value, Value::I64))),
     );
     entries.sort_by_key(|(name, _)| *name);
     Table::encode(entries).into()
@@ -84,27 +85,21 @@ impl<'a> Argument<'a> {
     }
 
     fn number(self, range: RangeInclusive<i64>) -> Result<i64, Error> {
-        let number = self
-            .value
-            .as_integer()
-            .filter(|number| range.contains(number));
-        number.map_or_else(
-            || {
-                self.invalid(&format!(
-                    "must be an integer from {} to {}",
-                    range.start(),
-                    range.end()
-                ))
-            },
-            Ok,
-        )
+        match self.value.as_integer() {
+            Some(number) if range.contains(&number) => Ok(number),
+            _ => self.invalid(&format!(
+                "must be an integer from {} to {}",
+                range.start(),
+                range.end()
+            )),
+        }
     }
 
     fn text(self) -> Result<&'a str, Error> {
-        self.value
-            .as_text()
-            .filter(|text| text.len() <= 255)
-            .map_or_else(|| self.invalid("must be a string of at most 255 bytes"), Ok)
+        match self.value.as_text() {
+            Some(text) if text.len() <= 255 => Ok(text),
+            _ => self.invalid("must be a string of at most 255 bytes"),
+        }
     }
 }
 
@@ -119,16 +114,24 @@ pub(crate) fn queue(
     let mut settings = PolicyPatch::default();
     let mut set =
         |setting, value: &dyn ToString| settings.set(setting, &value.to_string()).or_else(refuse);
-    CLASSIC
-        .iter()
-        .chain(QUORUM.iter().filter(|_| is_quorum))
-        .try_for_each(|(setting, value)| set(*setting, value))?;
+
+    for (setting, value) in CLASSIC {
+        set(setting, &value)?;
+    }
+    if is_quorum {
+        for (setting, value) in QUORUM {
+            set(setting, &value)?;
+        }
+    }
+
     if table
         .iter()
         .any(|(name, _)| matches!(name, "x-max-length" | "x-max-length-bytes" | "x-overflow"))
     {
-        set("full", &"drop-oldest").and(set("limit_ready_only", &true))?;
+        set("full", &"drop-oldest")?;
+        set("limit_ready_only", &true)?;
     }
+
     for argument in significant(&owner, table) {
         let max_ms = MAX_DURATION_MS.cast_signed();
         let value = argument.value;
@@ -145,9 +148,11 @@ pub(crate) fn queue(
             ("x-expires" | CONSUMER_TIMEOUT, _) => _ = argument.number(1..=max_ms)?,
             ("x-max-length", _) => set("max_messages", &argument.number(0..=i64::MAX)?)?,
             ("x-max-length-bytes", _) => set("max_bytes", &argument.number(0..=i64::MAX)?)?,
-            ("x-max-priority", _) => argument
-                .number(0..=255)
-                .and_then(|max| set("max_priority", &max).and(set("prioritized", &(max > 0))))?,
+            ("x-max-priority", _) => {
+                let max = argument.number(0..=255)?;
+                set("max_priority", &max)?;
+                set("prioritized", &(max > 0))?;
+            }
             // RabbitMQ counts the deliveries after the first.
             ("x-delivery-limit", _) => set(
                 "max_deliveries",
@@ -158,10 +163,11 @@ pub(crate) fn queue(
                 set("exclusive", &true)?
             }
             ("x-single-active-consumer", _) => argument.invalid("must be a boolean")?,
-            ("x-dead-letter-exchange", _) => argument
-                .text()
-                .and(set("expiry", &REROUTING_QUEUE))
-                .and(set("discard_expired", &false))?,
+            ("x-dead-letter-exchange", _) => {
+                argument.text()?;
+                set("expiry", &REROUTING_QUEUE)?;
+                set("discard_expired", &false)?;
+            }
             ("x-dead-letter-routing-key", _) if table.get("x-dead-letter-exchange").is_some() => {
                 _ = argument.text()?
             }
@@ -171,13 +177,12 @@ pub(crate) fn queue(
                 continue;
             }
         }
-        shown.insert(
-            argument.name.into(),
-            value.as_integer().map_or_else(
-                || value.as_text().unwrap_or("true").into(),
-                |it| it.to_string(),
-            ),
-        );
+
+        let text = match value.as_integer() {
+            Some(number) => number.to_string(),
+            None => value.as_text().unwrap_or("true").into(),
+        };
+        shown.insert(argument.name.into(), text);
     }
     Ok((shown.into_iter().collect(), settings))
 }
@@ -186,6 +191,7 @@ pub(crate) fn exchange(kind: &str, table: Table<'_>) -> Result<Exchange, Error> 
     let delays = kind == "x-delayed-message";
     let mut kind = kind;
     let mut alternate = None;
+
     for argument in significant("an exchange", table) {
         match argument.name {
             "alternate-exchange" => alternate = Some(argument.text()?.into()),
@@ -193,6 +199,7 @@ pub(crate) fn exchange(kind: &str, table: Table<'_>) -> Result<Exchange, Error> 
             _ => argument.ignore()?,
         }
     }
+
     let Some(kind) = ExchangeKind::by_name(kind) else {
         let known = "direct, fanout, topic, headers, or x-delayed-message with one of these as x-delayed-type";
         return refuse(format!(
@@ -208,7 +215,7 @@ pub(crate) fn exchange(kind: &str, table: Table<'_>) -> Result<Exchange, Error> 
     })
 }
 
-/// Also returns the time that the consumer has for an acknowledgement, in milliseconds.
+/// Parses a consumer's arguments into its options and its acknowledgement timeout in milliseconds.
 pub(crate) fn consumer_options(
     table: Table<'_>,
     is_exclusive: bool,
@@ -216,6 +223,7 @@ pub(crate) fn consumer_options(
     let mut options = ConsumerOptions::default();
     let mut timeout_ms = None;
     options.exclusive = is_exclusive;
+
     for argument in significant("a consumer", table) {
         match argument.name {
             "x-priority" => {

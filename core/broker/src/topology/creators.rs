@@ -1,4 +1,5 @@
-//! Which user created each queue. Every shard has its own copy, and the registry stores the changes.
+//! Which user created each queue. Every shard has its own copy, and the registry stores the
+//! changes.
 
 use super::Topology;
 use crate::context::Context;
@@ -29,10 +30,11 @@ impl Creators {
         self.insert(id, user);
     }
 
-    /// Takes in a stored value, and returns its queue.
+    /// Restores a stored creator, and returns its queue.
     pub(super) fn recover(&mut self, meta: &Meta) -> Option<QueueId> {
         let queue = QueueId(u64::from_be_bytes(meta.key[..].try_into().ok()?));
-        self.insert(queue, str::from_utf8(meta.value.as_ref()?).ok()?.into());
+        let user = str::from_utf8(meta.value.as_ref()?).ok()?;
+        self.insert(queue, user.into());
         Some(queue)
     }
 
@@ -81,6 +83,7 @@ impl Topology {
         if creator.is_some() && creator == user.user() {
             return Ok(());
         }
+
         let text = format!(
             "\"{name}\" is an exclusive queue; only its user and administrators can read or manage it"
         );

@@ -1,7 +1,9 @@
-//! The route that a queue's declaration gives its dead letters, and the users on whose rights it rests.
+//! The route that a queue's declaration gives its dead letters, and the users on whose rights it
+//! rests.
 //!
-//! A route is open while any user who has declared the queue may send there. A user who is removed keeps the rights
-//! that it had at its declaration, so that removing a user neither stops its queues nor widens their routes.
+//! A route is open while any user who has declared the queue may send there. A user who is removed
+//! keeps the rights that it had at its declaration, so that removing a user neither stops its
+//! queues nor widens their routes.
 
 use super::{Search, Topology};
 use crate::context::Context;
@@ -11,7 +13,7 @@ use packhorse_lane::wire::Wire;
 use packhorse_lane::{wire_enum, wire_struct};
 use packhorse_model::{Pattern, QueueId, QueueType, split_host};
 
-/// A further user displaces the earliest one.
+/// Maximum declarers per queue. A further user displaces the earliest one.
 const MAX_DECLARERS: usize = 8;
 /// Maximum patterns that are kept of one user's permissions.
 const MAX_PATTERNS: usize = 64;
@@ -50,10 +52,12 @@ impl StoredUser {
 }
 
 wire_struct! {
-    /// A user who has declared a queue with a dead-letter exchange, and had the rights for that route.
+    /// A user who has declared a queue with a dead-letter exchange, and had the rights for that
+    /// route.
     pub(crate) struct Declarer {
         user: StoredUser,
-        /// Where it could send then. Only kept for [`DeadLetterRoute::ByRoutingKey`].
+        /// Where the user could send at the time of the declaration. Only kept for
+        /// [`DeadLetterRoute::ByRoutingKey`].
         targets: Vec<Pattern>,
     }
 }
@@ -117,25 +121,27 @@ fn send_patterns(access: &Access, user: &Principal, prefix: &str) -> Vec<Pattern
             patterns.push(pattern);
         }
     }
+
     patterns.truncate(MAX_PATTERNS);
     patterns
 }
 
-/// Reads what follows a declaration in its record. A record of an earlier release names only the creator.
+/// Reads what follows a declaration in its record. A record of an earlier release names only the
+/// creator.
 pub(super) fn read_declarers(declared: &DeclaredQueue, rest: &[u8]) -> Vec<Declarer> {
     if let Ok(declarers) = Vec::<Declarer>::decode(rest)
         && !declarers.is_empty()
     {
         return declarers;
     }
-    let creator = declared
-        .creator
-        .clone()
-        .map(|login| StoredUser { login, id: None });
-    Vec::from_iter(creator.map(|user| Declarer {
-        user,
+
+    let Some(login) = declared.creator.clone() else {
+        return Vec::new();
+    };
+    vec![Declarer {
+        user: StoredUser { login, id: None },
         targets: Vec::new(),
-    }))
+    }]
 }
 
 wire_enum! {
@@ -149,7 +155,8 @@ wire_enum! {
         2 => Denied,
         /// Without a key, the letter keeps its own routing keys.
         3 => Exchange { exchange: String, key: Option<String> },
-        /// To the queues that the letter's own routing keys name, if one of these users may send there.
+        /// To the queues that the letter's own routing keys name, if one of these users may send
+        /// there.
         4 => ByRoutingKey(declarers: Vec<Declarer>),
     }
 }
@@ -165,7 +172,7 @@ wire_struct! {
 }
 
 impl Topology {
-    /// Returns the route of a message that dies in `queue` now.
+    /// Returns the route of a message that is dead-lettered from `queue` now.
     pub(crate) fn dead_letter_route(&self, access: &Access, queue: &str) -> DeadLetterRoute {
         let Some(declared) = self.exchanges.queues().get(queue) else {
             return DeadLetterRoute::Unknown;
@@ -202,8 +209,8 @@ impl Topology {
             .is_some_and(|policy| policy.queue_type == Some(QueueType::Quorum))
     }
 
-    /// Returns whether the dead-letter exchange of `queue` can lead a message to a quorum queue, whatever its headers
-    /// are. `own_keys` returns its routing keys, or `None` if they can be any.
+    /// Returns whether the dead-letter exchange of `queue` can lead a message to a quorum queue,
+    /// whatever its headers are. `own_keys` returns its routing keys, or `None` if they can be any.
     pub(crate) fn may_dead_letter_to_quorum_queue<'a>(
         &'a self,
         queue: &str,
@@ -235,7 +242,8 @@ impl Topology {
         is_reached
     }
 
-    /// Registry only: stores the declaration of a new queue. `user` must have the rights for its dead-letter route.
+    /// Registry only: stores the declaration of a new queue. `user` must have the rights for its
+    /// dead-letter route.
     pub(crate) fn define_declared_queue(
         &mut self,
         cx: &mut Context,
@@ -248,15 +256,12 @@ impl Topology {
             ..new.clone()
         };
         let declarers = Vec::from_iter(Declarer::new(&cx.access, user, name, new));
-        self.define_route(
-            cx,
-            Kind::DeclaredQueue,
-            name,
-            Some((declared, declarers).encode()),
-        );
+        let record = Some((declared, declarers).encode());
+        self.define_route(cx, Kind::DeclaredQueue, name, record);
     }
 
-    /// Registry only: lets a queue's dead-letter route also rest on `user`, who must have the rights for it.
+    /// Registry only: lets a queue's dead-letter route also rest on `user`, who must have the
+    /// rights for it.
     pub(crate) fn add_declarer(&mut self, cx: &mut Context, user: &Principal, name: &str) {
         let Some(declared) = self.exchanges.queues().get(name) else {
             return;

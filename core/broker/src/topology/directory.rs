@@ -33,28 +33,30 @@ impl Directory {
 
     pub(super) fn insert(&mut self, id: QueueId, name: QueueName, settings: Arc<QueueSettings>) {
         if let Some(names) = self.namespace(id) {
-            // A subscription and the one that it replaces may be announced by different shards, in either order.
+            // A subscription and the one that it replaces may be announced by different shards, in
+            // either order.
             let is_newer = |other: &QueueId| {
-                [id, *other].map(QueueId::kind) == [QueueKind::Subscription; 2] && *other > id
+                id.kind() == QueueKind::Subscription
+                    && other.kind() == QueueKind::Subscription
+                    && *other > id
             };
             if !names.get(&name).is_some_and(is_newer) {
                 names.insert(name.clone(), id);
             }
         }
+
         if !self.by_id.contains_key(&id) {
             self.count(id, &name, 1);
         }
         if settings != self.recent_settings {
             self.recent_settings = settings;
         }
-        self.by_id.insert(
+        let definition = Box::new(QueueDefinition {
             id,
-            Box::new(QueueDefinition {
-                id,
-                name,
-                settings: self.recent_settings.clone(),
-            }),
-        );
+            name,
+            settings: self.recent_settings.clone(),
+        });
+        self.by_id.insert(id, definition);
     }
 
     /// Replaces the settings of a queue, unless it was deleted.
@@ -67,10 +69,10 @@ impl Directory {
     pub(super) fn remove(&mut self, id: QueueId) -> Option<QueueDefinition> {
         let queue = self.by_id.remove(&id)?;
         self.count(id, &queue.name, -1);
+
         // The name may belong to a newer queue by now.
-        if let Some(names) = self
-            .namespace(id)
-            .filter(|names| names.get(&queue.name) == Some(&id))
+        if let Some(names) = self.namespace(id)
+            && names.get(&queue.name) == Some(&id)
         {
             names.remove(&queue.name);
         }
@@ -85,8 +87,9 @@ impl Directory {
                 .remove(prefix)
                 .unwrap_or(0)
                 .saturating_add_signed(change);
-            self.counts
-                .extend((count > 0).then(|| (prefix.into(), count)));
+            if count > 0 {
+                self.counts.insert(prefix.into(), count);
+            }
         }
     }
 

@@ -1,6 +1,7 @@
 //! Checks and records changes of exchanges and bindings, on the registry.
 //!
-//! Client libraries and applications recognize RabbitMQ's wording in some errors, so these begin as they do there.
+//! Client libraries and applications recognize RabbitMQ's wording in some errors, so these begin as
+//! they do there.
 
 use super::{Rule, Topology};
 use crate::context::Context;
@@ -15,7 +16,7 @@ use packhorse_model::{
 use std::sync::Arc;
 
 const MAX_EXCHANGES: usize = 100_000;
-/// The estimated memory of all bindings on each shard.
+/// Limit on the estimated memory of all bindings, on each shard.
 const MAX_BINDING_BYTES: usize = 256 << 20;
 const MAX_ARGUMENT_BYTES: usize = 2048;
 
@@ -55,18 +56,44 @@ pub(crate) fn check_equivalent(
     [received, current]: [Option<impl ToString>; 2],
 ) -> Result<(), Error> {
     let [received, current] = [received, current]
-        .map(|value| value.map_or("none".into(), |it| format!("'{}'", it.to_string())));
-    let text = || {
-        format!(
-            "inequivalent arg '{field}' for {what} {}: received {received} but current is {current}",
-            located(name)
-        )
-    };
+        .map(|value| value.map_or("none".into(), |value| format!("'{}'", value.to_string())));
     if received == current {
-        Ok(())
-    } else {
-        Err(Error::new(ErrorKind::Invalid, text()))
+        return Ok(());
     }
+
+    let text = format!(
+        "inequivalent arg '{field}' for {what} {}: received {received} but current is {current}",
+        located(name)
+    );
+    Err(Error::new(ErrorKind::Invalid, text))
+}
+
+/// Fails at the first property in which a declaration differs from the existing exchange.
+fn check_redeclaration(name: &str, new: &Exchange, old: &Exchange) -> Result<(), Error> {
+    let check_text =
+        |field, values: [Option<&str>; 2]| check_equivalent("exchange", name, field, values);
+    let check_flag =
+        |field, values: [bool; 2]| check_equivalent("exchange", name, field, values.map(Some));
+    let type_of = |exchange: &Exchange| {
+        if exchange.delays {
+            "x-delayed-message"
+        } else {
+            exchange.kind.name()
+        }
+    };
+
+    check_text("type", [Some(type_of(new)), Some(type_of(old))])?;
+    check_text(
+        "x-delayed-type",
+        [Some(new.kind.name()), Some(old.kind.name())],
+    )?;
+    check_flag("durable", [new.durable, old.durable])?;
+    check_flag("auto_delete", [new.auto_delete, old.auto_delete])?;
+    check_flag("internal", [new.internal, old.internal])?;
+    check_text(
+        "alternate-exchange",
+        [new.alternate.as_deref(), old.alternate.as_deref()],
+    )
 }
 
 fn check_not_default(name: &str) -> Result<(), Error> {
@@ -107,46 +134,49 @@ impl ExchangeEditor<'_> {
                 self.find(&name).map(drop)
             }
             ExchangeChange::Declare(name, exchange) => self.declare(user, &name, exchange),
-            ExchangeChange::Delete { name, if_unused } => {
-                check_not_reserved(&name)?;
-                let is_own = self
-                    .find(&name)
-                    .ok()
-                    .is_none_or(|it| it.creator.as_deref() == user.user().map(|name| &**name));
-                self.cx
-                    .access
-                    .authorize(user, Right::Delete, &name)
-                    .or_else(|error| {
-                        if is_own {
-                            self.cx.access.authorize(user, Right::Create, &name)
-                        } else {
-                            Err(error)
-                        }
-                    })?;
-                if if_unused
-                    && self
-                        .topology
-                        .exchanges
-                        .bindings_from(&name)
-                        .next()
-                        .is_some()
-                {
-                    return Err(Error::new(
-                        ErrorKind::Invalid,
-                        format!("exchange {} in use", located(&name)),
-                    ));
-                }
-                let bindings = self.remove(&name);
-                self.unbind(bindings);
+            ExchangeChange::Delete { name, if_unused } => self.delete(user, &name, if_unused),
+            ExchangeChange::Bind(binding) => {
+                self.authorize_binding(user, &binding)?;
+                self.bind(&binding)
+            }
+            ExchangeChange::Unbind(binding) => {
+                self.authorize_binding(user, &binding)?;
+                self.unbind(vec![binding.into()]);
                 Ok(())
             }
-            ExchangeChange::Bind(binding) => self
-                .authorize_binding(user, &binding)
-                .and_then(|()| self.bind(&binding)),
-            ExchangeChange::Unbind(binding) => self
-                .authorize_binding(user, &binding)
-                .map(|()| self.unbind(vec![binding.into()])),
         }
+    }
+
+    fn delete(&mut self, user: &Principal, name: &str, if_unused: bool) -> Result<(), Error> {
+        check_not_reserved(name)?;
+
+        // The right to create is enough for the user's own exchange, and for a missing one.
+        if let Err(error) = self.cx.access.authorize(user, Right::Delete, name) {
+            let user_name = user.user().map(|name| &**name);
+            if let Ok(exchange) = self.find(name)
+                && exchange.creator.as_deref() != user_name
+            {
+                return Err(error.into());
+            }
+            self.cx.access.authorize(user, Right::Create, name)?;
+        }
+
+        if if_unused && self.has_bindings(name) {
+            let text = format!("exchange {} in use", located(name));
+            return Err(Error::new(ErrorKind::Invalid, text));
+        }
+
+        let bindings = self.remove(name);
+        self.unbind(bindings);
+        Ok(())
+    }
+
+    fn has_bindings(&self, source: &str) -> bool {
+        self.topology
+            .exchanges
+            .bindings_from(source)
+            .next()
+            .is_some()
     }
 
     /// Whoever may use a name may also learn whether it exists, and declare it again.
@@ -168,72 +198,36 @@ impl ExchangeEditor<'_> {
     fn declare(&mut self, user: &Principal, name: &str, new: Exchange) -> Result<(), Error> {
         self.authorize_any(user, name)?;
         if let Ok(old) = self.find(name) {
-            let both = [&new, old];
-            check_equivalent(
-                "exchange",
-                name,
-                "type",
-                both.map(|it| {
-                    Some(if it.delays {
-                        "x-delayed-message"
-                    } else {
-                        it.kind.name()
-                    })
-                }),
-            )?;
-            check_equivalent(
-                "exchange",
-                name,
-                "x-delayed-type",
-                both.map(|it| Some(it.kind.name())),
-            )?;
-            check_equivalent("exchange", name, "durable", both.map(|it| Some(it.durable)))?;
-            check_equivalent(
-                "exchange",
-                name,
-                "auto_delete",
-                both.map(|it| Some(it.auto_delete)),
-            )?;
-            check_equivalent(
-                "exchange",
-                name,
-                "internal",
-                both.map(|it| Some(it.internal)),
-            )?;
-            return check_equivalent(
-                "exchange",
-                name,
-                "alternate-exchange",
-                both.map(|it| it.alternate.as_ref()),
-            );
+            return check_redeclaration(name, &new, old);
         }
+
         check_not_reserved(name)?;
         self.cx
             .access
             .authorize(user, Right::Create, QueueName::new(name)?.as_str())?;
         self.topology.hosts.limits_for(self.cx, name)?;
+
         if let Some(alternate) = &new.alternate {
-            check_not_default(alternate).and(check_same_host(name, alternate))?;
+            check_not_default(alternate)?;
+            check_same_host(name, alternate)?;
             self.cx.access.authorize(user, Right::Receive, name)?;
             self.cx
                 .access
                 .authorize_route(user, QueueName::new(alternate)?.as_str())?;
         }
+
         if self.topology.exchanges.all().len() >= MAX_EXCHANGES {
             return Err(Error::new(
                 ErrorKind::Limit,
                 format!("cannot create exchange '{name}': there can be at most {MAX_EXCHANGES}"),
             ));
         }
-        self.create(
-            Kind::Exchange,
-            name,
-            Exchange {
-                creator: user.user().map(Arc::to_string),
-                ..new
-            }
-            .encode(),
-        )
+
+        let exchange = Exchange {
+            creator: user.user().map(Arc::to_string),
+            ..new
+        };
+        self.create(Kind::Exchange, name, exchange.encode())
     }
 
     fn create(&mut self, kind: Kind, name: &str, value: Vec<u8>) -> Result<(), Error> {
@@ -245,7 +239,8 @@ impl ExchangeEditor<'_> {
     }
 
     fn authorize_binding(&self, user: &Principal, binding: &ExchangeBinding) -> Result<(), Error> {
-        check_not_default(&binding.source).and(check_not_default(&binding.destination))?;
+        check_not_default(&binding.source)?;
+        check_not_default(&binding.destination)?;
         check_same_host(&binding.source, &binding.destination)?;
         self.cx
             .access
@@ -261,42 +256,50 @@ impl ExchangeEditor<'_> {
             .topology
             .directory
             .by_name(to)
-            .filter(|it| it.id.kind() == QueueKind::Queue && !it.id.is_transient());
+            .filter(|queue| queue.id.kind() == QueueKind::Queue && !queue.id.is_transient());
         if binding.to_exchange {
             self.find(to)?;
         } else if queue.is_none() || is_system_queue(to) {
             return Err(missing("queue", to));
         }
-        let mode = Table(&binding.arguments)
-            .get("x-match")
-            .filter(|_| kind == ExchangeKind::Headers);
-        let text = match mode.map(|mode| mode.as_text().unwrap_or_default()) {
-            Some(mode) if !matches!(mode, "all" | "any" | "all-with-x" | "any-with-x") => {
-                format!("x-match must be all, any, all-with-x or any-with-x, got '{mode:.40}'")
+
+        let invalid = |text: String| Err(Error::new(ErrorKind::Invalid, text));
+        if kind == ExchangeKind::Headers
+            && let Some(mode) = Table(&binding.arguments).get("x-match")
+        {
+            let mode = mode.as_text().unwrap_or_default();
+            if !matches!(mode, "all" | "any" | "all-with-x" | "any-with-x") {
+                return invalid(format!(
+                    "x-match must be all, any, all-with-x or any-with-x, got '{mode:.40}'"
+                ));
             }
-            _ if self.cx.catalog.value(Kind::Binding, &name).is_some() => return Ok(()),
-            _ if binding.arguments.len() > MAX_ARGUMENT_BYTES => format!(
+        }
+        if self.cx.catalog.value(Kind::Binding, &name).is_some() {
+            return Ok(());
+        }
+
+        if binding.arguments.len() > MAX_ARGUMENT_BYTES {
+            return invalid(format!(
                 "the arguments of a binding must have at most {MAX_ARGUMENT_BYTES} bytes, got {}",
                 binding.arguments.len()
-            ),
-            _ if self.topology.exchanges.binding_bytes() + binding.weight() > MAX_BINDING_BYTES => {
-                format!(
-                    "cannot bind '{to}': all bindings together can take at most {MAX_BINDING_BYTES} bytes"
-                )
-            }
-            _ => return self.create(Kind::Binding, &name, binding.encode()),
-        };
-        Err(Error::new(ErrorKind::Invalid, text))
+            ));
+        }
+        if self.topology.exchanges.binding_bytes() + binding.weight() > MAX_BINDING_BYTES {
+            return invalid(format!(
+                "cannot bind '{to}': all bindings together can take at most {MAX_BINDING_BYTES} bytes"
+            ));
+        }
+
+        self.create(Kind::Binding, &name, binding.encode())
     }
 
-    /// Returns whether there was such a record.
+    /// Deletes a record. Returns whether it existed.
     fn erase(&mut self, kind: Kind, name: &str) -> bool {
-        self.cx
-            .catalog
-            .value(kind, name)
-            .is_some()
-            .then(|| self.topology.define_route(self.cx, kind, name, None))
-            .is_some()
+        let exists = self.cx.catalog.value(kind, name).is_some();
+        if exists {
+            self.topology.define_route(self.cx, kind, name, None);
+        }
+        exists
     }
 
     /// Removes an exchange, and returns the bindings that must follow it.
@@ -317,19 +320,15 @@ impl ExchangeEditor<'_> {
                 && self
                     .find(&binding.source)
                     .is_ok_and(|source| source.auto_delete)
-                && self
-                    .topology
-                    .exchanges
-                    .bindings_from(&binding.source)
-                    .next()
-                    .is_none()
+                && !self.has_bindings(&binding.source)
             {
                 bindings.extend(self.remove(&binding.source));
             }
         }
     }
 
-    /// Removes a virtual host that has no queues, with its exchanges and its part in forwarding rules.
+    /// Removes a virtual host that has no queues, with its exchanges and its part in forwarding
+    /// rules.
     pub(crate) fn remove_host(&mut self, prefix: &str) {
         let names = self
             .topology
@@ -341,11 +340,13 @@ impl ExchangeEditor<'_> {
             let bindings = self.remove(&name);
             self.unbind(bindings);
         }
+
         self.remove_forwarding(prefix);
         self.erase(Kind::VirtualHost, &host_of(prefix));
     }
 
-    /// Removes the rules whose source is in a virtual host, and that host's addresses from the other rules.
+    /// Removes the rules whose source is in a virtual host, and that host's addresses from the
+    /// other rules.
     fn remove_forwarding(&mut self, prefix: &str) {
         let is_in_host = |text: &str| {
             Address::parse(text)
@@ -373,12 +374,7 @@ impl ExchangeEditor<'_> {
     /// Removes the declaration and the bindings of a queue that is gone.
     pub(crate) fn forget_queue(&mut self, name: &str) {
         self.erase(Kind::DeclaredQueue, name);
-        self.unbind(
-            self.topology
-                .exchanges
-                .bindings_to(name, false)
-                .cloned()
-                .collect(),
-        );
+        let bindings = self.topology.exchanges.bindings_to(name, false);
+        self.unbind(bindings.cloned().collect());
     }
 }

@@ -1,4 +1,5 @@
-//! Each shard's copy of the exchanges, the bindings and the queue declarations, and the search for a message's queues.
+//! Each shard's copy of the exchanges, the bindings and the queue declarations, and the search for
+//! a message's queues.
 
 use super::dead_letter_routes::{Declarer, read_declarers};
 use crate::content::amqp091::Mark;
@@ -20,16 +21,17 @@ const PREDEFINED: [(&str, ExchangeKind); 5] = [
 
 type Index = SortedMap<String, SortedSet<Arc<ExchangeBinding>>>;
 
-/// Records arrive from other nodes in any order, so a binding may lack its source or its destination.
+/// Records arrive from other nodes in any order, so a binding may lack its source or its
+/// destination.
 #[derive(Debug)]
 pub(crate) struct Exchanges {
     by_name: SortedMap<Arc<str>, Exchange>,
     queues: SortedMap<String, DeclaredQueue>,
-    /// For the queues with a dead-letter exchange that users have declared.
+    /// The users who have declared each queue that has a dead-letter exchange.
     declarers: SortedMap<String, Vec<Declarer>>,
     /// The exclusive queues, by the number of their connection on whichever node.
     exclusive: SortedSet<(u64, String)>,
-    /// By the names of their records.
+    /// The bindings, by the names of their records.
     bindings: Map<String, Arc<ExchangeBinding>>,
     by_source: Index,
     by_destination: Index,
@@ -42,8 +44,9 @@ pub(crate) struct Exchanges {
 #[derive(Debug, Default)]
 pub(crate) struct Search {
     keys: KeySearch,
-    /// The exchanges that the message has reached from others: in order of arrival, and in order of their names.
+    /// The exchanges that the message has reached from others, in order of arrival.
     reached: Vec<Arc<str>>,
+    /// The same exchanges ordered by name, to detect one that is reached again.
     sorted: Vec<Arc<str>>,
 }
 
@@ -60,7 +63,7 @@ packhorse_lane::wire_struct! {
 }
 
 impl DelayedRoute {
-    /// Reads it from the first part of a waiting message.
+    /// Reads the route from the start of a waiting message.
     pub(crate) fn read(start: &[u8]) -> Option<DelayedRoute> {
         DelayedRoute::decode(Mark::DelayedRoute.read(start)?).ok()
     }
@@ -72,13 +75,14 @@ pub(crate) fn exchange_address(text: &str) -> Option<(String, String)> {
     let rest = rest.strip_prefix('s').unwrap_or(rest).strip_prefix('/')?;
     let (exchange, key) = rest.split_once('/').unwrap_or((rest, ""));
     let decode = |text| {
-        Some(packhorse_model::unescape(text).ok()?.into_owned()).filter(|it| it.len() <= 255)
+        Some(packhorse_model::unescape(text).ok()?.into_owned())
+            .filter(|decoded| decoded.len() <= 255)
     };
     decode(exchange).zip(decode(key))
 }
 
 impl ExchangeBinding {
-    /// Estimates its memory on one shard.
+    /// Estimates the binding's memory on one shard, in bytes.
     pub(super) fn weight(&self) -> usize {
         let texts =
             self.source.len() + self.destination.len() + self.key.len() + self.arguments.len();
@@ -94,17 +98,19 @@ impl ExchangeBinding {
         let mut wanted = arguments.iter().filter(|(name, _)| {
             *name != "x-match" && (mode.ends_with("-with-x") || !name.starts_with("x-"))
         });
+
         let is_met = |(name, wanted): (&str, Value<'_>)| {
             let is_equal = |found: Value<'_>| {
                 found == wanted
                     || found
                         .as_integer()
-                        .is_some_and(|it| wanted.as_integer() == Some(it))
+                        .is_some_and(|number| wanted.as_integer() == Some(number))
             };
             headers
                 .get(name)
                 .is_some_and(|found| wanted == Value::Void || is_equal(found))
         };
+
         if mode.starts_with("any") {
             wanted.any(is_met)
         } else {
@@ -135,16 +141,14 @@ impl Exchanges {
         for (name, kind) in PREDEFINED {
             let name = Arc::<str>::from([prefix, name].concat());
             self.by_name.remove(&name);
-            self.by_name.extend(exists.then(|| {
-                (
-                    name,
-                    Exchange {
-                        kind,
-                        durable: true,
-                        ..Exchange::default()
-                    },
-                )
-            }));
+            if exists {
+                let exchange = Exchange {
+                    kind,
+                    durable: true,
+                    ..Exchange::default()
+                };
+                self.by_name.insert(name, exchange);
+            }
         }
     }
 
@@ -195,7 +199,7 @@ impl Exchanges {
             .get(name)
             .into_iter()
             .flat_map(SortedSet::iter)
-            .filter(move |it| it.to_exchange == is_exchange)
+            .filter(move |binding| binding.to_exchange == is_exchange)
     }
 
     pub(super) fn apply(&mut self, kind: Kind, name: &str, value: Option<&[u8]>) {
@@ -203,8 +207,9 @@ impl Exchanges {
         match kind {
             Kind::Exchange => {
                 self.by_name.remove(name);
-                self.by_name
-                    .extend(Exchange::get(value).map(|it| (name.into(), it)));
+                if let Ok(exchange) = Exchange::get(value) {
+                    self.by_name.insert(name.into(), exchange);
+                }
             }
             Kind::DeclaredQueue => self.set_queue(name, value),
             _ => self.set_binding(name, ExchangeBinding::get(value).ok().map(Arc::new)),
@@ -231,7 +236,9 @@ impl Exchanges {
             self.declarers
                 .insert(name.into(), read_declarers(&queue, record));
         }
-        self.exclusive.extend(exclusive_key(&queue));
+        if let Some(key) = exclusive_key(&queue) {
+            self.exclusive.insert(key);
+        }
         self.queues.insert(name.into(), queue);
     }
 
@@ -241,9 +248,9 @@ impl Exchanges {
                 (&mut self.by_source, &old.source),
                 (&mut self.by_destination, &old.destination),
             ] {
-                if index
-                    .get_mut(end)
-                    .is_some_and(|all| all.remove(&old) && all.is_empty())
+                if let Some(bindings) = index.get_mut(end)
+                    && bindings.remove(&old)
+                    && bindings.is_empty()
                 {
                     index.remove(end);
                 }
@@ -251,6 +258,7 @@ impl Exchanges {
             self.keys.remove(&old.source, &old.key, &old);
             self.binding_bytes -= old.weight();
         }
+
         let Some(new) = new else { return };
         self.by_source
             .entry(new.source.clone())
@@ -271,7 +279,8 @@ impl Exchanges {
             .next()
     }
 
-    /// Visits the queues that a message reaches, some possibly twice. Each exchange acts once, so loops end.
+    /// Visits the queues that a message reaches, some possibly twice. Each exchange acts once, so
+    /// loops end.
     ///
     /// Without `headers`, it visits all that any headers could lead to.
     pub(crate) fn route(
@@ -285,7 +294,8 @@ impl Exchanges {
         self.route_until(first, keys, headers, search, visit, |_| false);
     }
 
-    /// As [`Exchanges::route`], but the message stays at each delayed exchange for which `holds` returns true.
+    /// As [`Exchanges::route`], but the message stays at each delayed exchange for which `holds`
+    /// returns true.
     pub(crate) fn route_until(
         &self,
         first: &str,
@@ -300,20 +310,24 @@ impl Exchanges {
             reached,
             sorted,
         } = search;
+
         let mut next = self.entry(first);
         let mut done = 0;
 
         while let Some((name, exchange)) = next {
             let mut reach = |name: &str| {
-                if let Some((name, _)) = self.entry(name).filter(|_| name != first)
+                if name != first
+                    && let Some((name, _)) = self.entry(name)
                     && let Err(at) = sorted.binary_search(name)
                 {
                     sorted.insert(at, name.clone());
                     reached.push(name.clone());
                 }
             };
+
             let mut is_routed = false;
             let mut follow = |binding: &Arc<ExchangeBinding>| {
+                // With unknown headers, the alternate exchange counts as reachable too.
                 is_routed = headers.is_some();
                 if binding.to_exchange {
                     reach(&binding.destination)
@@ -329,17 +343,20 @@ impl Exchanges {
                     .iter()
                     .flat_map(|key| self.keys.exact(name, key))
                     .for_each(follow),
-                ExchangeKind::Topic => keys
-                    .iter()
-                    .for_each(|key| self.keys.matching(name, key, states, &mut follow)),
+                ExchangeKind::Topic => {
+                    for key in keys {
+                        self.keys.matching(name, key, states, &mut follow);
+                    }
+                }
                 ExchangeKind::Headers if let Some(headers) = headers => self
                     .bindings_from(name)
-                    .filter(|it| it.matches(headers))
+                    .filter(|binding| binding.matches(headers))
                     .for_each(follow),
                 ExchangeKind::Fanout | ExchangeKind::Headers => {
                     self.bindings_from(name).for_each(follow)
                 }
             }
+
             if let Some(alternate) = &exchange.alternate
                 && !is_routed
                 && !is_held

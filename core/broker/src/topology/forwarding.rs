@@ -28,6 +28,7 @@ fn parse_address(field: &str, text: &str) -> Result<(Address, Option<Pattern>), 
             "{field}: {text:?} must not be a temporary destination"
         ));
     }
+
     let pattern = Pattern::of_topic(address.name());
     Ok((address, Some(pattern).filter(Pattern::has_wildcards)))
 }
@@ -48,6 +49,7 @@ impl Rule {
                 to.len()
             ));
         }
+
         let target = |text: &String| match parse_address("to", text)? {
             (address, None) => Ok(address),
             _ => Err(format!("to: {text:?} must not have wildcards")),
@@ -60,6 +62,7 @@ impl Rule {
         let selector = selector
             .transpose()
             .map_err(|why| format!("selector: {why}"))?;
+
         Ok(Rule {
             from,
             wildcards,
@@ -132,9 +135,10 @@ impl ForwardingRule {
     pub fn check_all(all: &[&ForwardingRule]) -> Result<(), (usize, String)> {
         let mut rules = Rules::default();
         for (index, definition) in all.iter().enumerate() {
-            let rule = Rule::new(definition)
-                .and_then(|rule| rules.check(&definition.name, &rule).map(|()| rule));
-            rules.set(&definition.name, Some(rule.map_err(|why| (index, why))?));
+            let with_index = |why| (index, why);
+            let rule = Rule::new(definition).map_err(with_index)?;
+            rules.check(&definition.name, &rule).map_err(with_index)?;
+            rules.set(&definition.name, Some(rule));
         }
         Ok(())
     }
@@ -172,6 +176,7 @@ impl Rules {
         {
             self.by_source.remove(&source);
         }
+
         if let Some(rule) = rule {
             self.by_source
                 .entry(source(&rule))
@@ -207,6 +212,7 @@ impl Rules {
                 "at most {MAX_WILDCARD_RULES} forwarding rules can have wildcards"
             ));
         }
+
         let mut open = Vec::from_iter(rule.to.iter().map(|to| (to, name)));
         let mut seen = SortedSet::new();
         while let Some((address, by)) = open.pop() {
@@ -226,8 +232,8 @@ impl Rules {
         Ok(())
     }
 
-    /// Returns the distinct addresses that keep a message for `sources`, of which there is at least one. `matches`
-    /// evaluates a selector, or returns `None` to allow for both results.
+    /// Returns the distinct addresses that keep a message for `sources`, of which there is at least
+    /// one. `matches` evaluates a selector, or returns `None` to allow for both results.
     pub(crate) fn expand(
         &self,
         sources: &[Address],
@@ -240,15 +246,22 @@ impl Rules {
             if !seen.insert(address) {
                 continue;
             }
+
             let mut is_redirected = false;
             for (_, rule) in self.of(address) {
                 let result = rule.selector.as_ref().map_or(Some(true), &matches);
-                open.extend(rule.to.iter().filter(|_| result != Some(false)));
+                if result != Some(false) {
+                    open.extend(&rule.to);
+                }
                 is_redirected |= rule.redirects && result == Some(true);
             }
-            keepers.extend((!is_redirected).then(|| address.clone()));
+            if !is_redirected {
+                keepers.push(address.clone());
+            }
         }
-        // Two nodes can each define a part of a loop at the same time.
+
+        // Only a loop of redirects leaves no address. Two nodes can create one by each defining a
+        // part of it at the same time.
         if keepers.is_empty() {
             sources[..1].to_vec()
         } else {

@@ -1,9 +1,11 @@
-//! Names that clients and operators cannot give to a new queue or topic, because they mean something else.
+//! Names that clients and operators cannot give to a new queue or topic, because they mean
+//! something else.
 
 use crate::error::{Error, ErrorKind};
 use packhorse_model::{QueueName, split_options};
 
-/// Where other brokers answer requests themselves. A final dot stands for any continuation.
+/// The addresses at which other brokers answer requests, each with a description. A name that ends
+/// in a dot is a prefix.
 const SERVICES: [(&str, &str); 9] = [
     (
         packhorse_model::DELAY_QUEUE,
@@ -31,7 +33,8 @@ const SERVICES: [(&str, &str); 9] = [
     ("hornetq.management", "the management address of HornetQ"),
 ];
 
-/// Fails for the address of a service that Packhorse lacks. A queue would accept its requests and never answer them.
+/// Fails for the address of a service that Packhorse lacks. A queue would accept its requests and
+/// never answer them.
 pub(crate) fn check_not_service(name: &str) -> Result<(), Error> {
     // Clients of Artemis 1 put these before every name.
     let bare = name
@@ -46,6 +49,7 @@ pub(crate) fn check_not_service(name: &str) -> Result<(), Error> {
         };
         start.is_some_and(|start| start.eq_ignore_ascii_case(service))
     };
+
     let Some((_, meaning)) = SERVICES.iter().find(|(service, _)| is_named(service)) else {
         return Ok(());
     };
@@ -72,7 +76,7 @@ pub(crate) fn check_new_name(name: &QueueName) -> Result<(), Error> {
 pub(crate) enum ServiceName<'a> {
     Scheduler,
     BrokerStatistics,
-    /// With the rest of the name.
+    /// Holds the rest of the name, which selects the destinations.
     DestinationStatistics(&'a str),
     SubscriptionStatistics,
 }

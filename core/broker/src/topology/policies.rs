@@ -1,7 +1,9 @@
-//! Which settings are in force for each queue: the defaults, then the matching address rules, then the queue's own.
-//! Own settings that are only [a protocol's defaults](defaults) give way to the rules.
+//! Which settings are in force for each queue: the defaults, then the matching address rules, then
+//! the queue's own. Own settings that are only [a protocol's defaults](defaults) give way to the
+//! rules.
 //!
-//! Every shard derives them for all queues. Only the own settings of queues that an operator declared are stored.
+//! Every shard derives them for all queues. Only the own settings of queues that an operator
+//! declared are stored.
 
 mod defaults;
 
@@ -26,12 +28,19 @@ use std::sync::Arc;
 /// Follows the name of a setting in the stored line that says who chose it.
 const CHOOSER_SUFFIX: &str = ".by";
 
+/// The own settings of a queue that an operator has declared.
+#[derive(Debug)]
+struct Declared {
+    own: PolicyPatch,
+    choosers: Choosers,
+}
+
 #[derive(Debug)]
 pub(super) struct Policies {
     expiry_queue: QueueName,
     discard_expired: bool,
     rules: Vec<AddressRule>,
-    declared: SortedMap<QueueId, (PolicyPatch, Choosers)>,
+    declared: SortedMap<QueueId, Declared>,
     in_force: SortedMap<QueueId, Arc<Policy>>,
     /// The policy that was derived last. Most queues share it.
     recent: Arc<Policy>,
@@ -52,22 +61,28 @@ impl Policies {
         }
     }
 
+    fn choosers(&self, id: QueueId) -> Option<&Choosers> {
+        self.declared.get(&id).map(|declared| &declared.choosers)
+    }
+
     /// Returns the oldest queue whose own settings name `name` as a target.
     fn source_of(&self, name: &QueueName) -> Option<QueueId> {
         let (target, source) = self.targets.range((name.clone(), QueueId(0))..).next()?;
         (target == name).then_some(*source)
     }
 
-    /// Forgets a queue's policy, and returns it along with the targets that the queue had chosen itself.
+    /// Forgets a queue's policy, and returns it along with the targets that the queue had chosen
+    /// itself.
     fn take(&mut self, id: QueueId) -> (Option<Arc<Policy>>, Vec<QueueName>) {
         let policy = self.in_force.remove(&id);
-        let named = policy
-            .iter()
-            .flat_map(|policy| policy.queue.dead_letter.iter().chain(&policy.expiry))
-            .cloned();
-        let chosen = named
-            .filter(|name| self.targets.remove(&(name.clone(), id)))
-            .collect();
+        let mut chosen = Vec::new();
+        if let Some(policy) = &policy {
+            for name in policy.queue.dead_letter.iter().chain(&policy.expiry) {
+                if self.targets.remove(&(name.clone(), id)) {
+                    chosen.push(name.clone());
+                }
+            }
+        }
         (policy, chosen)
     }
 }
@@ -90,12 +105,11 @@ impl Topology {
         for id in self.policies.in_force.keys().copied().collect::<Vec<_>>() {
             self.refresh_policy(cx, id);
         }
-        for name in old
-            .iter()
-            .chain(self.rules())
-            .flat_map(|rule| rule.settings.targets())
-        {
-            self.update_dead_letter_role(cx, name);
+
+        for rule in old.iter().chain(self.rules()) {
+            for name in rule.settings.targets() {
+                self.update_dead_letter_role(cx, name);
+            }
         }
     }
 
@@ -135,11 +149,13 @@ impl Topology {
         rules
     }
 
-    /// Returns what a queue's own settings override. For one that was not declared, they follow from its record.
+    /// Returns what a queue's own settings override. For one that was not declared, they follow
+    /// from its record.
     pub(crate) fn own_settings(&self, config: &Config, queue: &QueueDefinition) -> PolicyPatch {
-        if let Some((own, _)) = self.policies.declared.get(&queue.id) {
-            return own.clone();
+        if let Some(declared) = self.policies.declared.get(&queue.id) {
+            return declared.own.clone();
         }
+
         let mut defaults = QueueSettings::default();
         if queue.settings.delivery_limit == config.delivery_limit {
             defaults.delivery_limit = config.delivery_limit;
@@ -157,7 +173,8 @@ impl Topology {
         self.exchanges.queues().get(queue.name.as_str())
     }
 
-    /// Returns whether a name is declared as a quorum queue. The queue need not be in the directory yet.
+    /// Returns whether a name is declared as a quorum queue. The queue need not be in the directory
+    /// yet.
     pub(crate) fn is_declared_as_quorum(&self, name: &QueueName) -> bool {
         let declaration = self.exchanges.queues().get(name.as_str());
         declaration.map(defaults::queue_type) == Some(packhorse_model::QueueType::Quorum)
@@ -171,7 +188,7 @@ impl Topology {
     ) -> PolicyPatch {
         let mut own = self.own_settings(config, queue);
         if let Some(declaration) = self.declaration_of(queue)
-            && let Some((_, choosers)) = self.policies.declared.get(&queue.id)
+            && let Some(choosers) = self.policies.choosers(queue.id)
         {
             let rules = self.rules_for(queue.address(), queue.id.kind());
             defaults::remove_overridden(&mut own, choosers, declaration, &rules);
@@ -189,12 +206,14 @@ impl Topology {
             policy.redelivery_delay_ms = 1_000;
             return policy;
         }
+
         let is_declared = self.policies.declared.contains_key(&queue.id);
         let stored = QueueSettings {
             delivery_limit: queue.settings.delivery_limit,
             ..QueueSettings::default()
         };
         let mut policy = self.apply_rules(config, queue.address(), queue.id.kind(), stored);
+        // An address rule never deletes a declared queue, but the queue's own settings may.
         policy.auto_delete &= !is_declared;
         own.apply(&mut policy);
         policy.queue_type = self.declaration_of(queue).map(defaults::queue_type);
@@ -205,7 +224,8 @@ impl Topology {
 
     /// Returns the policy of a queue that may not be in the directory yet.
     pub(crate) fn initial_policy(&self, config: &Config, queue: &QueueDefinition) -> Arc<Policy> {
-        self.share(self.derive_policy(config, queue, &self.own_settings_in_force(config, queue)))
+        let own = self.own_settings_in_force(config, queue);
+        self.share(self.derive_policy(config, queue, &own))
     }
 
     fn share(&self, policy: Policy) -> Arc<Policy> {
@@ -216,29 +236,31 @@ impl Topology {
         }
     }
 
-    /// Derives a queue's policy again. Tells the queue, its producers and its targets of any change.
+    /// Derives a queue's policy again. Tells the queue, its producers and its targets of any
+    /// change.
     pub(super) fn refresh_policy(&mut self, cx: &mut Context, id: QueueId) {
         let Some(queue) = self.directory.by_id(id) else {
             return;
         };
         let own = self.own_settings_in_force(&cx.config, queue);
         let policy = self.share(self.derive_policy(&cx.config, queue, &own));
+
         let (old, old_targets) = self.policies.take(id);
-        self.policies.targets.extend(
-            own.targets()
-                .filter_map(|name| Some((QueueName::new(name).ok()?, id))),
-        );
-        for name in old_targets
-            .iter()
-            .map(QueueName::as_str)
-            .chain(own.targets())
-        {
+        for name in own.targets() {
+            if let Ok(name) = QueueName::new(name) {
+                self.policies.targets.insert((name, id));
+            }
+        }
+        let old_targets = old_targets.iter().map(QueueName::as_str);
+        for name in old_targets.chain(own.targets()) {
             self.update_dead_letter_role(cx, name);
         }
+
         if old.is_some_and(|old| old != policy) {
             cx.outbox.post(Body::Queues(QueuesMail::PolicyChanged(id)));
             cx.outbox.post(Body::Links(LinksMail::QueueChanged(id)));
         }
+
         self.policies.recent = policy.clone();
         self.policies.in_force.insert(id, policy);
     }
@@ -254,13 +276,14 @@ impl Topology {
         if self.policies.declared.remove(&id).is_some() && cx.owns(id) {
             store(cx, id, None);
         }
-        for name in self.policies.take(id).1 {
+        let (_, targets) = self.policies.take(id);
+        for name in targets {
             self.update_dead_letter_role(cx, name.as_str());
         }
     }
 
-    /// Stores a queue's own settings and tells all shards. The registry does this in the batch that creates the queue,
-    /// and once that is durable, only the queue's shard does.
+    /// Stores a queue's own settings and tells all shards. The registry does this in the batch that
+    /// creates the queue, and once that is durable, only the queue's shard does.
     pub(super) fn record_own_settings(
         &mut self,
         cx: &mut Context,
@@ -286,34 +309,32 @@ impl Topology {
         own: PolicyPatch,
         choosers: Choosers,
     ) {
-        self.policies.declared.insert(id, (own, choosers));
+        self.policies
+            .declared
+            .insert(id, Declared { own, choosers });
         self.refresh_policy(cx, id);
     }
 
-    /// Returns who has chosen the targets of a queue once `user` has given it the settings in `set`.
+    /// Returns who has chosen the targets of a queue once `user` has given it the settings in
+    /// `set`.
     pub(crate) fn choosers_after(
         &self,
         id: QueueId,
         user: &Principal,
         set: &PolicyPatch,
     ) -> Choosers {
-        let mut choosers = self
-            .policies
-            .declared
-            .get(&id)
-            .map(|(_, by)| by.clone())
-            .unwrap_or_default();
-        for (setting, _) in set
-            .iter()
-            .filter(|(setting, _)| setting.kind == SettingKind::Queue)
-        {
-            choosers.insert(setting.name, user.user().cloned().unwrap_or_default());
+        let mut choosers = self.policies.choosers(id).cloned().unwrap_or_default();
+        for (setting, _) in set.iter() {
+            if setting.kind == SettingKind::Queue {
+                choosers.insert(setting.name, user.user().cloned().unwrap_or_default());
+            }
         }
         choosers
     }
 
-    /// As [`Topology::choosers_after`], for an update. A value that it sets is no longer a protocol's default, unless
-    /// the update also unsets it, as an import of definitions does with all settings.
+    /// As [`Topology::choosers_after`], for an update. A value that it sets is no longer a
+    /// protocol's default, unless the update also unsets it, as an import of definitions does with
+    /// all settings.
     pub(crate) fn choosers_after_update(
         &self,
         id: QueueId,
@@ -329,7 +350,9 @@ impl Topology {
             if unset.iter().any(|name| name == setting.name) {
                 choosers.remove(setting.name);
             } else if set.get(setting.name).is_some()
-                && self.policy(id).is_some_and(|it| it.queue_type.is_some())
+                && self
+                    .policy(id)
+                    .is_some_and(|policy| policy.queue_type.is_some())
             {
                 choosers.insert(setting.name, "".into());
             }
@@ -337,13 +360,10 @@ impl Topology {
         choosers
     }
 
-    /// Returns whether an operator has given a declared queue a setting that would otherwise be a protocol's default.
+    /// Returns whether an operator has given a declared queue a setting that would otherwise be a
+    /// protocol's default.
     pub(super) fn is_chosen(&self, id: QueueId, setting: &str) -> bool {
-        let choosers = self
-            .policies
-            .declared
-            .get(&id)
-            .map(|(_, choosers)| choosers);
+        let choosers = self.policies.choosers(id);
         defaults::needs_chooser(setting)
             && choosers.is_some_and(|choosers| choosers.get(setting).is_some())
     }
@@ -353,11 +373,8 @@ impl Topology {
     }
 
     pub(super) fn chooser(&self, source: QueueId, setting: &str) -> Option<&Arc<str>> {
-        let recorded = self
-            .policies
-            .declared
-            .get(&source)
-            .and_then(|(_, choosers)| choosers.get(setting));
+        let choosers = self.policies.choosers(source);
+        let recorded = choosers.and_then(|choosers| choosers.get(setting));
         recorded
             .or_else(|| self.creators.of(source))
             .filter(|name| !name.is_empty())
@@ -367,17 +384,16 @@ impl Topology {
     pub(super) fn chooser_of_target(&self, name: &QueueName) -> Option<&Arc<str>> {
         let source = self.policies.source_of(name)?;
         let is_dead_letter = self.policy(source)?.queue.dead_letter.as_ref() == Some(name);
-        self.chooser(
-            source,
-            if is_dead_letter {
-                "dead_letter"
-            } else {
-                "expiry"
-            },
-        )
+        let setting = if is_dead_letter {
+            "dead_letter"
+        } else {
+            "expiry"
+        };
+        self.chooser(source, setting)
     }
 
-    /// Takes in stored settings, after all queues. A crash during a deletion can leave them without their queue.
+    /// Restores a queue's own settings. Must follow the recovery of all queues, because it removes
+    /// settings whose queue was deleted just before a crash.
     pub(crate) fn recover_own_settings(&mut self, cx: &mut Context, meta: &Meta) {
         let Some((id, own, choosers)) = decode(meta) else {
             return;
@@ -402,8 +418,9 @@ impl Topology {
                 .any(|target| target == name.as_str() || target == local)
     }
 
-    /// Returns the name of the queue that takes the messages that leave `source` for `reason`. That is the broker's
-    /// default if the user who chose another has lost the right to send there. It is always in the source's virtual host.
+    /// Returns the name of the queue that takes the messages that leave `source` for `reason`. That
+    /// is the broker's default if the user who chose another has lost the right to send there. It
+    /// is always in the source's virtual host.
     pub(crate) fn dead_letter_target<'a>(
         &'a self,
         cx: &'a Context,
@@ -440,27 +457,20 @@ impl Topology {
             .directory
             .by_id(source)
             .map_or("", |queue| split_host(queue.name.as_str()).0);
-        let within_host = |name: &'a str| match split_host(name) {
-            (own, _) if own == prefix || name == REROUTING_QUEUE => Cow::Borrowed(name),
-            (_, local) => [
-                prefix,
-                &local[..local.floor_char_boundary(NAME_LIMIT_BYTES - prefix.len())],
-            ]
-            .concat()
-            .into(),
+        let Some(named) = named else {
+            return within_host(prefix, default);
         };
-        let is_allowed = |name: &&'a QueueName| {
-            let chooser = self.chooser(source, setting);
-            name.as_str() == REROUTING_QUEUE
-                || !self.policies.targets.contains(&((*name).clone(), source))
-                || chooser
-                    .and_then(|name| cx.access.user(name))
-                    .is_none_or(|user| {
-                        user.rights(&within_host(name.as_str()))
-                            .contains(Right::Send)
-                    })
-        };
-        within_host(named.filter(is_allowed).map_or(default, QueueName::as_str))
+
+        let target = within_host(prefix, named.as_str());
+        if named.as_str() != REROUTING_QUEUE
+            && self.policies.targets.contains(&(named.clone(), source))
+            && let Some(chooser) = self.chooser(source, setting)
+            && let Some(user) = cx.access.user(chooser)
+            && !user.rights(&target).contains(Right::Send)
+        {
+            return within_host(prefix, default);
+        }
+        target
     }
 
     /// Replaces a target that a report shows by the queue that really takes those messages.
@@ -471,12 +481,24 @@ impl Topology {
         reason: Reason,
         shown: &mut Option<QueueName>,
     ) {
-        if let Some(shown) = shown.as_mut().filter(|_| self.policy(source).is_some())
+        if let Some(shown) = shown
+            && self.policy(source).is_some()
             && let Ok(actual) = QueueName::new(&self.dead_letter_target(cx, source, reason))
         {
             *shown = actual;
         }
     }
+}
+
+/// Returns the name that a dead-letter or expiry queue has in the virtual host with this prefix.
+fn within_host<'a>(prefix: &str, name: &'a str) -> Cow<'a, str> {
+    let (own_prefix, local) = split_host(name);
+    if own_prefix == prefix || name == REROUTING_QUEUE {
+        return Cow::Borrowed(name);
+    }
+
+    let length = local.floor_char_boundary(NAME_LIMIT_BYTES - prefix.len());
+    Cow::Owned([prefix, &local[..length]].concat())
 }
 
 /// Returns the part of a queue's own settings that its record holds.
@@ -511,11 +533,8 @@ fn decode(meta: &Meta) -> Option<(QueueId, PolicyPatch, Choosers)> {
 pub(super) fn decode_settings(text: &[u8]) -> Option<(PolicyPatch, Choosers)> {
     let mut own = PolicyPatch::default();
     let mut choosers = Choosers::default();
-    for (name, value) in str::from_utf8(text)
-        .ok()?
-        .lines()
-        .filter_map(|line| line.split_once('='))
-    {
+    let lines = str::from_utf8(text).ok()?.lines();
+    for (name, value) in lines.filter_map(|line| line.split_once('=')) {
         if let Some(setting) = name
             .strip_suffix(CHOOSER_SUFFIX)
             .and_then(PolicySetting::find)

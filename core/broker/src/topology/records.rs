@@ -10,7 +10,7 @@ use bytes::Bytes;
 use packhorse_lane::wire::{Malformed, Wire};
 use packhorse_model::{PolicyPatch, QueueId, QueueKind, SettingKind};
 
-/// The value of such a record.
+/// The catalog's value for a queue, a topic or a durable subscription.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Record {
     /// Only for a subscription.
@@ -86,18 +86,17 @@ impl Topology {
         cx: &Context,
         queue: &QueueDefinition,
     ) -> Option<(Kind, String)> {
+        if queue.id.is_transient() || cx.shard() != REGISTRY || !cx.has_catalog() {
+            return None;
+        }
+
         match queue.id.kind() {
-            _ if queue.id.is_transient() || cx.shard() != REGISTRY || !cx.has_catalog() => None,
             QueueKind::Queue => Some((Kind::Queue, queue.name.to_string())),
             QueueKind::Topic => Some((Kind::Topic, queue.name.to_string())),
-            _ => Some((
-                Kind::Subscription,
-                self.subscriptions
-                    .by_id(queue.id)?
-                    .key
-                    .as_ref()?
-                    .record_name(),
-            )),
+            _ => {
+                let key = self.subscriptions.by_id(queue.id)?.key.as_ref()?;
+                Some((Kind::Subscription, key.record_name()))
+            }
         }
     }
 
@@ -117,6 +116,7 @@ impl Topology {
                 choosers.insert(setting.name, "".into());
             }
         }
+
         let is_declared = self.is_declared(queue.id) || own != PolicyPatch::default();
         Record {
             binding: self
@@ -133,13 +133,15 @@ impl Topology {
         let Some((kind, name)) = self.record_key(cx, queue) else {
             return;
         };
+
         let mut record = self.record(cx, queue);
         if change == Change::Imported {
             // Differences without an effect must not count as conflicts.
-            let deletes = || self.address_policy(&cx.config, queue.address()).auto_delete;
-            record
-                .settings
-                .take_if(|text| text.is_empty() && !deletes());
+            if record.settings.as_ref().is_some_and(Bytes::is_empty)
+                && !self.address_policy(&cx.config, queue.address()).auto_delete
+            {
+                record.settings = None;
+            }
             record.creator = None;
             if let Some(binding) = &mut record.binding
                 && binding.origin.definer == Definer::Client
@@ -147,66 +149,68 @@ impl Topology {
                 binding.origin.definer = Definer::Unknown;
             }
         }
+
         cx.define(kind, &name, Some(record.encode()), change);
     }
 
-    /// Without settings, a new queue must not displace one that another node has declared.
+    /// Enters a new queue in the catalog. Without own settings, it must not displace one that
+    /// another node has declared.
     pub(super) fn record_creation(&self, cx: &mut Context, queue: &QueueDefinition) {
         let Some((kind, name)) = self.record_key(cx, queue) else {
             return;
         };
         if cx.catalog.value(kind, &name).is_none() {
             let has_settings = self.own_settings(&cx.config, queue) != PolicyPatch::default();
-            self.write_record(
-                cx,
-                queue,
-                if has_settings {
-                    Change::Explicit
-                } else {
-                    Change::Implicit
-                },
-            );
+            let change = if has_settings {
+                Change::Explicit
+            } else {
+                Change::Implicit
+            };
+            self.write_record(cx, queue, change);
         }
     }
 
     pub(super) fn record_deletion(&mut self, cx: &mut Context, queue: &QueueDefinition) {
-        if let Some((kind, name)) = self
-            .record_key(cx, queue)
-            .filter(|_| !self.evicting.remove(&queue.id))
-        {
+        let Some((kind, name)) = self.record_key(cx, queue) else {
+            return;
+        };
+        let was_deleted_by_catalog = self.evicting.remove(&queue.id);
+        if !was_deleted_by_catalog {
             cx.define(kind, &name, None, Change::Explicit);
         }
     }
 
-    /// Says whether a deletion of the queue follows from the catalog, and so is not to be recorded there.
+    /// Says whether a deletion of the queue follows from the catalog, and so is not to be recorded
+    /// there.
     pub(crate) fn set_evicting(&mut self, id: QueueId, is_evicting: bool) {
         if is_evicting {
-            self.evicting.insert(id)
+            self.evicting.insert(id);
         } else {
-            self.evicting.remove(&id)
-        };
+            self.evicting.remove(&id);
+        }
     }
 
-    /// Records that a subscription ends here, and on other nodes only if they have no messages for it.
+    /// Records that a subscription ends here, and on other nodes only if they have no messages for
+    /// it.
     pub(crate) fn record_local_unsubscription(&self, cx: &mut Context, id: QueueId) {
-        if let Some(binding) = self
-            .subscriptions
-            .by_id(id)
-            .filter(|binding| binding.is_durable())
+        if let Some(binding) = self.subscriptions.by_id(id)
+            && binding.is_durable()
         {
             record_unsubscription(cx, binding, Change::Implicit);
         }
     }
 
-    /// Records the subscription that a client or an operator has asked for. That also decides between differing filters.
+    /// Records the subscription that a client or an operator has asked for. That also decides
+    /// between differing filters.
     pub(crate) fn record_subscription(&self, cx: &mut Context, id: QueueId) {
         let Some(binding) = self
             .subscriptions
             .by_id(id)
-            .filter(|it| it.is_durable() && cx.has_catalog())
+            .filter(|binding| binding.is_durable() && cx.has_catalog())
         else {
             return;
         };
+
         let name = binding
             .key
             .as_ref()
@@ -214,11 +218,11 @@ impl Topology {
             .unwrap_or_default();
         let current = Record::find(cx, Kind::Subscription, &name)
             .filter(|record| record.has_filters_of(binding));
-        if current
+
+        let is_recorded = current
             .as_ref()
-            .is_none_or(|record| record.binding.as_ref() != Some(binding))
-            || !is_uniform(cx, binding)
-        {
+            .is_some_and(|record| record.binding.as_ref() == Some(binding));
+        if !is_recorded || !is_uniform(cx, binding) {
             let creator = self.creators.of(id).map(ToString::to_string);
             let record = Record {
                 binding: Some((**binding).clone()),
@@ -249,19 +253,22 @@ pub(super) fn record_unsubscription(cx: &mut Context, binding: &Binding, change:
     }
 }
 
-/// Returns whether every node with a catalog has this subscription itself, so that none need forward messages to it.
+/// Returns whether every node with a catalog has this subscription itself, so that none need
+/// forward messages to it.
 pub(crate) fn is_uniform(cx: &Context, binding: &Binding) -> bool {
     let Some(key) = binding.key.as_ref().filter(|key| key.durable) else {
         return false;
     };
-    let conflict = cx
-        .catalog
-        .conflicts()
-        .next()
-        .and_then(|_| cx.catalog.get(Kind::Subscription, &key.record_name()));
-    let mut values = conflict
-        .into_iter()
-        .flat_map(|definition| &definition.values)
-        .filter_map(|(_, it)| it.as_ref());
+    if cx.catalog.conflicts().next().is_none() {
+        return true;
+    }
+    let Some(definition) = cx.catalog.get(Kind::Subscription, &key.record_name()) else {
+        return true;
+    };
+
+    let mut values = definition
+        .values
+        .iter()
+        .filter_map(|(_, value)| value.as_ref());
     values.all(|value| Record::decode(value).is_ok_and(|record| record.has_filters_of(binding)))
 }

@@ -1,7 +1,7 @@
 //! From the text of an address to the queue that it means.
 //!
-//! Links and operators share one parser. A queue whose name looks like an address, such as `/queue/orders`, stays
-//! reachable under that name.
+//! Links and operators share one parser. A queue whose name looks like an address, such as
+//! `/queue/orders`, stays reachable under that name.
 
 use super::Topology;
 use super::forwarding::{Rule, Rules};
@@ -45,7 +45,7 @@ impl Topology {
         !self.forwarding.is_empty()
             && self
                 .address_of(id)
-                .is_some_and(|it| self.forwarding.of(&it).next().is_some())
+                .is_some_and(|address| self.forwarding.of(&address).next().is_some())
     }
 
     #[inline]
@@ -57,7 +57,8 @@ impl Topology {
         &self.hosts
     }
 
-    /// Registry only: records a definition of a [routing](Kind::is_routing) kind, and puts it in force.
+    /// Registry only: records a definition of a [routing](Kind::is_routing) kind, and puts it in
+    /// force.
     pub(crate) fn define_route(
         &mut self,
         cx: &mut Context,
@@ -69,7 +70,7 @@ impl Topology {
         self.share_route(cx, kind, name);
     }
 
-    /// Registry only: gives all shards the catalog's value of such a definition.
+    /// Registry only: puts the catalog's value of a routing definition in force on all shards.
     pub(crate) fn share_route(&mut self, cx: &mut Context, kind: Kind, name: &str) {
         let value = cx.catalog.value(kind, name).cloned();
         cx.outbox.send_to_others(|| {
@@ -129,6 +130,7 @@ impl Topology {
         {
             return Ok(Address::Queue(name));
         }
+
         let topic = |name: &QueueName| Address::Topic(Pattern::of_topic(name).as_name().clone());
         Ok(match self.parse(text)? {
             Address::Queue(name) if bare_is_topic && name.as_str() == text => topic(&name),
@@ -158,7 +160,8 @@ impl Topology {
     /// Returns the route to `address`, or `None` if its queue does not exist.
     pub(crate) fn resolve(&self, address: &Address) -> Result<Option<Route>, Error> {
         let Some(queue) = self.directory.by_address(address) else {
-            return check_publishable(address).map(|()| None);
+            check_publishable(address)?;
+            return Ok(None);
         };
         if queue.id.kind() == QueueKind::Subscription {
             let text = format!(
@@ -184,10 +187,11 @@ impl Topology {
 /// Returns `VirtualTopic.T` for a queue named `Consumer.A.VirtualTopic.T`.
 pub(crate) fn virtual_topic_of(queue: &QueueName) -> Option<Pattern> {
     let (_, topic) = queue.as_str().strip_prefix("Consumer.")?.split_once('.')?;
-    QueueName::new(topic)
-        .ok()
-        .filter(|_| topic.starts_with("VirtualTopic."))
-        .map(|topic| Pattern::of_topic(&topic))
+    if !topic.starts_with("VirtualTopic.") {
+        return None;
+    }
+    let topic = QueueName::new(topic).ok()?;
+    Some(Pattern::of_topic(&topic))
 }
 
 /// Fails for a pattern, which only subscribers may use.

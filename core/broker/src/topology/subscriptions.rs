@@ -1,4 +1,5 @@
-//! The definitions of subscriptions. The registry has all of them, and other shards have the durable ones.
+//! The definitions of subscriptions. The registry has all of them, and other shards have the
+//! durable ones.
 
 use super::records::record_unsubscription;
 use super::{FIRST_RESERVE, Topology, default_settings};
@@ -47,19 +48,18 @@ impl Subscriptions {
             .any(|key| key.durable)
     }
 
-    /// Returns the previous definition.
+    /// Sets or removes a definition, and returns the previous one.
     fn set(&mut self, id: QueueId, binding: Option<Arc<Binding>>) -> Option<Arc<Binding>> {
         let old = self.by_id.remove(&id);
         if let Some(key) = old.as_ref().and_then(|old| old.key.as_ref()) {
             self.by_key.remove(key);
         }
-        self.by_key.extend(
-            binding
-                .as_ref()
-                .and_then(|binding| binding.key.clone())
-                .map(|key| (key, id)),
-        );
-        self.by_id.extend(binding.map(|binding| (id, binding)));
+        if let Some(binding) = binding {
+            if let Some(key) = &binding.key {
+                self.by_key.insert(key.clone(), id);
+            }
+            self.by_id.insert(id, binding);
+        }
         old
     }
 }
@@ -69,10 +69,11 @@ impl Topology {
         &self.subscriptions
     }
 
-    /// Returns whether an operator has defined a subscription, so that `user` cannot change it by subscribing, and needs
-    /// the right to delete in order to remove it.
+    /// Returns whether an operator has defined a subscription, so that `user` cannot change it by
+    /// subscribing, and needs the right to delete in order to remove it.
     ///
-    /// Without a record of who defined it, that holds if an administrator other than `user` has created it.
+    /// Without a record of who defined it, that holds if an administrator other than `user` has
+    /// created it.
     pub(crate) fn is_configured(&self, cx: &Context, id: QueueId, user: &Principal) -> bool {
         match self
             .subscriptions
@@ -99,7 +100,8 @@ impl Topology {
         id: QueueId,
         mut binding: Option<Arc<Binding>>,
     ) {
-        // A node that has not heard of the origin, or whose release does not know origins, must not erase it.
+        // A node that has not heard of the origin, or whose release does not know origins, must not
+        // erase it.
         if let Some(new) = &mut binding
             && let Some(current) = self.subscriptions.by_id(id)
             && new.origin != current.origin
@@ -109,9 +111,11 @@ impl Topology {
 
         let old = self.subscriptions.set(id, binding.clone());
         if old != binding && cx.shard() == REGISTRY && !id.is_transient() {
-            old.iter()
-                .filter(|_| binding.is_none())
-                .for_each(|old| record_unsubscription(cx, old, Change::Explicit));
+            if binding.is_none()
+                && let Some(old) = &old
+            {
+                record_unsubscription(cx, old, Change::Explicit);
+            }
             cx.storage.set_meta(
                 MetaKind::Subscription,
                 id.encode(),
@@ -135,8 +139,9 @@ impl Topology {
         }
     }
 
-    /// Registry only: defines the queue of a subscription, which the caller must create. The queue of `replaced` gives
-    /// up its name. A non-durable subscription lives on `consumer_shard`, and durable ones take the shards in turn.
+    /// Registry only: defines the queue of a subscription, which the caller must create. The queue
+    /// of `replaced` gives up its name. A non-durable subscription lives on `consumer_shard`, and
+    /// durable ones take the shards in turn.
     pub(crate) fn new_subscription(
         &mut self,
         cx: &mut Context,
@@ -151,31 +156,9 @@ impl Topology {
         } else {
             self.new_transient_id(cx, consumer_shard)?
         };
-        let is_free = |name: &QueueName| {
-            self.directory
-                .by_name(name.as_str())
-                .is_none_or(|QueueDefinition { id, .. }| {
-                    Some(*id) == replaced
-                        || id.kind() == QueueKind::Subscription
-                            && self.subscriptions.by_id(*id).is_none()
-                })
-        };
-        let name = binding
-            .key
-            .as_ref()
-            .map(|key| queue_name(binding, key))
-            .filter(is_free);
-        // The queues of one subscription pair by name, so every node must come to the same one.
-        let hashed = || {
-            Some(with_suffix(
-                &format!("{}::", binding.topic),
-                binding.key.as_ref()?.digest(),
-            ))
-            .filter(is_free)
-        };
-        let name = name
-            .or_else(hashed)
-            .unwrap_or_else(|| with_suffix(&format!("{}::", binding.topic), id.0));
+
+        let name = self.subscription_queue_name(binding, id, replaced);
+
         let id = if id.is_transient() {
             id.with_kind(QueueKind::Subscription)
         } else {
@@ -183,11 +166,12 @@ impl Topology {
                 self.check_creation(cx, creator, QueueKind::Subscription, &name)?;
             }
             let id = self.draw_id(QueueKind::Subscription);
-            creator
-                .into_iter()
-                .for_each(|user| self.creators.record(cx, id, user.clone()));
+            if let Some(user) = creator {
+                self.creators.record(cx, id, user.clone());
+            }
             id
         };
+
         self.creating.insert(Address::Queue(name.clone()), id);
         Ok(QueueDefinition {
             id,
@@ -196,8 +180,41 @@ impl Topology {
         })
     }
 
-    /// Registry only: writes the record of a forwarder, which the caller must create at once. Forwarders have an
-    /// allowance of their own, of which `count` is used, so that other queues cannot crowd them out.
+    /// Chooses a free name for the queue of a new subscription.
+    fn subscription_queue_name(
+        &self,
+        binding: &Binding,
+        id: QueueId,
+        replaced: Option<QueueId>,
+    ) -> QueueName {
+        let is_free = |name: &QueueName| {
+            let Some(holder) = self.directory.by_name(name.as_str()) else {
+                return true;
+            };
+            let has_ended = holder.id.kind() == QueueKind::Subscription
+                && self.subscriptions.by_id(holder.id).is_none();
+            has_ended || Some(holder.id) == replaced
+        };
+        let numbered = |number| with_suffix(&format!("{}::", binding.topic), number);
+
+        if let Some(key) = &binding.key {
+            let readable = queue_name(binding, key);
+            if is_free(&readable) {
+                return readable;
+            }
+
+            // The queues of one subscription pair by name, so every node must derive the same one.
+            let hashed = numbered(key.digest());
+            if is_free(&hashed) {
+                return hashed;
+            }
+        }
+        numbered(id.0)
+    }
+
+    /// Registry only: writes the record of a forwarder, which the caller must create at once.
+    /// Forwarders have an allowance of their own, of which `count` is used, so that other queues
+    /// cannot crowd them out.
     pub(crate) fn new_forwarder(
         &mut self,
         cx: &mut Context,
@@ -212,6 +229,7 @@ impl Topology {
             cx.outbox.log(Level::Error, None, text);
             return None;
         }
+
         let id = self.draw_id(QueueKind::Forwarder);
         let name = topic.clone();
         let settings = default_settings(&cx.config);
@@ -230,18 +248,20 @@ impl Topology {
     }
 }
 
-/// Returns `TOPIC::CLIENT/NAME`, with a hash if that alone is ambiguous. Nodes of a cluster derive the same name.
+/// Returns `TOPIC::CLIENT/NAME`, with a hash if that alone is ambiguous. Nodes of a cluster derive
+/// the same name.
 ///
-/// The part after the topic has no dot, so that it cannot match a permission that the topic does not.
+/// The part after the topic has no dot, so that it cannot match a permission that the topic does
+/// not.
 fn queue_name(binding: &Binding, key: &SubscriptionKey) -> QueueName {
     let is_reserved = |c: char| c.is_control() || ".:/~".contains(c);
     let parts = || key.client_id.iter().chain([&key.name]);
     let escaped: Vec<_> = parts().map(|part| part.replace(is_reserved, "_")).collect();
     let text = format!("{}::{}", binding.topic, escaped.join("/"));
-    let name = QueueName::new(&text)
-        .ok()
-        .filter(|_| key.durable && parts().eq(&escaped));
-    name.unwrap_or_else(|| with_suffix(&text, key.digest()))
+    match QueueName::new(&text) {
+        Ok(name) if key.durable && parts().eq(&escaped) => name,
+        _ => with_suffix(&text, key.digest()),
+    }
 }
 
 fn with_suffix(text: &str, number: u64) -> QueueName {

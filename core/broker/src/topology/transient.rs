@@ -14,7 +14,8 @@ const IDS_PER_RUN: u64 = 1 << 42;
 const RUNS: u64 = 1 << 17;
 
 impl Topology {
-    /// Returns the queue behind a temporary name: the destination itself, or a proxy for that of another broker.
+    /// Returns the queue behind a temporary name: the destination itself, or a proxy for that of
+    /// another broker.
     pub(crate) fn temporary(&self, name: &QueueName) -> Option<QueueId> {
         self.directory
             .by_name(name.as_str())
@@ -38,7 +39,8 @@ impl Topology {
         is_private && !cx.access.is_open()
     }
 
-    /// Returns whether `setting` was chosen for this queue or for temporary destinations, and not for all addresses.
+    /// Returns whether `setting` was chosen for this queue or for temporary destinations, and not
+    /// for all addresses.
     pub(super) fn has_particular_target(
         &self,
         cx: &Context,
@@ -60,7 +62,8 @@ impl Topology {
         in_force.is_some_and(|rule| rule.pattern.as_str().starts_with("$temp."))
     }
 
-    /// Defines the queue behind a temporary name, within the queue limit of `user`. The caller must create it.
+    /// Defines the queue behind a temporary name, within the queue limit of `user`. The caller must
+    /// create it.
     pub(crate) fn define_temporary(
         &mut self,
         cx: &mut Context,
@@ -69,18 +72,19 @@ impl Topology {
     ) -> Result<QueueDefinition, Error> {
         let is_topic = Temporary::parse(name.as_str())
             .is_some_and(|parts| parts.is_topic && parts.home == cx.storage.broker_id());
-        let id = self
-            .new_transient_id(cx, cx.shard())?
-            .with_kind(if is_topic {
-                QueueKind::Topic
-            } else {
-                QueueKind::Queue
-            });
+        let kind = if is_topic {
+            QueueKind::Topic
+        } else {
+            QueueKind::Queue
+        };
+        let id = self.new_transient_id(cx, cx.shard())?.with_kind(kind);
+
         if let Some(user) = user {
             cx.access
                 .check_queue_limit(user, self.creators.count(user))?;
             self.creators.record(cx, id, user.clone());
         }
+
         Ok(QueueDefinition {
             id,
             name,
@@ -88,7 +92,8 @@ impl Topology {
         })
     }
 
-    /// Registry only: begins to create a proxy, if the missing temporary destination may be on another broker.
+    /// Registry only: begins to create a proxy, if the missing temporary destination may be on
+    /// another broker.
     pub(super) fn create_proxy(
         &mut self,
         cx: &mut Context,
@@ -101,15 +106,18 @@ impl Topology {
         {
             return Err(Error::temporary_missing(name));
         }
+
         let queue = self.define_temporary(cx, name.clone(), user)?;
         self.creating.insert(Address::Queue(name.clone()), queue.id);
         cx.outbox.post(Body::Queues(QueuesMail::Create(queue)));
         Ok(())
     }
 
-    /// Returns the id for a new transient queue of shard `owner`. Fails at the limit on the number of queues.
+    /// Returns the id for a new transient queue of shard `owner`. Fails at the limit on the number
+    /// of queues.
     ///
-    /// Only the registry names another shard, and only for subscriptions, so their kind keeps these ids apart.
+    /// Only the registry names another shard, and only for subscriptions, so their kind keeps these
+    /// ids apart.
     pub(super) fn new_transient_id(
         &mut self,
         cx: &Context,
@@ -121,6 +129,7 @@ impl Topology {
                 format!("cannot create a temporary queue: {limit}"),
             ));
         }
+
         self.transient_count += 1;
         let shards = u64::from(cx.config.shards);
         let first = QueueId::FIRST_TRANSIENT.0 + cx.storage.run() % RUNS * IDS_PER_RUN;

@@ -1,7 +1,7 @@
 //! Each shard's copy of the virtual hosts and their limits.
 //!
-//! A host that is deleted and created again has a higher *generation*. A message that waits outside the host's queues
-//! carries the generation, so that it never reaches the later host.
+//! A host that is deleted and created again has a higher *generation*. A message that waits outside
+//! the host's queues carries the generation, so that it never reaches the later host.
 
 use super::Topology;
 use crate::context::Context;
@@ -10,7 +10,7 @@ use crate::mail::{HostLimits, Kind};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{QueueKind, QueueName, SortedMap, host_of, host_prefix, split_host};
 
-/// The keys are prefixes.
+/// The limits and the generation of each virtual host, by its prefix.
 #[derive(Debug)]
 pub(crate) struct VirtualHosts {
     limits: SortedMap<String, HostLimits>,
@@ -29,7 +29,8 @@ impl Default for VirtualHosts {
 impl Topology {
     /// Registry only: creates a virtual host, or replaces its limits.
     pub(crate) fn define_host(&mut self, cx: &mut Context, name: &str, limits: HostLimits) {
-        // It is the version of the tombstone, so nodes that create the same host at once agree on it.
+        // A new generation is the version of the host's tombstone, so nodes that create the same
+        // host at once agree on it.
         let next_generation = || {
             cx.catalog
                 .get(Kind::VirtualHost, name)
@@ -39,12 +40,8 @@ impl Topology {
             .hosts
             .find_generation(&host_prefix(name))
             .unwrap_or_else(next_generation);
-        self.define_route(
-            cx,
-            Kind::VirtualHost,
-            name,
-            Some((limits, generation).encode()),
-        );
+        let record = Some((limits, generation).encode());
+        self.define_route(cx, Kind::VirtualHost, name, record);
     }
 }
 
@@ -78,7 +75,8 @@ impl VirtualHosts {
         self.find_generation(split_host(name).0).unwrap_or(0)
     }
 
-    /// Registry only: returns whether the host of a full name was deleted since it had `generation`.
+    /// Registry only: returns whether the host of a full name was deleted since it had
+    /// `generation`.
     pub(crate) fn has_ended(&self, cx: &Context, name: &str, generation: u64) -> bool {
         match self.limits_for(cx, name) {
             Ok(_) => generation < self.generation(name),
@@ -97,7 +95,8 @@ impl VirtualHosts {
             .ok_or_else(missing)
     }
 
-    /// `count` returns how many queues the host has.
+    /// Fails if a virtual host cannot take a new destination. `count` returns how many queues the
+    /// host has.
     pub(super) fn check_creation(
         &self,
         cx: &Context,

@@ -1,12 +1,13 @@
 //! The settings that a declared queue has only because RabbitMQ's queues have them by default.
 //!
-//! They are stored among the queue's own settings, where nodes of older versions expect them. But nobody has chosen
-//! them, so an operator's address rule ranks above them.
+//! They are stored among the queue's own settings, where nodes of older versions expect them. But
+//! nobody has chosen them, so an operator's address rule ranks above them.
 
 use crate::mail::{Choosers, DeclaredQueue};
 use packhorse_model::{AddressRule, PolicyPatch, QueueType, REROUTING_QUEUE};
 
-/// A setting that [`crate::topology::arguments::queue`] fills in unless the declaration has `argument`.
+/// A setting that [`crate::topology::arguments::queue`] fills in unless the declaration has
+/// `argument`.
 struct ProtocolDefault {
     setting: &'static str,
     argument: &'static str,
@@ -63,7 +64,8 @@ pub(super) fn queue_type(declaration: &DeclaredQueue) -> QueueType {
     }
 }
 
-/// Returns whether a setting needs a chooser to tell an operator's value from the default. A target always has one.
+/// Returns whether a setting needs a chooser to tell an operator's value from the default. A target
+/// always has one.
 pub(super) fn needs_chooser(setting: &str) -> bool {
     setting != "dead_letter" && DEFAULTS.iter().any(|default| default.setting == setting)
 }
@@ -81,6 +83,7 @@ pub(super) fn remove_overridden(
             .rev()
             .find_map(|rule| rule.settings.get(setting))
     };
+
     let mut has_ruled_limit = false;
 
     for &ProtocolDefault {
@@ -101,7 +104,8 @@ pub(super) fn remove_overridden(
             continue;
         }
 
-        // An operator who names a target or limits the deliveries expects to find those messages somewhere.
+        // An operator who names a target or limits the deliveries expects to find those messages
+        // somewhere.
         let is_implied = match setting {
             "discard_expired" => ruled("expiry").or(ruled("dead_letter")).is_some(),
             "dead_letter" => has_ruled_limit,
