@@ -43,9 +43,10 @@ pub(crate) struct Admin {
     awaiting_queue: SortedMap<u64, AwaitingQueue>,
     /// Purges and moves, with the queue that each empties.
     emptying: SortedMap<u64, QueueId>,
-    /// Deletions that wait for the dead letters of their queue, or for a transaction record that names it.
+    /// Deletions that wait for the dead letters of their queue, or for a transaction record that
+    /// names it.
     deletions: SortedMap<u64, (QueueId, Command)>,
-    /// The same for the deletions that clients have asked for.
+    /// Deletions that clients have requested, and that wait for the dead letters of their queue.
     client_deletions: Vec<(QueueId, Receipt)>,
     forced: SortedMap<u64, Forced>,
     readings: SortedMap<u64, Reading>,
@@ -54,7 +55,8 @@ pub(crate) struct Admin {
     questions: SortedMap<u32, Question>,
     last_question: u32,
     stopping: bool,
-    /// The running step is the agent's, which also reads and removes the delayed messages of topics.
+    /// The running step is the agent's, which also reads and removes the delayed messages of
+    /// topics.
     serves_agent: bool,
     pub(crate) management: management::Management,
 }
@@ -89,22 +91,23 @@ impl Admin {
     pub(crate) fn stop(&mut self, cx: &mut Context, queues: &mut QueueSet) {
         use std::mem::take;
         self.stopping = true;
+
         let questions = take(&mut self.questions).into_values();
         let decisions = questions
             .filter(|asked| !matches!(asked.act, Act::Force(_)))
             .map(|asked| asked.id);
-        let waiting = Vec::from_iter(
-            take(&mut self.deletions)
-                .keys()
-                .chain(take(&mut self.forced).keys())
-                .copied(),
-        );
-        let purges = self.emptying.iter().filter_map(|(&id, &queue)| {
-            queues
-                .lend(cx, queue, |queue, _, _| queue.purge_progress(id, true))?
-                .map(|purged| (id, purged))
-        });
-        for (id, purged) in purges.collect::<Vec<_>>() {
+        let deletions = take(&mut self.deletions);
+        let forced = take(&mut self.forced);
+        let waiting = deletions.keys().chain(forced.keys()).copied();
+
+        let mut purges = Vec::new();
+        for (&id, &queue) in &self.emptying {
+            let progress = queues.lend(cx, queue, |queue, _, _| queue.purge_progress(id, true));
+            if let Some(purged) = progress.flatten() {
+                purges.push((id, purged));
+            }
+        }
+        for (id, purged) in purges {
             self.emptying.remove(&id);
             let detail = format!("the broker is stopping; {purged} messages were purged");
             cx.outbox.reply(
@@ -115,6 +118,7 @@ impl Admin {
                 }),
             );
         }
+
         for id in take(&mut self.emptying)
             .keys()
             .copied()
@@ -177,10 +181,14 @@ impl Executor<'_> {
             AdminMail::QueueDeleted(queue, purges) => return self.on_queue_deleted(queue, &purges),
             AdminMail::Audit(audit) => return self.log_audit(&audit),
         };
-        if let Some(reply) = step.unwrap_or_else(|refusal| Some(Reply::Refused(refusal))) {
-            self.queues.unpin(self.cx, id);
-            self.cx.outbox.reply(id, reply);
-        }
+
+        let reply = match step {
+            Ok(Some(reply)) => reply,
+            Ok(None) => return,
+            Err(refusal) => Reply::Refused(refusal),
+        };
+        self.queues.unpin(self.cx, id);
+        self.cx.outbox.reply(id, reply);
     }
 
     fn advance(&mut self, id: u64, step: CommandStep) -> Step {
@@ -198,12 +206,14 @@ impl Executor<'_> {
         }
     }
 
+    /// Authorizes a command, and runs it here or forwards it to the shard that owns its subject.
     fn execute(&mut self, id: u64, command: Command) -> Step {
         let (user, command) = match command {
             Command::As { user, command } => (user, *command),
             command => (Principal::System, command),
         };
         self.authorize(&user, &command)?;
+
         let is_long = matches!(
             command,
             Command::QueuePurge { .. }
@@ -220,18 +230,20 @@ impl Executor<'_> {
         if self.admin.stopping && is_long {
             return Err(stopping(None));
         }
+
         // The routes of other commands ask all nodes, or say that they have asked only one.
         let is_update = matches!(
             command,
             Command::QueueChange { .. } | Command::Settings(SettingsCommand::Update { .. })
         );
-        let shard = self.shard_of(&command).map_err(|it| {
+        let shard = self.shard_of(&command).map_err(|refusal| {
             if is_update {
-                self.qualify_absence(it)
+                self.qualify_absence(refusal)
             } else {
-                it
+                refusal
             }
         })?;
+
         if shard != self.cx.shard() {
             let command = Command::As {
                 user,
@@ -239,8 +251,15 @@ impl Executor<'_> {
             };
             return self.continue_on(shard, CommandStep::Run(command).of(id));
         }
+
+        self.run_here(id, user, command)
+    }
+
+    /// Runs an authorized command whose subject is on this shard.
+    fn run_here(&mut self, id: u64, user: Principal, command: Command) -> Step {
         match command {
-            // The shard answers a plain `Status`, `Blocked` and `Clients`, because it owns the connections.
+            // The shard answers a plain `Status`, `Blocked` and `Clients`, because it owns the
+            // connections.
             Command::Status | Command::Blocked | Command::Clients(_) | Command::As { .. } => {
                 Err(conflict(
                     "invalid-command",
@@ -297,13 +316,10 @@ impl Executor<'_> {
             Command::DeadLetterQueues => Ok(Some(self.list_dead_letter_queues(&user))),
             Command::TxFind(txn) => Ok(Some(Reply::Transactions(self.find_transaction(txn)))),
             Command::Survey(query) => Ok(Some(Reply::Survey(Box::new(self.survey(&query))))),
-            Command::TakeSpans => Ok(Some(Reply::Spans(
-                self.cx
-                    .spans
-                    .as_mut()
-                    .map(std::mem::take)
-                    .unwrap_or_default(),
-            ))),
+            Command::TakeSpans => {
+                let spans = self.cx.spans.as_mut().map(std::mem::take);
+                Ok(Some(Reply::Spans(spans.unwrap_or_default())))
+            }
             Command::TxShow { xid } => self.show_branch(&xid),
             Command::TxPart {
                 txn,
@@ -359,7 +375,7 @@ impl Executor<'_> {
         if self.admin.serves_agent {
             let queue = Address::parse(text)
                 .ok()
-                .and_then(|it| self.topology.directory().by_address(&it));
+                .and_then(|address| self.topology.directory().by_address(&address));
             return queue.map(|queue| queue.id).ok_or_else(|| not_found(text));
         }
         let name = self

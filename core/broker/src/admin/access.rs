@@ -1,4 +1,5 @@
-//! The rights that commands need. They apply to the resolved name, so no spelling of an address evades them.
+//! The rights that commands need. They apply to the resolved name, so no spelling of an address
+//! evades them.
 
 use super::Executor;
 use crate::command::{Command, MessageCommand, Refusal};
@@ -18,10 +19,12 @@ impl Executor<'_> {
         if let (Some(closure), Command::Publish { .. }) = (self.cx.closure, command) {
             return Err(closure.refusal());
         }
+
         let access = &self.cx.access;
         if access.role(user) == Some(Role::Admin) {
             return Ok(());
         }
+
         let resolve = |address: &str| self.topology.queue_name(address);
         let need = |right, address: &str| self.need(user, right, address);
         let need_target = |address: &str| self.need_target(user, address);
@@ -33,13 +36,13 @@ impl Executor<'_> {
             Command::QueueGet { name } if self.is_visible(user, resolve(name)?.as_str()) => Ok(()),
             Command::QueueGet { name } => need(Right::Browse, name),
             Command::QueuePut { name, patch } => {
-                // Choosing where a queue's messages end up is a way to read them.
-                let redirect = |target| {
-                    need_target(target)
-                        .and(need(Right::Manage, name).or(need(Right::Receive, name)))
-                };
-                need(Right::Create, name)
-                    .and_then(|()| patch.dead_letter.as_deref().map_or(Ok(()), redirect))
+                need(Right::Create, name)?;
+                if let Some(target) = &patch.dead_letter {
+                    // Choosing where a queue's messages end up is a way to read them.
+                    need_target(target)?;
+                    need(Right::Manage, name).or(need(Right::Receive, name))?;
+                }
+                Ok(())
             }
             Command::Settings(command) => self.authorize_settings(user, command),
             Command::QueueDelete { name, by: None, .. } => need(Right::Delete, name),
@@ -70,7 +73,8 @@ impl Executor<'_> {
         self.need_on(user, right, subject)
     }
 
-    /// Checks a right on a resolved name. Other users may only send to a temporary or exclusive queue.
+    /// Checks a right on a resolved name. Other users may only send to a temporary or exclusive
+    /// queue.
     pub(super) fn need_on(&self, user: &Principal, right: Right, name: &str) -> Result<(), Error> {
         if right != Right::Send && self.may_see_temporary(user, name) == Some(false) {
             let text = format!(
@@ -78,6 +82,7 @@ impl Executor<'_> {
             );
             return Err(Error::new(ErrorKind::Unauthorized, text));
         }
+
         if right != Right::Send {
             self.topology.check_exclusive_user(self.cx, user, name)?;
         }
@@ -88,6 +93,7 @@ impl Executor<'_> {
     fn may_see_temporary(&self, user: &Principal, name: &str) -> Option<bool> {
         let name = name.split_once("::").map_or(name, |(topic, _)| topic);
         Temporary::parse(name)?;
+
         let id = QueueName::new(name)
             .ok()
             .and_then(|name| self.topology.temporary(&name));
@@ -97,7 +103,8 @@ impl Executor<'_> {
         Some(is_creator || self.cx.access.role(user) == Some(Role::Admin))
     }
 
-    /// The broker puts messages into a target on the user's behalf, and creates it if necessary.
+    /// Checks the rights for a queue into which the broker puts messages on the user's behalf, and
+    /// which it creates if necessary.
     pub(super) fn need_target(&self, user: &Principal, address: &str) -> Result<(), Error> {
         self.need(user, Right::Send, address)?;
         if self.find(address).is_ok() {

@@ -41,6 +41,7 @@ impl Executor<'_> {
             }
             other => other,
         };
+
         let values = [
             (
                 "default_durable",
@@ -58,12 +59,14 @@ impl Executor<'_> {
             ("max_bytes", limits.max_bytes.map(|limit| limit.to_string())),
             ("full", chosen.map(|limits| limits.on_full.as_str().into())),
         ];
+
         let mut own = PolicyPatch::default();
         for (setting, value) in values {
-            value
-                .map_or(Ok(()), |value| own.set(setting, &value))
-                .map_err(invalid)?;
+            if let Some(value) = value {
+                own.set(setting, &value).map_err(invalid)?;
+            }
         }
+
         self.declare(id, user, name, &own)
     }
 
@@ -83,6 +86,7 @@ impl Executor<'_> {
         if let Some(queue) = existing {
             return self.report_declared(id, &queue, &own, false);
         }
+
         let new = self
             .topology
             .declare(self.cx, user, name, own.clone(), Waiter::Command(id))?;
@@ -131,6 +135,7 @@ impl Executor<'_> {
         // An address rule never deletes a declared queue.
         wanted.auto_delete = false;
         own.apply(&mut wanted);
+
         if *actual != wanted
             && let Some(setting) = PolicySetting::ALL
                 .iter()
@@ -145,6 +150,7 @@ impl Executor<'_> {
             );
             return Err(conflict("queue-exists", detail));
         }
+
         let queue = queue.id;
         let report = ReportAs::Created { new };
         if self.cx.must_propagate(queue) {

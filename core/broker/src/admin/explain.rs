@@ -13,8 +13,8 @@ use packhorse_queue::{ConsumerId, EntryView, Gate, Queue};
 const QUOTED_SELECTORS: usize = 3;
 
 impl Executor<'_> {
-    /// Reads the message first, because selectors and groups depend on its content. For a queue, that is the oldest
-    /// ready one.
+    /// Begins a diagnosis by reading the message, because selectors and groups depend on its
+    /// content. Without `sequence`, that is the queue's oldest ready message.
     pub(super) fn explain(&mut self, id: u64, name: &str, sequence: Option<Sequence>) -> Step {
         let queue = self.find(name)?;
         let subject = sequence.or_else(|| {
@@ -23,7 +23,9 @@ impl Executor<'_> {
         });
         let (from, below) =
             subject.map_or((0, 0), |sequence| (sequence, sequence.saturating_add(1)));
-        // The store may be the very thing that has failed, so it is read only if the answer depends on that.
+
+        // The store may be the very thing that has failed, so it is read only if the answer depends
+        // on that.
         let is_known = sequence.is_none() && cause_for_all(self.local_queue(name)?).is_some();
         let content_bytes = if is_known { 0 } else { FIELDS_BYTES.into() };
         let scan = Scan {
@@ -33,16 +35,12 @@ impl Executor<'_> {
             content_bytes,
             ..Scan::default()
         };
-        self.scan(
-            id,
-            name,
-            &scan,
-            if sequence.is_some() {
-                Purpose::ExplainMessage
-            } else {
-                Purpose::ExplainQueue
-            },
-        )
+        let purpose = if sequence.is_some() {
+            Purpose::ExplainMessage
+        } else {
+            Purpose::ExplainQueue
+        };
+        self.scan(id, name, &scan, purpose)
     }
 
     pub(super) fn diagnose_message(
@@ -62,6 +60,7 @@ impl Executor<'_> {
             .as_ref()
             .and_then(|message| self.cause_of(queue, message))
             .ok_or_else(gone)?;
+
         Ok(Diagnosis {
             queue: slice.queue,
             message,
@@ -100,6 +99,7 @@ impl Executor<'_> {
             (queue.full().is_some() && queue.on_full() != OnFull::DropOldest)
                 .then_some(Cause::Full),
         ];
+
         let mut causes = Vec::new();
         for cause in candidates.into_iter().flatten() {
             if !causes.contains(&cause) {
@@ -113,6 +113,7 @@ impl Executor<'_> {
                 Cause::Delivering
             });
         }
+
         Diagnosis {
             is_dead_letter: has_dead_letter(&slice),
             queue: slice.queue,
@@ -157,15 +158,14 @@ impl Executor<'_> {
         entry: &EntryView<'_>,
         message: &MessageReport,
     ) -> Option<Cause> {
-        if let Some(group) = message
-            .stored()
-            .group()
-            .filter(|group| queue.group_peer(group).is_some())
+        if let Some(group) = message.stored().group()
+            && queue.group_peer(&group).is_some()
         {
             return Some(Cause::GroupAtPeer(group));
         }
-        if let Some(gate) =
-            Gate::of(queue).filter(|gate| gate.is_homed && Gate::blocks(queue, entry.sequence))
+        if let Some(gate) = Gate::of(queue)
+            && gate.is_homed
+            && Gate::blocks(queue, entry.sequence)
         {
             return Some(Cause::Home(
                 gate.home.map(|home| crate::lanes::node_name(self.cx, home)),
@@ -174,6 +174,8 @@ impl Executor<'_> {
         if queue.consumer_ids().next().is_none() {
             return Some(Cause::NoConsumer);
         }
+
+        // Narrow the consumers down step by step. The step that leaves none is the cause.
         let selector = |consumer| queue.consumer_options(consumer)?.selector.as_deref();
         let selects = |consumer: &ConsumerId| {
             selector(*consumer).is_none_or(|selector| message.matches(selector))
@@ -188,10 +190,12 @@ impl Executor<'_> {
                 selectors.map(|selector| selector.text().into()).collect(),
             ));
         };
+
         candidates.retain(|consumer| !queue.has_refused(*consumer, entry));
         let Some(&willing) = candidates.first() else {
             return Some(Cause::Refused(self.link_id(first)));
         };
+
         candidates.retain(|consumer| queue.credit_of(*consumer) > 0);
         if let Some(exclusive) = queue.exclusive_consumer() {
             return (!candidates.contains(&exclusive))
@@ -205,6 +209,7 @@ impl Executor<'_> {
                 owner: self.link_id(owner),
             });
         }
+
         let oldest = queue.longest_held().and_then(|entry| self.holder(&entry));
         candidates.is_empty().then(|| Cause::NoCredit {
             link: self.link_id(willing),
@@ -225,11 +230,15 @@ impl Executor<'_> {
         } else {
             queue.waiting_for_room()
         };
-        (waiting > 0).then(|| Cause::TargetFull {
-            target: self
-                .topology
-                .dead_letter_target(self.cx, queue.id(), reason)
-                .into(),
+        if waiting == 0 {
+            return None;
+        }
+
+        let target = self
+            .topology
+            .dead_letter_target(self.cx, queue.id(), reason);
+        Some(Cause::TargetFull {
+            target: target.into(),
             waiting,
         })
     }
@@ -239,10 +248,13 @@ impl Executor<'_> {
 fn cause_for_all(queue: &Queue) -> Option<Cause> {
     let has_no_taker =
         queue.consumer_ids().next().is_none() && !queue.has_groups() && Gate::of(queue).is_none();
-    queue
-        .is_paused()
-        .then_some(Cause::Paused)
-        .or(has_no_taker.then_some(Cause::NoConsumer))
+    if queue.is_paused() {
+        Some(Cause::Paused)
+    } else if has_no_taker {
+        Some(Cause::NoConsumer)
+    } else {
+        None
+    }
 }
 
 fn undecided(queue: &Queue, txn: TxnId) -> Cause {

@@ -1,6 +1,7 @@
 //! Deleting or purging a queue in which in-doubt branches have work.
 //!
-//! With an operator's name and reason, that work is rolled back first. The branches stay in doubt in other queues.
+//! With an operator's name and reason, that work is rolled back first. The branches stay in doubt
+//! in other queues.
 
 use super::{Executor, Step, conflict};
 use crate::command::{By, Command};
@@ -42,6 +43,7 @@ impl Executor<'_> {
             })
             .filter_map(|view| view.xid)
             .collect();
+
         let subject = self.describe(queue);
         if xids.is_empty() {
             return Err(conflict(
@@ -49,6 +51,7 @@ impl Executor<'_> {
                 format!("a branch with work in {subject} is being completed; try again"),
             ));
         }
+
         let (action, by) = match &command {
             Command::QueueDelete { by, .. } => ("deleted", by.clone()),
             Command::QueuePurge { by, .. } => ("purged", by.clone()),
@@ -67,21 +70,20 @@ impl Executor<'_> {
             );
             return Err(conflict("queue-in-doubt", detail));
         };
+
         // The reason names the queue, which may be gone when an operator reads it.
         let by = By {
             who,
             reason: format!("{subject} {action}: {reason}"),
         };
-        self.admin.forced.insert(
-            id,
-            Forced {
-                queue,
-                command,
-                unanswered: xids.len(),
-                any_rolled_back: false,
-                last_failure: None,
-            },
-        );
+        let forced = Forced {
+            queue,
+            command,
+            unanswered: xids.len(),
+            any_rolled_back: false,
+            last_failure: None,
+        };
+        self.admin.forced.insert(id, forced);
         for xid in xids {
             self.ask_home(id, xid, Act::Force(queue), by.clone());
         }
@@ -92,6 +94,7 @@ impl Executor<'_> {
         let Some(mut forced) = self.admin.forced.remove(&id) else {
             return Ok(None);
         };
+
         forced.unanswered -= 1;
         match code {
             Code::Ok => forced.any_rolled_back = true,
@@ -101,10 +104,12 @@ impl Executor<'_> {
             self.admin.forced.insert(id, forced);
             return Ok(None);
         }
-        // A branch that was decided meanwhile needs no force. Without any progress, a retry would loop forever.
-        if let Some((xid, code)) = forced
-            .last_failure
-            .filter(|(_, code)| !forced.any_rolled_back && *code != Code::NotThere)
+
+        // A branch that was decided meanwhile needs no force. Without any progress, a retry would
+        // loop forever.
+        if !forced.any_rolled_back
+            && let Some((xid, code)) = forced.last_failure
+            && code != Code::NotThere
         {
             let detail = format!(
                 "cannot roll back the work of branch {xid} in {} ({code})",
@@ -112,6 +117,7 @@ impl Executor<'_> {
             );
             return Err(conflict("queue-in-doubt", detail));
         }
+
         // Mail keeps its order, so the rollbacks reach the queue first.
         self.continue_on(
             self.cx.outbox.owner(forced.queue),

@@ -64,10 +64,8 @@ impl Management {
                 self.hand_over(cx);
             }
             ManagementCommand::Respond(number, payload) => {
-                if let Some(caller) = self
-                    .callers
-                    .remove(&number)
-                    .filter(|_| payload.len() <= MAX_MANAGEMENT_BYTES)
+                if let Some(caller) = self.callers.remove(&number)
+                    && payload.len() <= MAX_MANAGEMENT_BYTES
                 {
                     cx.respond(caller, payload.into());
                 }
@@ -118,23 +116,25 @@ fn reply(cx: &mut Context, id: u64, reply: ManagementReply) {
 
 /// Returns the other nodes by unique names.
 fn nodes(cx: &Context) -> SortedMap<String, BrokerId> {
+    if cx.network.cluster.is_none() {
+        return SortedMap::new();
+    }
+
     let others = &cx.members.others;
     let is_unique = |name: &str| {
         !name.is_empty()
             && name != cx.config.broker_name
-            && others.values().filter(|it| it.name == name).count() == 1
+            && others.values().filter(|member| member.name == name).count() == 1
     };
-    let members = others.iter().filter(|_| cx.network.cluster.is_some());
-    members
-        .map(|(&id, member)| {
-            (
-                if is_unique(&member.name) {
-                    member.name.clone()
-                } else {
-                    hex(id)
-                },
-                id,
-            )
-        })
-        .collect()
+
+    let mut nodes = SortedMap::new();
+    for (&id, member) in others {
+        let name = if is_unique(&member.name) {
+            member.name.clone()
+        } else {
+            hex(id)
+        };
+        nodes.insert(name, id);
+    }
+    nodes
 }

@@ -33,16 +33,13 @@ impl Executor<'_> {
     ) -> Step {
         if let Some(missing) = self.missing_target(&name, &command) {
             let missing = self.topology.queue_name(missing)?;
-            return self.create_target(
-                id,
-                user,
-                missing,
-                Command::Messages {
-                    queue: name,
-                    command,
-                },
-            );
+            let retry = Command::Messages {
+                queue: name,
+                command,
+            };
+            return self.create_target(id, user, missing, retry);
         }
+
         let queue = self.local_queue(&name)?.id();
         match command {
             MessageCommand::Scan(scan) => self.scan(id, &name, &scan, Purpose::Scan),
@@ -67,29 +64,29 @@ impl Executor<'_> {
                 {
                     return Ok(None);
                 }
-                if self.queues.lend(self.cx, queue, |queue, turn, _| {
+
+                let is_prepared = self.queues.lend(self.cx, queue, |queue, turn, _| {
                     queue.prepare_removal(&sequences, turn)
-                }) == Some(true)
-                {
+                });
+                if is_prepared == Some(true) {
                     return self.remove(id, queue, &sequences, removal);
                 }
                 self.continue_when_durable(CommandStep::Run(retry()).of(id))
             }
             MessageCommand::Insert(messages) => {
                 check_not_service(self.topology.queue_name(&name)?.as_str())?;
-                messages.iter().try_for_each(|message| {
-                    check_size(message, self.cx.config.max_message_bytes)
-                })?;
-                messages.iter().try_for_each(check_single_delivery)?;
-                self.insert(
-                    id,
-                    Insertion {
-                        queue,
-                        messages: messages.into(),
-                        inserted: 0,
-                    },
-                    None,
-                )
+                for message in &messages {
+                    check_size(message, self.cx.config.max_message_bytes)?;
+                }
+                for message in &messages {
+                    check_single_delivery(message)?;
+                }
+                let insertion = Insertion {
+                    queue,
+                    messages: messages.into(),
+                    inserted: 0,
+                };
+                self.insert(id, insertion, None)
             }
             MessageCommand::PurgeProgress { command, stop } => {
                 let purged = self.queues.lend(self.cx, queue, |queue, _, _| {
@@ -121,6 +118,7 @@ impl Executor<'_> {
         // Ordinary clients have `browse` everywhere, but must not read each other's replies.
         let is_private = self.find(queue).is_ok_and(|id| id.is_transient())
             && self.cx.access.role(user) != Some(Role::Viewer);
+
         match command {
             MessageCommand::Explain(None)
                 if self.is_visible(user, self.topology.queue_name(queue)?.as_str()) =>
@@ -148,10 +146,12 @@ impl Executor<'_> {
                 removal: Removal::Retry { to, edited },
                 ..
             } => {
-                need(Right::Manage).and(self.need(user, Right::Send, to))?;
-                edited
-                    .iter()
-                    .try_for_each(|message| self.authorize_content(user, message))
+                need(Right::Manage)?;
+                self.need(user, Right::Send, to)?;
+                if let Some(message) = edited {
+                    self.authorize_content(user, message)?;
+                }
+                Ok(())
             }
             MessageCommand::Insert(messages) => {
                 self.need_target(user, queue)?;
@@ -215,6 +215,7 @@ impl Executor<'_> {
                 edited,
             ),
         };
+
         let mut progress = Move::new(self.find(&to)?);
         if progress.to.is_transient() {
             let detail = format!(
@@ -222,19 +223,20 @@ impl Executor<'_> {
             );
             return Err(invalid("temporary-queue", detail));
         }
+
         if let Some(message) = edited {
-            check_size(
-                &message,
-                self.cx
-                    .config
-                    .max_message_bytes
-                    .min(LARGE_FROM_BYTES as u64),
-            )?;
+            let limit = self
+                .cx
+                .config
+                .max_message_bytes
+                .min(LARGE_FROM_BYTES as u64);
+            check_size(&message, limit)?;
             if !self.cx.storage.can_store(message.length()) {
                 return Err(Error::disk_full().into());
             }
             progress.replacement = Some(message.split(self.cx.broker_ms(), self.cx.now.wall_ms));
         }
+
         progress.is_selective = true;
         self.admin.emptying.insert(id, source);
         self.queues
@@ -244,23 +246,25 @@ impl Executor<'_> {
     }
 
     pub(super) fn on_entries_moved(&mut self, id: u64, progress: &Move) -> Step {
-        let stopped =
-            progress
-                .refused
-                .then(|| match self.topology.directory().by_id(progress.to) {
-                    Some(target) => conflict(
-                        "queue-full",
-                        format!(
-                            "queue \"{}\" is full; consume from it or raise its limit",
-                            target.name
-                        ),
-                    ),
-                    None => queue_missing("the destination queue was deleted".into()),
-                });
-        self.finish(id, progress.moved, stopped)
+        if !progress.refused {
+            return self.finish(id, progress.moved, None);
+        }
+
+        let refusal = match self.topology.directory().by_id(progress.to) {
+            Some(target) => conflict(
+                "queue-full",
+                format!(
+                    "queue \"{}\" is full; consume from it or raise its limit",
+                    target.name
+                ),
+            ),
+            None => queue_missing("the destination queue was deleted".into()),
+        };
+        self.finish(id, progress.moved, Some(refusal))
     }
 
-    /// Inserts messages up to the next large one. `file` has the content of the first message, if that is large.
+    /// Inserts messages up to the next large one. `file` has the content of the first message, if
+    /// that is large.
     fn insert(&mut self, id: u64, mut insertion: Insertion, mut file: Option<LargeId>) -> Step {
         while let Some(message) = insertion.messages.pop_front() {
             let (head, content) = message.split(self.cx.broker_ms(), self.cx.now.wall_ms);
@@ -277,9 +281,9 @@ impl Executor<'_> {
                 None if content.len() > LARGE_FROM_BYTES => {
                     let files = self.cx.storage.large();
                     let file = files.create(Client::Command(id));
-                    content
-                        .chunks(LARGE_FROM_BYTES)
-                        .for_each(|chunk| files.append(file, content.slice_ref(chunk)));
+                    for chunk in content.chunks(LARGE_FROM_BYTES) {
+                        files.append(file, content.slice_ref(chunk));
+                    }
                     files.finish(file);
                     insertion.messages.push_front(message);
                     self.admin.insertions.insert(id, insertion);
@@ -287,24 +291,22 @@ impl Executor<'_> {
                 }
                 None => Payload::Shared(content),
             };
-            if let Err(error) = self.queues.operator(self.cx).insert_message(
-                insertion.queue,
-                head,
-                payload,
-                message,
-            ) {
+
+            let mut operator = self.queues.operator(self.cx);
+            if let Err(error) = operator.insert_message(insertion.queue, head, payload, message) {
                 return self.finish(id, insertion.inserted, Some(error.into()));
             }
             insertion.inserted += 1;
         }
+
         self.finish(id, insertion.inserted, None)
     }
 
     pub(super) fn on_file_synced(&mut self, id: u64, file: LargeId) -> Step {
-        self.admin
-            .insertions
-            .remove(&id)
-            .map_or(Ok(None), |insertion| self.insert(id, insertion, Some(file)))
+        match self.admin.insertions.remove(&id) {
+            Some(insertion) => self.insert(id, insertion, Some(file)),
+            None => Ok(None),
+        }
     }
 
     fn finish(&mut self, id: u64, messages: u64, stopped: Option<Refusal>) -> Step {
@@ -328,7 +330,10 @@ fn check_size(message: &NewMessage, limit: u64) -> Result<(), Refusal> {
 
 fn check_single_delivery(message: &NewMessage) -> Result<(), Refusal> {
     let (head, content) = message.split(0, 0);
+    if Schedule::repeating(&head, &content, 0).is_none() {
+        return Ok(());
+    }
+
     let detail = "an inserted message cannot have a repeating schedule (AMQ_SCHEDULED_REPEAT or AMQ_SCHEDULED_CRON); send it with a client";
-    Schedule::repeating(&head, &content, 0)
-        .map_or(Ok(()), |_| Err(invalid("invalid-message", detail.into())))
+    Err(invalid("invalid-message", detail.into()))
 }

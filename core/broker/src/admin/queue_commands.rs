@@ -35,13 +35,11 @@ impl Executor<'_> {
             );
             return Err(queue_missing(detail));
         }
-        if !self
-            .topology
-            .address_policy(&self.cx.config, name)
-            .auto_create
-        {
+        let policy = self.topology.address_policy(&self.cx.config, name);
+        if !policy.auto_create {
             return Err(not_found(name));
         }
+
         self.admin
             .awaiting_queue
             .insert(id, AwaitingQueue::Retry(retry));
@@ -72,14 +70,16 @@ impl Executor<'_> {
         let command = Command::QueueDelete {
             name,
             force,
-            by: by.filter(|_| force),
+            by: if force { by } else { None },
         };
         if queue.in_doubt() {
             return self.continue_on(REGISTRY, in_doubt(id, queue, command));
         }
+
         let stats = queue.stats();
         let messages = stats.depth + stats.staged - queue.rolling_back();
-        // A client's `if-empty` ignores open transactions. Their commits fail, so nothing confirmed is lost.
+        // A client's `if-empty` ignores open transactions. Their commits fail, so nothing confirmed
+        // is lost.
         let is_empty = || {
             messages == 0 || AGENT_COMMANDS.contains(&id) && messages <= count_uncommitted(queue)
         };
@@ -91,11 +91,13 @@ impl Executor<'_> {
             );
             return Err(conflict("queue-in-use", detail));
         }
+
         let queue = queue.id();
         if self.queues.has_record_in_flight(queue) {
             self.admin.deletions.insert(id, (queue, command));
             return Ok(None);
         }
+
         self.queues.delete(self.cx, queue, deletion_reason(queue));
         if messages > 0 {
             self.cx.outbox.info(format!(
@@ -107,11 +109,8 @@ impl Executor<'_> {
     }
 
     pub(super) fn on_queue_deleted(&mut self, queue: QueueId, purges: &[(u64, u64)]) {
-        for (interrupted, _) in self
-            .admin
-            .emptying
-            .extract_if(.., |_, source| *source == queue)
-        {
+        let emptying = &mut self.admin.emptying;
+        for (interrupted, _) in emptying.extract_if(.., |_, source| *source == queue) {
             let detail = match self.queues.operator(self.cx).end_move(interrupted) {
                 Some(progress) => format!(
                     "the queue was deleted after {} of its messages were moved",
@@ -140,16 +139,14 @@ impl Executor<'_> {
         if let Some(queue) = self.queues.get(id) {
             let subject = format!("{} \"{}\"", id.kind(), queue.name());
             let messages = queue.stats().depth;
-            let is_in_use = self.queues.topics().has_subscribers(id)
-                || id.kind() == QueueKind::Topic
-                    && self
-                        .queues
-                        .topics()
-                        .exact_subscriptions(queue.name())
-                        .next()
-                        .is_some()
+            let topics = self.queues.topics();
+            let has_subscriptions = id.kind() == QueueKind::Topic
+                && topics.exact_subscriptions(queue.name()).next().is_some();
+            let is_in_use = topics.has_subscribers(id)
+                || has_subscriptions
                 || queue.transactions().next().is_some()
                 || self.admin.emptying.values().any(|source| *source == id);
+
             if is_in_use {
                 let text = format!(
                     "{subject} cannot be deleted while it has consumers, subscriptions or open work"
@@ -159,11 +156,13 @@ impl Executor<'_> {
                     receipt.refusal(Error::new(ErrorKind::Locked, text)),
                 );
             }
+
             self.cx.outbox.info(format!(
                 "{subject}: a client deletes it with {messages} messages"
             ));
             self.queues.delete(self.cx, id, deletion_reason(id));
         }
+
         self.cx.when_defined(Due::Settled(receipt));
     }
 
@@ -175,6 +174,7 @@ impl Executor<'_> {
                 in_doubt(id, queue, Command::QueuePurge { name, by }),
             );
         }
+
         let queue = queue.id();
         self.admin.emptying.insert(id, queue);
         self.queues.purge(self.cx, queue, id);
@@ -226,6 +226,7 @@ impl Executor<'_> {
         if progress.is_selective {
             return self.on_entries_moved(id, &progress);
         }
+
         let messages = progress.moved;
         let target = self.describe(progress.to);
         if progress.refused && messages == 0 {
@@ -237,6 +238,7 @@ impl Executor<'_> {
                 None => queue_missing("the destination queue was deleted".into()),
             });
         }
+
         self.cx.outbox.info(format!(
             "{}: {messages} messages moved to {target}",
             self.describe(source)
@@ -245,15 +247,16 @@ impl Executor<'_> {
     }
 }
 
-/// A script that deletes a queue on one node after the other must not fail because the catalog was faster.
+/// Returns whether another node has just deleted the queue. A script that deletes a queue on each
+/// node in turn must not fail because the catalog was faster.
 fn was_deleted_elsewhere(cx: &Context, name: &QueueName) -> bool {
     const RECENT_MS: u64 = 60_000;
-    let recent = cx
-        .catalog
-        .get(Kind::Queue, name.as_str())
-        .filter(|it| cx.wall_ms() < time_ms(it) + RECENT_MS);
-    recent
-        .is_some_and(|it| matches!(it.values[..], [(node, None)] if node != cx.storage.broker_id()))
+    let Some(definition) = cx.catalog.get(Kind::Queue, name.as_str()) else {
+        return false;
+    };
+
+    let is_recent = cx.wall_ms() < time_ms(definition) + RECENT_MS;
+    is_recent && matches!(definition.values[..], [(node, None)] if node != cx.storage.broker_id())
 }
 
 /// Counts the messages that undecided transactions have sent to a queue.

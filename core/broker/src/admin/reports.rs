@@ -25,48 +25,19 @@ impl Executor<'_> {
             transactions: TxFigures(self.transactions.home().stats(self.cx.broker_ms())),
             ..ShardReport::default()
         };
+
         if report.totals.damaged > 0 {
             report.alarms.push(Alarm {
                 code: "damaged",
                 text: DAMAGED.into(),
             });
         }
+
         for queue in self.queues.iter() {
-            let name = queue.name();
-            let waiting = queue.waiting_for_room();
-            if waiting > 0 {
-                let text = format!(
-                    "queue \"{name}\": {waiting} messages wait here because their dead-letter queue cannot take them"
-                );
-                report.alarms.push(Alarm {
-                    code: "dead-letter-queue-full",
-                    text,
-                });
-            }
-            if let waiting @ 1.. = queue.waiting_for_expiry_queue() {
-                let text = format!(
-                    "queue \"{name}\": {waiting} expired messages wait here for room in the expiry queue"
-                );
-                report.alarms.push(Alarm {
-                    code: "expiry-queue-full",
-                    text,
-                });
-            }
-            // Metrics carry these names, and a temporary one is a secret.
-            if queue.in_doubt() && !queue.id().is_transient() {
-                let Stats {
-                    prepared_in,
-                    prepared_out,
-                    ..
-                } = queue.stats();
-                report.in_doubt.push(QueueInDoubt {
-                    name: name.to_string(),
-                    prepared_in,
-                    prepared_out,
-                });
-            }
+            add_queue_to_report(&mut report, queue);
         }
         QueueInDoubt::keep_most(&mut report.in_doubt);
+
         let stats = report.transactions.0;
         let alarm_ms = self.cx.config.transactions.in_doubt_alarm_ms;
         if alarm_ms > 0 && stats.in_doubt > 0 && stats.in_doubt_age_ms >= alarm_ms {
@@ -81,6 +52,7 @@ impl Executor<'_> {
                 text,
             });
         }
+
         if self.cx.shard() == REGISTRY {
             report.alarms.extend(self.topology.alarm());
         }
@@ -130,12 +102,12 @@ impl Executor<'_> {
                 CommandStep::Report(queue, report).of(id),
             );
         }
-        match (
-            self.queues
-                .get(queue)
-                .map(|queue| Box::new(self.queue_report(queue))),
-            report,
-        ) {
+
+        let found = self
+            .queues
+            .get(queue)
+            .map(|queue| Box::new(self.queue_report(queue)));
+        match (found, report) {
             (Some(queue), ReportAs::Queue) => Ok(Some(Reply::Queue(queue))),
             (Some(queue), ReportAs::Created { new }) => Ok(Some(Reply::Created { queue, new })),
             (Some(queue), ReportAs::Changed) => Ok(Some(Reply::Changed { queue })),
@@ -160,6 +132,7 @@ impl Executor<'_> {
             Reason::Rejected,
             &mut settings.dead_letter,
         );
+
         QueueReport {
             id: queue.id(),
             name: queue.name().to_string(),
@@ -174,6 +147,39 @@ impl Executor<'_> {
                 .map(|at| self.cx.broker_ms().saturating_sub(at)),
             full: queue.full(),
         }
+    }
+}
+
+/// Adds a queue's alarms and its in-doubt work to the report of its shard.
+fn add_queue_to_report(report: &mut ShardReport, queue: &Queue) {
+    let name = queue.name();
+    if let waiting @ 1.. = queue.waiting_for_room() {
+        let text = format!(
+            "queue \"{name}\": {waiting} messages wait here because their dead-letter queue cannot take them"
+        );
+        report.alarms.push(Alarm {
+            code: "dead-letter-queue-full",
+            text,
+        });
+    }
+    if let waiting @ 1.. = queue.waiting_for_expiry_queue() {
+        let text = format!(
+            "queue \"{name}\": {waiting} expired messages wait here for room in the expiry queue"
+        );
+        report.alarms.push(Alarm {
+            code: "expiry-queue-full",
+            text,
+        });
+    }
+
+    // Metrics carry these names, and the name of a temporary queue is a secret.
+    if queue.in_doubt() && !queue.id().is_transient() {
+        let stats = queue.stats();
+        report.in_doubt.push(QueueInDoubt {
+            name: name.to_string(),
+            prepared_in: stats.prepared_in,
+            prepared_out: stats.prepared_out,
+        });
     }
 }
 

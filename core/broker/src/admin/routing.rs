@@ -4,9 +4,10 @@ mod shapes;
 
 use super::{Executor, Step, conflict, invalid, missing};
 use crate::command::{
-    BindingDefinition, ExchangeDefinition, QueueDeclaration, Refusal, RefusalKind, Reply,
-    RoutingCommand, RoutingReply, TopicReply, VirtualHost,
+    BindingDefinition, ExchangeDefinition, ForwardingRule, QueueDeclaration, Refusal, RefusalKind,
+    Reply, RoutingCommand, RoutingReply, TopicReply, VirtualHost,
 };
+use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{
     AgentMail, CommandStep, ExchangeChange, HostLimits, Kind, Principal, QueueAction,
@@ -23,16 +24,16 @@ fn wrap(reply: RoutingReply) -> Reply {
     Reply::Topics(TopicReply::Routing(reply))
 }
 
-fn bad(why: String) -> Refusal {
+fn invalid_exchange(why: String) -> Refusal {
     invalid("invalid-exchange", why)
 }
 
-fn find(topology: &Topology, name: &str) -> Result<ExchangeDefinition, Refusal> {
+fn find_exchange(topology: &Topology, name: &str) -> Result<ExchangeDefinition, Refusal> {
     let found = topology
         .exchanges()
         .all()
         .get(name)
-        .map(|it| ExchangeDefinition::of(name, it));
+        .map(|exchange| ExchangeDefinition::of(name, exchange));
     found.ok_or_else(|| {
         missing(
             "exchange-not-found",
@@ -77,17 +78,15 @@ impl Executor<'_> {
             }
             _ if let Some(reply) = query(self.topology, &command)? => return Ok(Some(wrap(reply))),
             _ => {
-                let reply = change(
-                    ExchangeEditor {
-                        cx: self.cx,
-                        topology: self.topology,
-                    },
-                    user,
-                    command,
-                )?;
+                let editor = ExchangeEditor {
+                    cx: self.cx,
+                    topology: self.topology,
+                };
+                let reply = change(editor, user, command)?;
                 return self.continue_when_defined(CommandStep::Reply(wrap(reply)).of(id));
             }
         };
+
         self.topology.check_exclusive_user(self.cx, user, &name)?;
         self.cx
             .outbox
@@ -96,7 +95,7 @@ impl Executor<'_> {
     }
 }
 
-/// Returns `None` for a change.
+/// Answers a read-only command. Returns `None` if the command changes something.
 fn query(topology: &Topology, command: &RoutingCommand) -> Result<Option<RoutingReply>, Refusal> {
     let exchanges = topology.exchanges();
     Ok(Some(match command {
@@ -109,30 +108,34 @@ fn query(topology: &Topology, command: &RoutingCommand) -> Result<Option<Routing
                 .range(Arc::<str>::from(format!("{after}\0"))..)
                 .take(*limit);
             RoutingReply::Exchanges(
-                page.map(|(name, it)| ExchangeDefinition::of(name, it))
+                page.map(|(name, exchange)| ExchangeDefinition::of(name, exchange))
                     .collect(),
             )
         }
-        RoutingCommand::ExchangeGet(name) => RoutingReply::Exchange(find(topology, name)?, false),
+        RoutingCommand::ExchangeGet(name) => {
+            RoutingReply::Exchange(find_exchange(topology, name)?, false)
+        }
         RoutingCommand::BindingList(name, part) => {
             let page = exchanges
-                .bindings_from(&find(topology, name)?.name)
+                .bindings_from(&find_exchange(topology, name)?.name)
                 .take(part.end)
                 .skip(part.start);
-            RoutingReply::Bindings(page.map(|it| BindingDefinition::of(it)).collect())
+            RoutingReply::Bindings(page.map(|binding| BindingDefinition::of(binding)).collect())
         }
         RoutingCommand::BindingsTo(name, is_exchange) => RoutingReply::Bindings(
             exchanges
                 .bindings_to(name, *is_exchange)
-                .map(|it| BindingDefinition::of(it))
+                .map(|binding| BindingDefinition::of(binding))
                 .collect(),
         ),
         RoutingCommand::Route(name, key, headers) => {
-            let headers = shapes::encode(headers).map_err(bad)?;
+            let headers = shapes::encode(headers).map_err(invalid_exchange)?;
             let mut queues = SortedSet::new();
-            let add = |queue: &str| queues.extend([queue.to_owned()]);
+            let add = |queue: &str| {
+                queues.insert(queue.to_owned());
+            };
             exchanges.route(
-                &find(topology, name)?.name,
+                &find_exchange(topology, name)?.name,
                 &[key],
                 Some(Table(&headers)),
                 &mut Search::default(),
@@ -146,7 +149,7 @@ fn query(topology: &Topology, command: &RoutingCommand) -> Result<Option<Routing
                     .hosts()
                     .by_prefix()
                     .iter()
-                    .map(|(prefix, it)| VirtualHost::of(prefix, *it)),
+                    .map(|(prefix, limits)| VirtualHost::of(prefix, *limits)),
             );
             sort_by(&mut hosts, |a, b| a.name.cmp(&b.name));
             RoutingReply::Hosts(hosts)
@@ -168,53 +171,21 @@ fn change(
 ) -> Result<RoutingReply, Refusal> {
     let ExchangeEditor { cx, topology } = &mut editor;
     let (change, reply) = match command {
-        RoutingCommand::RulePut(definition) => {
-            let name = &definition.name;
-            let rule = Rule::new(&definition).map_err(|why| invalid("invalid-rule", why))?;
-            topology
-                .forwarding()
-                .check(name, &rule)
-                .map_err(|why| conflict("rule-conflict", why))?;
-            let reply = RoutingReply::Rule(
-                rule.definition(name),
-                topology.forwarding().get(name).is_none(),
-            );
-            topology.define_route(cx, Kind::Forward, name, Some(rule.encode()));
-            cx.outbox.info(format!("forwarding rule {name:?} defined"));
-            return Ok(reply);
-        }
-        RoutingCommand::RuleDelete(name) => {
-            let absent = || {
-                missing(
-                    "rule-not-found",
-                    format!("there is no forwarding rule {name:?}"),
-                )
-            };
-            let reply = RoutingReply::Rule(
-                topology
-                    .forwarding()
-                    .get(&name)
-                    .ok_or_else(absent)?
-                    .definition(&name),
-                false,
-            );
-            topology.define_route(cx, Kind::Forward, &name, None);
-            cx.outbox.info(format!("forwarding rule {name:?} deleted"));
-            return Ok(reply);
-        }
+        RoutingCommand::RulePut(definition) => return put_rule(cx, topology, &definition),
+        RoutingCommand::RuleDelete(name) => return delete_rule(cx, topology, &name),
         RoutingCommand::HostPut(host) => return put_host(editor, host),
         RoutingCommand::HostDelete(name) => return delete_host(editor, &name),
         RoutingCommand::ExchangePut(definition) => {
-            let exchange = definition.stored().map_err(bad)?;
+            let exchange = definition.stored().map_err(invalid_exchange)?;
             let name = definition.name;
             let reply = RoutingReply::Exchange(
                 ExchangeDefinition::of(&name, &exchange),
-                find(topology, &name).is_err(),
+                find_exchange(topology, &name).is_err(),
             );
             (ExchangeChange::Declare(name, exchange), reply)
         }
         RoutingCommand::ExchangeDelete(name) => {
-            let reply = RoutingReply::Exchange(find(topology, &name)?, false);
+            let reply = RoutingReply::Exchange(find_exchange(topology, &name)?, false);
             (
                 ExchangeChange::Delete {
                     name,
@@ -224,9 +195,9 @@ fn change(
             )
         }
         RoutingCommand::Bind(binding) => {
-            find(topology, &binding.source)?;
+            find_exchange(topology, &binding.source)?;
             (
-                ExchangeChange::Bind(binding.stored().map_err(bad)?),
+                ExchangeChange::Bind(binding.stored().map_err(invalid_exchange)?),
                 RoutingReply::Bindings(vec![binding]),
             )
         }
@@ -240,7 +211,7 @@ fn change(
             let found = topology
                 .exchanges()
                 .bindings_to(destination, *to_exchange)
-                .find(|it| BindingDefinition::of(it) == binding);
+                .find(|stored| BindingDefinition::of(stored) == binding);
             let absent = || {
                 missing(
                     "binding-not-found",
@@ -254,14 +225,49 @@ fn change(
         }
         other => unreachable!("not a change of routes: {other:?}"),
     };
+
     editor
         .change(user, change)
-        .and(Ok(reply))
         .map_err(|error| match error.kind {
             ErrorKind::NotFound => missing("destination-not-found", error.text),
             ErrorKind::DiskFull => error.into(),
-            _ => bad(error.text),
-        })
+            _ => invalid_exchange(error.text),
+        })?;
+    Ok(reply)
+}
+
+fn put_rule(
+    cx: &mut Context,
+    topology: &mut Topology,
+    definition: &ForwardingRule,
+) -> Result<RoutingReply, Refusal> {
+    let name = &definition.name;
+    let rule = Rule::new(definition).map_err(|why| invalid("invalid-rule", why))?;
+    let rules = topology.forwarding();
+    rules
+        .check(name, &rule)
+        .map_err(|why| conflict("rule-conflict", why))?;
+    let is_new = rules.get(name).is_none();
+
+    topology.define_route(cx, Kind::Forward, name, Some(rule.encode()));
+    cx.outbox.info(format!("forwarding rule {name:?} defined"));
+    Ok(RoutingReply::Rule(rule.definition(name), is_new))
+}
+
+fn delete_rule(
+    cx: &mut Context,
+    topology: &mut Topology,
+    name: &str,
+) -> Result<RoutingReply, Refusal> {
+    let Some(rule) = topology.forwarding().get(name) else {
+        let detail = format!("there is no forwarding rule {name:?}");
+        return Err(missing("rule-not-found", detail));
+    };
+    let definition = rule.definition(name);
+
+    topology.define_route(cx, Kind::Forward, name, None);
+    cx.outbox.info(format!("forwarding rule {name:?} deleted"));
+    Ok(RoutingReply::Rule(definition, false))
 }
 
 fn put_host(
@@ -279,6 +285,7 @@ fn put_host(
             format!("there can be at most {MAX_HOSTS} virtual hosts"),
         ));
     }
+
     let limits = HostLimits {
         connections: host.max_connections,
         queues: host.max_queues,
@@ -302,7 +309,8 @@ fn delete_host(mut editor: ExchangeEditor<'_>, name: &str) -> Result<RoutingRepl
         .get(&prefix)
         .ok_or_else(absent)?;
 
-    // That node would bring its queues back, and a later host of the same name would get their messages.
+    // An unreachable node would bring the host's queues back, and a later host of the same name
+    // would get their messages.
     if let Some(node) = editor.cx.unreachable_node() {
         let detail = format!(
             "cannot delete virtual host {name:?}: node {node:?} is unreachable and may hold its messages; try again when \

@@ -1,4 +1,5 @@
-//! Reads a slice of a queue's messages. Bodies that come from the store bypass the queue and the cache.
+//! Reads a slice of a queue's messages. Bodies that come from the store bypass the queue and the
+//! cache.
 
 use super::{Executor, Step, not_found};
 use crate::command::{
@@ -72,7 +73,8 @@ impl Scan {
 }
 
 impl Executor<'_> {
-    /// Has the first entries of a slice loaded. Returns whether they are in memory.
+    /// Keeps the first entries of a slice in memory. Returns `false` if some must be paged in
+    /// first.
     fn pin_slice(
         &mut self,
         id: u64,
@@ -87,6 +89,7 @@ impl Executor<'_> {
             .chain(queue.first_paged(scan.from))
             .min()
             .unwrap_or(scan.below);
+
         let retry = || Command::Messages {
             queue: name.into(),
             command: match purpose {
@@ -95,20 +98,17 @@ impl Executor<'_> {
                 Purpose::ExplainQueue => MessageCommand::Explain(None),
             },
         };
-        let (queue, below) = (queue.id(), scan.below.min(queue.next_sequence()));
-        Ok(self.queues.pin(
-            self.cx,
-            id,
-            queue,
-            (first..below).take(SLICE_MESSAGES),
-            retry,
-        ))
+        let below = scan.below.min(queue.next_sequence());
+        let sequences = (first..below).take(SLICE_MESSAGES);
+        let queue = queue.id();
+        Ok(self.queues.pin(self.cx, id, queue, sequences, retry))
     }
 
     pub(super) fn scan(&mut self, id: u64, name: &str, scan: &Scan, purpose: Purpose) -> Step {
         if !self.pin_slice(id, name, scan, purpose)? {
             return Ok(None);
         }
+
         self.cx.storage.seal_volatile();
         let queue = self.local_queue(name)?;
         let mut slice = Slice {
@@ -120,6 +120,7 @@ impl Executor<'_> {
                 .filter(|paged| *paged < scan.below),
             end: queue.next_sequence(),
         };
+
         let mut bodies = SortedMap::default();
         let mut files = Vec::new();
         let mut bytes = 0;
@@ -135,10 +136,12 @@ impl Executor<'_> {
                 slice.next = Some(entry.sequence);
                 break;
             }
+
             slice.scanned += 1;
             if !scan.includes(&entry) {
                 continue;
             }
+
             let mut message = self.message_report(queue, &entry);
             match entry.content {
                 _ if scan.content_bytes == 0 => {}
@@ -162,15 +165,14 @@ impl Executor<'_> {
             }
             slice.messages.push(message);
         }
-        self.read_next(
-            id,
-            Reading {
-                slice,
-                purpose,
-                bodies,
-                files,
-            },
-        )
+
+        let reading = Reading {
+            slice,
+            purpose,
+            bodies,
+            files,
+        };
+        self.read_next(id, reading)
     }
 
     fn message_report(&self, queue: &Queue, entry: &EntryView<'_>) -> MessageReport {
@@ -230,6 +232,7 @@ impl Executor<'_> {
         } else {
             return self.finish_scan(reading);
         }
+
         self.admin.readings.insert(id, reading);
         Ok(None)
     }
@@ -238,17 +241,17 @@ impl Executor<'_> {
         let Some(mut reading) = self.admin.readings.remove(&id) else {
             return Ok(None);
         };
+
         for body in &loaded.bodies {
-            if let (Some(_), Some((offset, length))) =
-                (reading.bodies.remove(&body.sequence), body.range)
-            {
+            let is_wanted = reading.bodies.remove(&body.sequence).is_some();
+            if is_wanted && let Some((offset, length)) = body.range {
                 // A copy, because a few small bodies must not keep whole buffers in memory.
-                reading.fill(
-                    body.sequence,
-                    Bytes::copy_from_slice(&loaded.buffer[offset as usize..][..length as usize]),
-                );
+                let content =
+                    Bytes::copy_from_slice(&loaded.buffer[offset as usize..][..length as usize]);
+                reading.fill(body.sequence, content);
             }
         }
+
         // The store omits messages that are gone or that an in-doubt branch holds.
         let last = loaded
             .bodies
@@ -264,8 +267,9 @@ impl Executor<'_> {
         let Some(mut reading) = self.admin.readings.remove(&id) else {
             return Ok(None);
         };
-        if let (Some(mut read), Some(chunk)) =
-            (reading.files.pop(), chunk.filter(|chunk| !chunk.is_empty()))
+        if let Some(mut read) = reading.files.pop()
+            && let Some(chunk) = chunk
+            && !chunk.is_empty()
         {
             read.bytes.extend_from_slice(&chunk);
             if (read.bytes.len() as u64) < read.wanted {
@@ -277,12 +281,10 @@ impl Executor<'_> {
         self.read_next(id, reading)
     }
 
-    fn finish_scan(
-        &self,
-        Reading {
+    fn finish_scan(&self, reading: Reading) -> Step {
+        let Reading {
             mut slice, purpose, ..
-        }: Reading,
-    ) -> Step {
+        } = reading;
         let queue = self
             .queues
             .get(slice.queue.id)
@@ -293,6 +295,7 @@ impl Executor<'_> {
                 || queue.entry(message.sequence).is_some()
                 || queue.is_paged(message.sequence)
         });
+
         Ok(Some(Reply::Messages(match purpose {
             Purpose::Scan => MessageReply::Slice(Box::new(slice)),
             Purpose::ExplainMessage => {

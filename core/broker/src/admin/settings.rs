@@ -88,6 +88,7 @@ impl Executor<'_> {
             .ok()
             .and_then(|id| self.topology.directory().by_id(id));
         let address = queue.map_or(name.as_str(), |queue| queue.address());
+
         let mut policy = match queue.and_then(|queue| self.topology.policy(queue.id)) {
             Some(policy) => (**policy).clone(),
             None => self.topology.address_policy(config, address),
@@ -102,6 +103,7 @@ impl Executor<'_> {
             self.topology
                 .correct_target(self.cx, queue.id, Reason::Expired, &mut policy.expiry);
         }
+
         let own = queue.map(|queue| self.topology.own_settings_in_force(config, queue));
         let home = self
             .cx
@@ -116,6 +118,7 @@ impl Executor<'_> {
             .into_iter()
             .cloned()
             .collect();
+
         Ok(Some(Reply::Settings(Box::new(SettingsReport {
             name: name.to_string(),
             policy,
@@ -171,6 +174,7 @@ impl Executor<'_> {
         let before = self
             .topology
             .own_settings(&self.cx.config, definition.ok_or_else(|| not_found(name))?);
+
         let kept = before
             .iter()
             .filter(|(setting, _)| !unset.iter().any(|name| name == setting.name));
@@ -178,6 +182,7 @@ impl Executor<'_> {
         for (setting, value) in kept.chain(self.resolve_targets(set, &before)?.iter()) {
             own.set(setting.name, value).map_err(invalid)?;
         }
+
         let values: Vec<_> = own
             .iter()
             .map(|(setting, value)| format!("{}={value}", setting.name))
@@ -187,6 +192,7 @@ impl Executor<'_> {
             self.describe(queue),
             values.join(", ")
         ));
+
         let choosers = self.topology.choosers_after_update(queue, user, set, unset);
         self.topology.change_settings(self.cx, queue, own, choosers);
         if self.cx.has_catalog() {
@@ -197,7 +203,8 @@ impl Executor<'_> {
         self.continue_when_defined(CommandStep::Report(queue, ReportAs::Changed).of(id))
     }
 
-    /// Replaces the addresses of dead-letter and expiry queues by names. A name that is already `current` stays.
+    /// Replaces the addresses of dead-letter and expiry queues by names. A name that is already
+    /// `current` stays.
     pub(super) fn resolve_targets(
         &self,
         patch: &PolicyPatch,

@@ -14,30 +14,24 @@ impl Executor<'_> {
             ..Survey::default()
         };
         survey.all.counters = survey.deleted;
+
         let mut ranked = Vec::new();
-        let (named, others) = match &query.filter {
-            QueueFilter::Named(name) if query.skips_others => (
-                self.topology
-                    .directory()
-                    .by_name(name)
-                    .and_then(|queue| self.queues.get(queue.id)),
-                0,
-            ),
-            _ => (None, usize::MAX),
+        let (named, all) = match &query.filter {
+            QueueFilter::Named(name) if query.skips_others => {
+                let definition = self.topology.directory().by_name(name);
+                (definition.and_then(|queue| self.queues.get(queue.id)), None)
+            }
+            _ => (None, Some(self.queues.iter())),
         };
-        for queue in self
-            .queues
-            .iter()
-            .take(others)
-            .chain(named)
-            .filter(|queue| is_listed(queue))
-        {
+        let candidates = all.into_iter().flatten().chain(named);
+        for queue in candidates.filter(|queue| is_listed(queue)) {
             let figures = self.figures(queue);
             survey.all.add(&figures);
             survey.latency.add(&queue.latency());
             if figures.dead_letters {
                 survey.dead_letters += figures.counters.depth;
             }
+
             let is_hidden = query.hides_temporary
                 && queue.id().is_transient()
                 && queue.name().as_str().starts_with("$temp.");
@@ -45,6 +39,7 @@ impl Executor<'_> {
                 ranked.push((query.order.rank(&figures), queue));
             }
         }
+
         survey.all.matching.superseded_total = self.cx.discards().get(DiscardReason::Superseded);
         survey.matching = ranked.len() as u64;
         query.keep_first(&mut ranked, |(rank, queue)| (*rank, queue.name().as_str()));

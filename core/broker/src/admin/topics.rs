@@ -1,4 +1,5 @@
-//! Commands about topics and subscriptions, on the registry. The rights on a topic also govern its subscriptions.
+//! Commands about topics and subscriptions, on the registry. The rights on a topic also govern its
+//! subscriptions.
 
 use super::declare::AwaitingQueue;
 use super::{Executor, Step, conflict, invalid, missing};
@@ -27,7 +28,8 @@ impl Executor<'_> {
         user: &Principal,
         command: TopicCommand,
     ) -> Step {
-        // Right after a start, a subscription must not pass for empty because its shard has not reported yet.
+        // Right after a start, a subscription must not pass for empty because its shard has not
+        // reported yet.
         if let Some(shard) = self.queues.topics().silent_shard() {
             let command = Command::As {
                 user: user.clone(),
@@ -39,6 +41,7 @@ impl Executor<'_> {
                 .send(shard, TargetMail::Forward(REGISTRY, again).into());
             return Ok(None);
         }
+
         match command {
             TopicCommand::List { after, limit } => {
                 let all = self.topology.directory().topics(after.as_deref());
@@ -74,10 +77,10 @@ impl Executor<'_> {
             } => {
                 let topic = topic.map(|topic| self.topic_name(&topic)).transpose()?;
                 let listed = self.subscriptions(user, after.as_deref());
-                let listed = listed.filter(|(_, of)| {
+                let listed = listed.filter(|(_, binding)| {
                     topic
                         .as_ref()
-                        .is_none_or(|topic| subscribes_to(&of.topic, topic))
+                        .is_none_or(|topic| subscribes_to(&binding.topic, topic))
                 });
                 page(
                     listed.map(|(queue, binding)| self.subscription_report(queue, binding)),
@@ -160,6 +163,7 @@ impl Executor<'_> {
             );
             return Err(conflict("topic-in-doubt", detail));
         }
+
         let backlogs: Vec<_> = self
             .queues
             .topics()
@@ -174,6 +178,7 @@ impl Executor<'_> {
             );
             return Err(conflict("topic-in-use", detail));
         }
+
         if self.queues.has_record_in_flight(topic) {
             let again = TopicCommand::Delete {
                 name: format!("topic://{name}"),
@@ -184,6 +189,7 @@ impl Executor<'_> {
                 .insert(id, (topic, Command::Topics(again)));
             return Ok(None);
         }
+
         self.queues
             .delete(self.cx, topic, DiscardReason::TopicDeleted);
         let reply = Reply::Topics(TopicReply::Deleted(name.to_string(), messages));
@@ -213,17 +219,19 @@ impl Executor<'_> {
                 .describe(id)
                 .is_some_and(|(name, _)| name.as_str() == text)
         };
-        let is_named = |SubscriptionKey {
-                            client_id, name, ..
-                        }: &SubscriptionKey| {
+        let is_named = |key: &SubscriptionKey| {
+            let SubscriptionKey {
+                client_id, name, ..
+            } = key;
             let qualified = client_id
                 .as_ref()
                 .and_then(|client| text.strip_prefix(client.as_str())?.strip_prefix(['/', '.']));
             text == name || qualified == Some(name.as_str())
         };
-        let mut found = self
-            .subscriptions(user, None)
-            .filter(|(queue, of)| is_its_queue(*queue) || of.key.as_ref().is_some_and(is_named));
+
+        let mut found = self.subscriptions(user, None).filter(|(queue, binding)| {
+            is_its_queue(*queue) || binding.key.as_ref().is_some_and(is_named)
+        });
         match (found.next(), found.count()) {
             (Some(only), 0) => Ok(only),
             (Some(_), others) => {
@@ -249,6 +257,7 @@ impl Executor<'_> {
         let topic = Pattern::of_topic(&self.topic_name(&definition.topic)?);
         self.need_on(user, Right::Receive, topic.as_str())?;
         let (key, wanted) = durable_binding(topic.clone(), &definition)?;
+
         let (queue, new) = match self.queues.topics().find_subscription(self.topology, &key) {
             Some((queue, current)) if current.takes_same_messages(&wanted) => {
                 self.queues
@@ -279,13 +288,13 @@ impl Executor<'_> {
                 return self.create_topic(id, user, topic.as_name().clone(), again);
             }
         };
-        let report = self.subscription_report(
-            queue,
-            self.topology
-                .subscriptions()
-                .by_id(queue)
-                .map_or(&wanted, Arc::as_ref),
-        );
+
+        let binding = self
+            .topology
+            .subscriptions()
+            .by_id(queue)
+            .map_or(&wanted, Arc::as_ref);
+        let report = self.subscription_report(queue, binding);
         let reply = Reply::Topics(TopicReply::Subscription(Box::new(report), new));
         if self.cx.must_propagate(queue) {
             self.cx
@@ -299,6 +308,7 @@ impl Executor<'_> {
     fn delete_subscription(&mut self, id: u64, user: &Principal, name: &str, force: bool) -> Step {
         let (queue, binding) = self.named_subscription(user, name)?;
         self.need_on(user, Right::Delete, binding.topic.as_str())?;
+
         let SubscriptionReport {
             queue: name,
             messages,
@@ -316,14 +326,12 @@ impl Executor<'_> {
                 format!("subscription \"{name}\" has a consumer on another node; close that first");
             return Err(conflict("subscription-in-use", detail));
         }
+
         self.queues
             .subscriptions(self.cx, self.topology)
             .delete_subscription(queue, DiscardReason::Unsubscribed);
-        self.cx.when_defined(self.reply_via_owner(
-            queue,
-            id,
-            Reply::Topics(TopicReply::Deleted(name, messages)),
-        ));
+        let reply = Reply::Topics(TopicReply::Deleted(name, messages));
+        self.cx.when_defined(self.reply_via_owner(queue, id, reply));
         Ok(None)
     }
 
@@ -361,36 +369,30 @@ impl Executor<'_> {
     }
 
     fn topic_totals(&self, limit: usize) -> TopicTotals {
-        let lasting = self
-            .topology
-            .directory()
+        let directory = self.topology.directory();
+        let topics = self.queues.topics();
+        let lasting = directory
             .topics(None)
             .filter(|topic| !topic.id.is_transient());
+        let reports = lasting.filter_map(|topic| topics.topic_report(topic.id));
+        let durable = topics
+            .bindings()
+            .filter(|(_, binding)| binding.is_durable());
+        let backlogs = topics.bindings().map(|(queue, _)| self.backlog(queue));
+
         TopicTotals {
-            temporary_destinations: self.topology.directory().count_temporary() as u64,
-            first: lasting
-                .filter_map(|topic| self.queues.topics().topic_report(topic.id))
-                .take(limit)
-                .collect(),
-            topics: self.topology.directory().topics(None).count() as u64,
-            subscriptions: self.queues.topics().bindings().count() as u64,
-            durable_subscriptions: self
-                .queues
-                .topics()
-                .bindings()
-                .filter(|(_, binding)| binding.is_durable())
-                .count() as u64,
-            subscription_messages: self
-                .queues
-                .topics()
-                .bindings()
-                .map(|(queue, _)| self.backlog(queue))
-                .sum(),
+            temporary_destinations: directory.count_temporary() as u64,
+            first: reports.take(limit).collect(),
+            topics: directory.topics(None).count() as u64,
+            subscriptions: topics.bindings().count() as u64,
+            durable_subscriptions: durable.count() as u64,
+            subscription_messages: backlogs.sum(),
         }
     }
 
-    /// Sends a reply through the shard of a subscription and back, so that its queue has come or gone by then. The reply
-    /// follows that shard's announcement of a new queue, so the next command finds the queue by name.
+    /// Sends a reply through the shard of a subscription and back, so that its queue has come or
+    /// gone by then. The reply follows that shard's announcement of a new queue, so the next
+    /// command finds the queue by name.
     fn reply_via_owner(&self, queue: QueueId, id: u64, reply: Reply) -> Due {
         let reply = Box::new(CommandStep::Reply(reply).of(id));
         Due::mail(
@@ -418,14 +420,20 @@ fn durable_binding(
     let selector = selector
         .transpose()
         .map_err(|error| invalid("invalid-selector", error.to_string()))?;
+
     if no_local && client_id.is_none() {
         return Err(invalid(
             "invalid-argument",
             "a no-local subscription must have a client id".into(),
         ));
     }
+
     let shared = shared || client_id.is_none();
-    let no_local = client_id.as_deref().filter(|_| no_local).map(ClientKey::of);
+    let no_local = if no_local {
+        client_id.as_deref().map(ClientKey::of)
+    } else {
+        None
+    };
     let key = SubscriptionKey {
         client_id,
         name: name.unwrap_or_default(),
@@ -448,6 +456,7 @@ fn durable_binding(
         no_local,
         origin,
     };
+
     check_core_filter(&binding)?;
     Ok((key, binding))
 }
@@ -456,12 +465,14 @@ fn check_core_filter(binding: &Binding) -> Result<(), Refusal> {
     let Some(text) = &binding.origin.core_filter else {
         return Ok(());
     };
+
     let filter = Filter::parse(text);
     let is_equivalent = filter.selector.trim() == binding.written_selector()
         && filter.no_local.as_deref().map(ClientKey::of) == binding.no_local;
     if is_equivalent && text.len() <= Filter::MAX_BYTES {
         return Ok(());
     }
+
     let detail = format!(
         "core_filter must say the same as selector and no_local, got \"{text:.200}\"; leave it out"
     );
@@ -473,10 +484,9 @@ fn page<T>(
     limit: usize,
     wrap: fn(Vec<T>, bool) -> TopicReply,
 ) -> Step {
-    reply(wrap(
-        items.by_ref().take(limit).collect(),
-        items.next().is_some(),
-    ))
+    let page = items.by_ref().take(limit).collect();
+    let has_more = items.next().is_some();
+    reply(wrap(page, has_more))
 }
 
 fn reply(reply: TopicReply) -> Step {

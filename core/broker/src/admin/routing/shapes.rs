@@ -8,7 +8,7 @@ use crate::topology::arguments;
 use packhorse_amqp091::{Array, Table, Value};
 use packhorse_model::{PolicyPatch, QueueName, host_of, host_prefix, split_host};
 
-/// Leaves most of a full name to the queue.
+/// Maximum length of a virtual host's prefix, so that a full name has room for the queue's own.
 const MAX_PREFIX_BYTES: usize = 128;
 
 fn check_short(what: &str, text: &str) -> Result<(), String> {
@@ -113,14 +113,12 @@ impl ExchangeDefinition {
             .alternate
             .as_deref()
             .map(|other| [split_host(name).0, other].concat());
-        Ok(ExchangeDefinition::of(
-            name,
-            &Exchange {
-                durable: true,
-                alternate,
-                ..exchange
-            },
-        ))
+        let exchange = Exchange {
+            durable: true,
+            alternate,
+            ..exchange
+        };
+        Ok(ExchangeDefinition::of(name, &exchange))
     }
 
     pub(super) fn stored(&self) -> Result<Exchange, String> {
@@ -220,39 +218,43 @@ impl QueueDeclaration {
     }
 
     pub(super) fn stored(&self, name: &QueueName) -> Result<(DeclaredQueue, PolicyPatch), String> {
+        // Arguments without the prefix `x-` come from a policy. They are checked with the prefix,
+        // rank below the queue's own, and are stored without it.
         let (own, policy): (Arguments, Arguments) = self
             .arguments
             .clone()
             .into_iter()
-            .partition(|it| it.0.starts_with("x-"));
+            .partition(|(name, _)| name.starts_with("x-"));
         let all = policy
             .into_iter()
             .map(|(name, value)| (format!("x-{name}"), value))
             .chain(own)
             .collect();
+
         let (mut arguments, settings) =
             arguments::queue(name, Table(&encode(&all)?)).map_err(|error| error.text)?;
-        arguments
-            .iter_mut()
-            .filter(|(name, _)| !self.arguments.contains_key(name))
-            .for_each(|(name, _)| name.replace_range(..2, ""));
+        for (name, _) in &mut arguments {
+            if !self.arguments.contains_key(name) {
+                name.replace_range(.."x-".len(), "");
+            }
+        }
+
         let QueueDeclaration {
             durable,
             auto_delete,
             ..
         } = *self;
-        Ok((
-            DeclaredQueue {
-                durable,
-                auto_delete,
-                arguments,
-                ..DeclaredQueue::default()
-            },
-            settings,
-        ))
+        let declared = DeclaredQueue {
+            durable,
+            auto_delete,
+            arguments,
+            ..DeclaredQueue::default()
+        };
+        Ok((declared, settings))
     }
 
-    /// Returns the declaration in the form in which the broker reports it, and the settings that it gives the queue.
+    /// Returns the declaration in the form in which the broker reports it, and the settings that it
+    /// gives the queue.
     ///
     /// # Errors
     /// The argument that is invalid, and why.
