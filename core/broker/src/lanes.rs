@@ -1,7 +1,9 @@
-//! The lanes of this shard's queues. Both ends of a lane live with their queue, wherever the connection is.
+//! The lanes of this shard's queues. Both ends of a lane live with their queue, wherever the
+//! connection is.
 //!
-//! Frames and changes of a queue only update state and put the queue on the agenda. At the end of the turn each such
-//! queue is *visited*, which derives all that is to be sent from that state. An idle queue is never visited.
+//! Frames and changes of a queue only update state and put the queue on the agenda. At the end of
+//! the turn each such queue is *visited*, which derives all that is to be sent from that state. An
+//! idle queue is never visited.
 
 mod agenda;
 mod credit;
@@ -167,18 +169,17 @@ impl Env<'_> {
 /// The statistics of one lane.
 #[derive(Debug, Default)]
 struct Meter {
-    /// Of the latest session in this run.
+    /// Identifies the peer and the bridge of the lane's latest session in this run.
     label: Option<Arc<Label>>,
     totals: Traffic,
     progress_ms: Option<u64>,
 }
 
 impl Meter {
+    /// Adds the totals of an ending lane to those of its bridge or node.
     fn retire(&self, env: &mut Env<'_>) {
-        if let Some(label) = self
-            .label
-            .clone()
-            .filter(|_| self.totals != Traffic::default())
+        if let Some(label) = self.label.clone()
+            && self.totals != Traffic::default()
         {
             env.shared
                 .retired
@@ -209,8 +210,8 @@ impl Lanes {
         match mail {
             LanesMail::Configure(options) => {
                 let before = std::mem::replace(&mut cx.network, options);
-                if (&before.other_nodes, &before.cluster)
-                    != (&cx.network.other_nodes, &cx.network.cluster)
+                if before.other_nodes != cx.network.other_nodes
+                    || before.cluster != cx.network.cluster
                 {
                     self.configure_topics(cx, topology);
                 }
@@ -269,12 +270,10 @@ impl Lanes {
                 }
             }
             LanesMail::Ending(session) => {
-                // Sessions to nodes end only at a shutdown, during which the others must still be able to assign homes.
-                if self
-                    .shared
-                    .outlets
-                    .session(session)
-                    .is_some_and(|session| session.is_cluster())
+                // Sessions to nodes end only at a shutdown, during which the others must still be
+                // able to assign homes.
+                if let Some(session) = self.shared.outlets.session(session)
+                    && session.is_cluster()
                 {
                     self.shared.homes.maintain_arbiter(cx, true);
                 }
@@ -306,9 +305,9 @@ impl Lanes {
 
     fn on_up(&mut self, cx: &mut Context, queues: &QueueSet, session: Arc<Session>) {
         cx.has_peers |= !session.plain;
-        queues
-            .iter()
-            .for_each(|queue| self.shared.agenda.push(queue.id()));
+        for queue in queues.iter() {
+            self.shared.agenda.push(queue.id());
+        }
         self.shared.outlets.insert(session);
         self.review();
     }
@@ -328,15 +327,16 @@ impl Lanes {
     /// Makes every station reconsider its sessions and their permissions.
     pub(crate) fn review(&mut self) {
         self.shared.generation += 1;
-        self.stations
-            .keys()
-            .for_each(|id| self.shared.agenda.push(*id));
+        for id in self.stations.keys() {
+            self.shared.agenda.push(*id);
+        }
     }
 
     fn abandon(&mut self, host: &mut Host<'_>, mut abandonment: Box<Abandonment>) {
         self.shared
             .outlets
             .remove(|session| session.peer() == abandonment.peer);
+
         if let AbandonCause::Command(_) = abandonment.cause {
             self.keep_messages_for(host.cx, host.queues, &|neighbor| {
                 neighbor.peer == abandonment.peer
@@ -346,12 +346,14 @@ impl Lanes {
                 .forget(host.cx, &|neighbor| neighbor.peer == abandonment.peer);
             self.topics.hearsay.abandon(abandonment.peer);
         }
+
         self.review();
         for id in self.stations.keys().copied().collect::<Vec<_>>() {
             self.at(host, id, |station, env| {
                 station.abandon(env, &mut abandonment)
             });
         }
+
         host.cx.when_durable(match next_shard(host.cx) {
             Some(shard) => Due::mail(shard, Body::Lanes(LanesMail::Abandon(abandonment))),
             None => Due::mail(REGISTRY, Body::Peers(PeersMail::Abandoned(abandonment))),
@@ -377,7 +379,8 @@ impl Lanes {
         env.revisit();
     }
 
-    /// Visits the queues on the agenda, and sends the turn's frames. Local consumers have been served before.
+    /// Visits the queues on the agenda, and sends the turn's frames. Local consumers have been
+    /// served before.
     #[inline]
     pub(crate) fn end_turn(&mut self, cx: &mut Context, queues: &mut QueueSet) {
         if !cx.has_peers
@@ -401,36 +404,41 @@ impl Lanes {
                 queues,
                 shared: &mut self.shared,
             };
-            self.stations
-                .entry(id)
-                .or_default()
-                .custody
-                .get_or_insert_default()
-                .confirms
-                .hold(&env, reply);
+            let station = self.stations.entry(id).or_default();
+            let custody = station.custody.get_or_insert_default();
+            custody.confirms.hold(&env, reply);
             env.revisit();
         }
+
         let Shared {
             agenda, starved, ..
         } = &mut self.shared;
-        queues.take_changed().for_each(|id| agenda.push(id));
-        if std::mem::replace(&mut self.pressure, cx.storage.pressure()) != self.pressure {
-            std::mem::take(starved)
-                .into_iter()
-                .for_each(|id| agenda.push(id));
+        for id in queues.take_changed() {
+            agenda.push(id);
         }
+        if self.pressure != cx.storage.pressure() {
+            self.pressure = cx.storage.pressure();
+            for id in std::mem::take(starved) {
+                agenda.push(id);
+            }
+        }
+
         cx.storage.seal_volatile();
-        let mut due = 0..agenda.count_due(cx.now.mono_ms());
+        // A queue that returns to the agenda during these visits waits for the next turn.
+        let mut due = agenda.count_due(cx.now.mono_ms());
         for _ in 0..VISITS_PER_TURN {
             let Shared {
                 outlets, agenda, ..
             } = &mut self.shared;
-            let Some(id) = outlets
-                .pop_waiting()
-                .or_else(|| due.next().and_then(|_| agenda.pop()))
-            else {
+            let mut next = outlets.pop_waiting();
+            if next.is_none() && due > 0 {
+                due -= 1;
+                next = agenda.pop();
+            }
+            let Some(id) = next else {
                 break;
             };
+
             agenda.cancel_timer(id);
             let station = self.stations.entry(id).or_default();
             station.visit(&mut Env {
@@ -442,10 +450,12 @@ impl Lanes {
             if station.is_empty() {
                 self.stations.remove(&id);
             }
+
             if self.shared.outlets.unsent_bytes() >= BYTES_PER_TURN {
                 break;
             }
         }
+
         self.shared.outlets.flush(cx);
     }
 
@@ -469,7 +479,8 @@ impl Lanes {
         }
     }
 
-    /// The ends of lanes are left out: they are durable state, like queues.
+    /// Returns the sizes of the tables that could leak. The ends of lanes are left out, because
+    /// they are durable state, like queues.
     pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 4] {
         [
             (
@@ -494,21 +505,20 @@ impl Lanes {
 
 /// Returns the size and the limit, if a message or what was added to it is too large for a lane.
 fn oversize(length: u64, overlay: Option<&Overlay>, credit: &Credit) -> Option<(u64, u64)> {
-    let added = overlay.map_or(0, |added| {
-        added.annotations.len()
-            + added
-                .dead_letter
-                .as_ref()
-                .map_or(0, |letter| letter.detail.len())
-    });
-    [
-        (length, credit.max_message_bytes),
-        (added as u64, INLINE_BYTES),
-    ]
-    .into_iter()
-    .find(|(bytes, max)| bytes > max)
+    if length > credit.max_message_bytes {
+        return Some((length, credit.max_message_bytes));
+    }
+
+    let overlay = overlay?;
+    let detail_bytes = overlay
+        .dead_letter
+        .as_ref()
+        .map_or(0, |letter| letter.detail.len());
+    let added = (overlay.annotations.len() + detail_bytes) as u64;
+    (added > INLINE_BYTES).then_some((added, INLINE_BYTES))
 }
 
 fn next_shard(cx: &Context) -> Option<ShardId> {
-    Some(ShardId(cx.shard().0 + 1)).filter(|next| next.0 < cx.config.shards)
+    let next = cx.shard().0 + 1;
+    (next < cx.config.shards).then_some(ShardId(next))
 }

@@ -18,7 +18,9 @@ impl Line {
     }
 
     pub(super) fn pop(&mut self) -> Option<QueueId> {
-        self.order.pop_front().filter(|id| self.members.remove(id))
+        let id = self.order.pop_front()?;
+        self.members.remove(&id);
+        Some(id)
     }
 
     pub(super) fn len(&self) -> usize {
@@ -59,7 +61,9 @@ impl Agenda {
 
     /// Runs the expired timers, and returns how many queues are due.
     pub(super) fn count_due(&mut self, now_ms: u64) -> usize {
-        while let Some(&(_, id)) = self.timers.first().filter(|(at_ms, _)| *at_ms <= now_ms) {
+        while let Some(&(at_ms, id)) = self.timers.first()
+            && at_ms <= now_ms
+        {
             self.cancel_timer(id);
             self.due.push(id);
         }

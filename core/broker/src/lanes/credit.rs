@@ -1,4 +1,5 @@
-//! The receiving half of a visit: confirms, credit by capacity and demand, adverts, and polling consumers.
+//! The receiving half of a visit: confirms, credit by capacity and demand, adverts, and polling
+//! consumers.
 
 use super::Env;
 use super::incoming::Incoming;
@@ -14,24 +15,31 @@ use packhorse_model::{QueueName, sort_by};
 const POLL_CHECK_MS: u64 = 100;
 
 impl Station {
-    /// Returns whether the drains of local consumers must wait for messages from peers.
+    /// Confirms arrivals, grants credit and sends adverts. Returns whether the drains of local
+    /// consumers must wait for messages from peers.
     pub(super) fn receive(&mut self, env: &mut Env<'_>, name: &QueueName) -> bool {
         self.conclude_lanes(env);
+
         let unflushed: u64 = self
             .incoming
             .iter_mut()
             .map(|lane| lane.count_unflushed(env))
             .sum();
         let supplied = env.ready().saturating_sub(self.activity.demand.unwanted) + unflushed;
+
         self.interleave(env, unflushed > 0);
-        (0..self.pairings.len()).for_each(|at| self.renew_selectors(env, at));
+        for at in 0..self.pairings.len() {
+            self.renew_selectors(env, at);
+        }
         self.grant(env, supplied, unflushed);
+
         for at in 0..self.pairings.len() {
             let pairing = &self.pairings[at];
             if pairing.session.plain {
                 self.steer_plain(env, name, at);
                 continue;
             }
+
             let lanes = self
                 .outgoing
                 .iter()
@@ -46,6 +54,7 @@ impl Station {
             };
             self.pairings[at].advertise(env, name, moving + arriving, demand, self.activity.polls);
         }
+
         let is_expected =
             |pairing: &Pairing| pairing.session.terms.on_demand && pairing.may_supply(env);
         self.is_polled(env)
@@ -59,15 +68,14 @@ impl Station {
         demand.polls > 0 && demand.consumers > 0 && env.now_ms() < demand.polled_ms + POLL_WAIT_MS
     }
 
-    /// Confirms arrivals, releases refused lanes, and drops the tombs that their source has closed.
+    /// Confirms arrivals and releases refused lanes. If the queue was deleted, forgets the lanes
+    /// that their source has closed.
     fn conclude_lanes(&mut self, env: &mut Env<'_>) {
         let is_deleted = env.queue().is_none();
         for lane in &mut self.incoming {
-            let refusal = match self
-                .pairings
-                .iter()
-                .find(|pairing| Some(pairing.session.id) == lane.session)
-            {
+            let mut pairings = self.pairings.iter();
+            let pairing = pairings.find(|pairing| Some(pairing.session.id) == lane.session);
+            let refusal = match pairing {
                 _ if is_deleted => Some(LaneRefusal::Gone),
                 Some(pairing) => pairing.refusal(env),
                 None if lane.session.is_some()
@@ -81,17 +89,23 @@ impl Station {
             };
             lane.conclude(env, refusal);
         }
-        self.incoming
-            .extract_if(.., |lane| is_deleted && !lane.target.is_open())
-            .for_each(|mut lane| lane.forget(env));
+
+        if is_deleted {
+            for mut lane in self.incoming.extract_if(.., |lane| !lane.target.is_open()) {
+                lane.forget(env);
+            }
+        }
     }
 
-    /// Divides the capacity, and the demand beyond the `supplied` messages, among the lanes whose source has messages.
-    /// If none has, all get a share in advance, which saves their next message a round trip.
+    /// Divides the capacity, and the demand beyond the `supplied` messages, among the lanes whose
+    /// source has messages. If none has, all get a share in advance, which saves their next message
+    /// a round trip.
     fn grant(&mut self, env: &mut Env<'_>, supplied: u64, unflushed: u64) {
-        let Some(queue) = env.queue().filter(|_| !self.incoming.is_empty()) else {
+        let Some(queue) = env.queue() else { return };
+        if self.incoming.is_empty() {
             return;
-        };
+        }
+
         let ceiling = queue
             .settings()
             .limits
@@ -99,32 +113,26 @@ impl Station {
             .map_or(u64::MAX, |bytes| bytes.saturating_mul(2));
         let max_message_bytes = env.cx.config.max_message_bytes.min(ceiling);
         let pressure = env.cx.storage.pressure();
-        // A single credit stays with its holder, and otherwise goes to the lane that has waited longest.
+
+        // A single credit stays with its holder, and otherwise goes to the lane that has waited
+        // longest.
         let rank = |lane: &Incoming| (lane.outstanding() == 0, lane.meter.progress_ms);
         sort_by(&mut self.incoming, |a, b| rank(a).cmp(&rank(b)));
-        let attached = self
-            .incoming
-            .iter()
-            .enumerate()
-            .filter(|(_, lane)| lane.refusal.is_none());
-        let lanes: Vec<_> = attached
-            .filter_map(|(at, lane)| {
-                let pairing = self
-                    .pairings
-                    .iter()
-                    .find(|pairing| Some(pairing.session.id) == lane.session)?;
-                let is_unlimited = pairing.passage.intake.ignores_limits();
-                Some((
-                    at,
-                    pairing,
-                    if is_unlimited {
-                        u64::MAX
-                    } else {
-                        capacity_for_peers(queue, lane.last_bytes)
-                    },
-                ))
-            })
-            .collect();
+        let mut lanes = Vec::new();
+        for (at, lane) in self.incoming.iter().enumerate() {
+            let carries_lane = |pairing: &&Pairing| Some(pairing.session.id) == lane.session;
+            if lane.refusal.is_none()
+                && let Some(pairing) = self.pairings.iter().find(carries_lane)
+            {
+                let capacity = if pairing.passage.intake.ignores_limits() {
+                    u64::MAX
+                } else {
+                    capacity_for_peers(queue, lane.last_bytes)
+                };
+                lanes.push((at, pairing, capacity));
+            }
+        }
+
         let suppliers = lanes
             .iter()
             .filter(|(_, pairing, _)| pairing.remote.supply > 0)
@@ -137,7 +145,8 @@ impl Station {
         let mut granted = 0;
         for (at, pairing, capacity) in lanes {
             let is_pushed = pairing.session.is_pushed(pairing.remote.evacuates);
-            // Ready messages say nothing about selective demand, which the source counts per selector.
+            // Ready messages say nothing about selective demand, which the source counts per
+            // selector.
             let supplied = if pairing.selectors.is_empty() {
                 supplied
             } else {
@@ -149,31 +158,29 @@ impl Station {
                 self.want(env, pairing).saturating_sub(supplied)
             };
             let demand = demand.max(self.fair_credit(env, pairing));
-            let shortages = [
-                (pressure.low_space, Shortage::Disk),
-                (capacity == 0, Shortage::Full),
-                (demand == 0, Shortage::NoDemand),
-            ];
-            let shortage = shortages
-                .into_iter()
-                .find_map(|(applies, shortage)| applies.then_some(shortage));
-            let free = capacity.min(demand).saturating_sub(granted);
-            let window = u64::from(pairing.session.terms.window);
-            let mut count = if capacity.min(demand) == u64::MAX {
-                window
+
+            let shortage = if pressure.low_space {
+                Some(Shortage::Disk)
+            } else if capacity == 0 {
+                Some(Shortage::Full)
+            } else if demand == 0 {
+                Some(Shortage::NoDemand)
             } else {
-                0
+                None
             };
+
+            let wanted = capacity.min(demand);
+            let is_unlimited = wanted == u64::MAX;
+            let window = u64::from(pairing.session.terms.window);
+            let mut count = if is_unlimited { window } else { 0 };
             if suppliers == 0 || pairing.remote.supply > 0 {
-                count = free.div_ceil(left).min(window);
-                left = left - 1;
-                granted = granted
-                    + if demand.min(capacity) < u64::MAX {
-                        count
-                    } else {
-                        0
-                    };
+                count = wanted.saturating_sub(granted).div_ceil(left).min(window);
+                left -= 1;
+                if !is_unlimited {
+                    granted += count;
+                }
             }
+
             if pressure.low_space || pressure.withholds_credit {
                 count = if pressure.low_space {
                     0
@@ -189,22 +196,25 @@ impl Station {
                 count = 0;
                 self.incoming[at].revoke_credit(env);
             }
+
             self.incoming[at].grant(env, count, max_message_bytes, shortage);
         }
     }
 
-    /// Returns how many messages the consumers here, or else those downstream, would take from `upstream`.
+    /// Returns how many messages the consumers here, or else those downstream, would take from
+    /// `upstream`.
     pub(super) fn want(&self, env: &mut Env<'_>, upstream: &Pairing) -> u64 {
         let demand = &self.activity.demand;
-        let least =
+        let prefetches_one =
             self.lingers(env, upstream) && !env.has_reached(demand.polled_ms + POLL_WAIT_MS);
         let relayed = self
             .downstream(upstream)
             .map_or(0, |downstream| self.credit_to(downstream));
-        demand.credit.max(least.into()) + relayed
+        demand.credit.max(prefetches_one.into()) + relayed
     }
 
-    /// A poll does not wait for messages that are several bridges away, so one is fetched for the next poll.
+    /// Returns whether to fetch one message for the next poll. A poll does not wait for messages
+    /// that are several bridges away.
     pub(super) fn lingers(&self, env: &Env<'_>, upstream: &Pairing) -> bool {
         !upstream.session.is_cluster() && upstream.remote.supply == 0 && self.is_polled(env)
     }
@@ -223,13 +233,17 @@ impl Station {
                 && !path.contains(&upstream.session.peer().into());
             is_in_reach && pairing.may_send && pairing.relays_to(upstream)
         };
-        self.pairings
-            .iter()
-            .filter(|_| self.activity.is_dormant || self.activity.demand.selects)
-            .filter(is_candidate)
+        let relays_demand = self.activity.is_dormant || self.activity.demand.selects;
+        let pairings = if relays_demand {
+            &self.pairings[..]
+        } else {
+            &[]
+        };
+        pairings.iter().filter(is_candidate)
     }
 
-    /// Returns the one whose credit is passed on. Following one path keeps credit from circling.
+    /// Returns the pairing whose credit is passed on to `upstream`. Following only one path keeps
+    /// credit from circling.
     fn downstream(&self, upstream: &Pairing) -> Option<&Pairing> {
         self.downstreams(upstream).min_by_key(|pairing| {
             (
@@ -243,25 +257,21 @@ impl Station {
     fn demand_path(&self, env: &Env<'_>, upstream: &Pairing) -> Vec<Tag> {
         match self.downstream(upstream) {
             Some(downstream) => [&downstream.remote.demand[..], &[env.broker().into()]].concat(),
-            None => {
-                Vec::from_iter((self.activity.demand.consumers > 0).then(|| env.broker().into()))
-            }
+            None if self.activity.demand.consumers > 0 => vec![env.broker().into()],
+            None => Vec::new(),
         }
     }
 }
 
 /// A node takes the messages of another only when that node's users and settings are in force here.
-fn has_definitions_of(env: &Env<'_>, Pairing { session, .. }: &Pairing) -> bool {
-    let member = || {
-        env.cx
-            .members
-            .others
-            .get(&session.peer())
-            .filter(|member| !member.is_synchronizing)
+fn has_definitions_of(env: &Env<'_>, pairing: &Pairing) -> bool {
+    let session = &pairing.session;
+    if !session.is_cluster() || session.lane_version < CATALOG_VERSION {
+        return true;
+    }
+
+    let Some(member) = env.cx.members.others.get(&session.peer()) else {
+        return false;
     };
-    !session.is_cluster()
-        || session.lane_version < CATALOG_VERSION
-        || member()
-            .and_then(|member| member.path)
-            .is_some_and(|path| path.session == session.id)
+    !member.is_synchronizing && member.path.is_some_and(|path| path.session == session.id)
 }

@@ -5,11 +5,13 @@ use super::pairing::Pairing;
 use super::station::Station;
 use packhorse_queue::{Interleaving, Queue};
 
-/// How long a node's consumers may take to reconnect before its messages join another node's backlog.
+/// How long a node's consumers may take to reconnect before its messages join another node's
+/// backlog.
 const RECONNECT_MS: u64 = 250;
 
 impl Pairing {
-    /// Returns whether the peer is a node on which no consumer has this selector, or takes all messages.
+    /// Returns whether the peer is a node on which no consumer has this selector, or takes all
+    /// messages.
     fn lacks_consumer(&self, selector: &str) -> bool {
         let selectors = &self.remote.selectors;
         let has = |text: &str| {
@@ -22,50 +24,57 @@ impl Pairing {
                 || !(selectors.is_empty() || has("") || has(selector)))
     }
 
-    /// Returns how many messages the consumers with this selector take from the peer despite their backlog.
+    /// Returns how many messages the consumers with this selector take from the peer despite their
+    /// backlog.
     pub(super) fn fair_share(&self, env: &Env<'_>, selector: &str) -> u64 {
         let has_waited = self.has_demand() || env.now_ms() >= self.remote_left_ms + RECONNECT_MS;
+        if !has_waited || !self.lacks_consumer(selector) {
+            return 0;
+        }
         env.queue()
-            .filter(|_| has_waited && self.lacks_consumer(selector))
             .map_or(0, |queue| Interleaving::appetite(queue, selector))
     }
 }
 
 impl Station {
-    /// Lets the messages of nodes without consumers take turns with the backlog, for as long as there is one.
+    /// Lets the messages of nodes without consumers take turns with the backlog, for as long as
+    /// there is one.
     pub(super) fn interleave(&mut self, env: &mut Env<'_>, is_arriving: bool) {
         let has_backlog = env.ready() > 0
-            && !self.pairings.iter().any(|it| it.passage.is_homed)
+            && !self.pairings.iter().any(|pairing| pairing.passage.is_homed)
             && self.reply_path.is_none();
         // A source reports no supply for a selector without credit.
         let selects = has_backlog && env.queue().is_some_and(Queue::has_selector_demand);
-        let is_starving = |pairing: &&Pairing| {
+        let is_starving = |pairing: &Pairing| {
             pairing.lacks_consumer("")
                 && !pairing.remote.evacuates
                 && (selects || pairing.remote.supply > 0)
         };
-        let starving = self
-            .pairings
-            .iter()
-            .filter(|_| has_backlog && self.activity.active_ms.is_some())
-            .filter(is_starving);
-        if self.interleaves || starving.clone().next().is_some() {
-            // A backlog of one is gone after each delivery, and back before the consumer has credit again.
-            let is_saturated =
-                self.activity.demand.consumers > 0 && self.activity.demand.credit == 0;
-            let continues = has_backlog
-                || is_saturated && self.pairings.iter().any(|pairing| is_starving(&pairing));
-            self.interleaves = continues;
-            env.queues.lend(env.cx, env.id, |queue, _, _| {
-                let mut interleaving = Interleaving(queue);
-                starving.for_each(|pairing| interleaving.invite(pairing.session.peer()));
-                if !continues {
-                    interleaving.end();
-                } else if is_arriving {
-                    interleaving.on_arrival();
-                }
-            });
+        let has_starving_peer = || self.pairings.iter().any(is_starving);
+        let invites = has_backlog && self.activity.active_ms.is_some() && has_starving_peer();
+        if !self.interleaves && !invites {
+            return;
         }
+
+        // A backlog of one is gone after each delivery, and back before the consumer has credit
+        // again.
+        let is_saturated = self.activity.demand.consumers > 0 && self.activity.demand.credit == 0;
+        let continues = has_backlog || is_saturated && has_starving_peer();
+        self.interleaves = continues;
+
+        env.queues.lend(env.cx, env.id, |queue, _, _| {
+            let mut interleaving = Interleaving(queue);
+            for pairing in &self.pairings {
+                if invites && is_starving(pairing) {
+                    interleaving.invite(pairing.session.peer());
+                }
+            }
+            if !continues {
+                interleaving.end();
+            } else if is_arriving {
+                interleaving.on_arrival();
+            }
+        });
     }
 
     /// Returns the credit that a peer gets whatever the backlog.

@@ -1,7 +1,8 @@
 //! A *forwarder* is the queue of one topic's messages for one audience. Registry only.
 //!
-//! The publisher's broker puts one copy into it. Lanes push that to the forwarder of the same topic and audience on
-//! the next broker, and the last one fans it out. Nothing is copied on the way, so no ring of bridges duplicates it.
+//! The publisher's broker puts one copy into it. Lanes push that to the forwarder of the same topic
+//! and audience on the next broker, and the last one fans it out. Nothing is copied on the way, so
+//! no ring of bridges duplicates it.
 
 use super::interests::{GRACE_MS, Interests, Way, audience_of, is_in_own_cluster, key_of, own_tag};
 use super::{Env, Host};
@@ -31,10 +32,11 @@ pub(super) struct Forwarder {
     pub(super) audience: Audience,
     role: Role,
     next_hop: Option<BrokerId>,
-    /// Whether its messages stay when it becomes an orphan. A lost way does not show that a durable subscription has
-    /// ended, except within this node's cluster, where no bridge or permission can hide one.
+    /// Whether the messages stay when the forwarder becomes an orphan. A lost route does not prove
+    /// that a durable subscription has ended, except within this node's cluster, where no bridge or
+    /// permission can hide one.
     is_kept: bool,
-    /// Since when it has had no purpose, in monotonic milliseconds.
+    /// Since when the forwarder has been unused, in monotonic milliseconds.
     unused_ms: Option<u64>,
 }
 
@@ -61,11 +63,8 @@ impl Forwarder {
     }
 
     fn store(&self, cx: &mut Context, id: QueueId) {
-        cx.storage.set_meta(
-            MetaKind::Forwarder,
-            id.encode(),
-            Some((self.audience, (self.is_kept, self.next_hop)).encode()),
-        );
+        let value = Some((self.audience, (self.is_kept, self.next_hop)).encode());
+        cx.storage.set_meta(MetaKind::Forwarder, id.encode(), value);
     }
 
     /// Returns the session as this forwarder uses it: always pushing, and only to the next hop.
@@ -115,7 +114,9 @@ impl Forwarders {
     }
 
     pub(super) fn pop_due(&mut self, now_ms: u64) -> Option<QueueId> {
-        self.next_due_ms().filter(|at_ms| *at_ms <= now_ms)?;
+        if self.next_due_ms()? > now_ms {
+            return None;
+        }
         self.deadlines.pop_first().map(|(_, id)| id)
     }
 
@@ -128,15 +129,12 @@ impl Forwarders {
         {
             // Earlier versions stored only the audience.
             let (is_kept, next_hop) = Wire::decode(value).unwrap_or((true, None));
-            self.insert(
-                queue.id(),
-                queue.name(),
-                Forwarder {
-                    is_kept,
-                    next_hop,
-                    ..Forwarder::new(audience)
-                },
-            );
+            let forwarder = Forwarder {
+                is_kept,
+                next_hop,
+                ..Forwarder::new(audience)
+            };
+            self.insert(queue.id(), queue.name(), forwarder);
         }
     }
 
@@ -177,21 +175,22 @@ impl Forwarders {
         let Some((forwarder, queue)) = self.by_id.remove(&id).zip(queues.get(id)) else {
             return;
         };
+
         let mut others = self.by_topic.remove(queue.name()).unwrap_or_default();
         others.remove(&forwarder.audience);
         self.topics.remove(queue.name(), id);
-        self.by_topic
-            .extend((!others.is_empty()).then(|| (queue.name().clone(), others)));
+        if !others.is_empty() {
+            self.by_topic.insert(queue.name().clone(), others);
+        }
+
         cx.storage.set_meta(MetaKind::Forwarder, id.encode(), None);
         queues.delete(cx, id, reason);
     }
 
     /// Keeps the messages of a forwarder even if it loses its way.
     pub(super) fn keep(&mut self, cx: &mut Context, id: QueueId) {
-        if let Some(forwarder) = self
-            .by_id
-            .get_mut(&id)
-            .filter(|forwarder| !forwarder.is_kept)
+        if let Some(forwarder) = self.by_id.get_mut(&id)
+            && !forwarder.is_kept
         {
             forwarder.is_kept = true;
             forwarder.store(cx, id);
@@ -208,6 +207,7 @@ impl Forwarders {
             let is_orphan = forwarder.role == Role::Orphan;
             let messages = queue.occupancy().0;
             let topic = queue.name();
+
             let is_due = if is_orphan {
                 forwarder.is_kept
             } else {
@@ -227,7 +227,8 @@ impl Forwarders {
         })
     }
 
-    /// Brings the forwarders of a topic in line with the subscriptions here and elsewhere. Returns those that changed.
+    /// Brings the forwarders of a topic in line with the subscriptions here and elsewhere. Returns
+    /// those that changed.
     pub(super) fn route(
         &mut self,
         host: &mut Host<'_>,
@@ -239,39 +240,20 @@ impl Forwarders {
             topology,
             queues,
         } = host;
-        let mut local = vec![Audience::Broker(own_tag(cx)), Audience::Node(own_tag(cx))];
-        local.extend(
-            queues
-                .topics()
-                .bindings_of(topic)
-                .map(|binding| audience_of(cx, binding)),
-        );
         let mut ways = interests.ways(cx, topic, &|_| true);
-        // The cluster's name may be configured only after recovery, so `audience_of` is not enough.
-        let keys = SortedSet::from_iter(
-            queues
-                .topics()
-                .bindings_of(topic)
-                .filter_map(Binding::digest),
-        );
-        let also_here = ways
-            .iter()
-            .filter(|(_, way)| way.cluster_key.is_some_and(|key| keys.contains(&key)));
-        let mut local = SortedSet::from_iter(
-            local
-                .into_iter()
-                .chain(also_here.map(|(audience, _)| *audience)),
-        );
+        let mut local = local_audiences(cx, queues, topic, &ways);
         ways.retain(|audience, _| !local.contains(audience));
         self.follow_renamed_clusters(queues, topic, &mut local, &mut ways);
+
         let source = topology
             .directory()
             .topic(topic.as_str())
             .map(|topic| topic.id)
             .filter(|id| queues.get(*id).is_some());
         if let Some(source) = source {
-            ways.keys()
-                .for_each(|audience| self.require(host, topic, *audience));
+            for audience in ways.keys() {
+                self.require(host, topic, *audience);
+            }
             let is_missing = |(audience, way): (&Audience, &Way<'_>)| {
                 way.durable && self.find(topic, *audience).is_none()
             };
@@ -280,6 +262,7 @@ impl Forwarders {
                 .topics_mut()
                 .set_lacks_forwarder(source, lacks_one);
         }
+
         let Host { cx, queues, .. } = host;
         let mut changed = Vec::new();
         for (&audience, &id) in self.by_topic.get(topic).into_iter().flatten() {
@@ -297,53 +280,57 @@ impl Forwarders {
                 id,
                 local.contains(&audience).then_some(audience),
             );
+
             let Forwarder {
-                role,
-                next_hop,
-                is_kept,
+                role: old_role,
+                next_hop: old_hop,
+                is_kept: was_kept,
                 ..
             } = *forwarder;
-            (forwarder.role, forwarder.next_hop, forwarder.is_kept) = match way {
-                Some(way) => (
-                    if source.is_some() {
-                        Role::Origin
-                    } else {
-                        Role::Recipient
-                    },
-                    Some(way.next_hop()),
-                    way.durable && !is_in_own_cluster(cx, audience)
-                        || is_kept && way.is_interrupted() && has_messages(queues, id),
-                ),
-                None if local.contains(&audience) => (Role::Recipient, None, false),
-                // What is left goes to the subscriber's broker, which alone knows that nobody wants it.
-                None if is_kept || key_of(audience).is_none() => {
-                    // On a broker in between, the way to the same subscription of a renamed cluster will do.
-                    let is_renamed = |other: Audience| {
-                        key_of(other).is_some_and(|key| Some(key) == key_of(audience))
-                    };
-                    let renamed = ways
-                        .iter()
-                        .find(|(other, way)| way.durable && is_renamed(**other));
-                    (
-                        Role::Orphan,
-                        next_hop.or(renamed.map(|(_, way)| way.next_hop())),
-                        is_kept,
-                    )
-                }
-                None => (Role::Orphan, None, false),
-            };
-            if (forwarder.next_hop, forwarder.is_kept) != (next_hop, is_kept) {
+            if let Some(way) = way {
+                forwarder.role = if source.is_some() {
+                    Role::Origin
+                } else {
+                    Role::Recipient
+                };
+                forwarder.next_hop = Some(way.next_hop());
+                forwarder.is_kept = way.durable && !is_in_own_cluster(cx, audience)
+                    || was_kept && way.is_interrupted() && has_messages(queues, id);
+            } else if local.contains(&audience) {
+                forwarder.role = Role::Recipient;
+                forwarder.next_hop = None;
+                forwarder.is_kept = false;
+            } else if was_kept || key_of(audience).is_none() {
+                // The remaining messages go to the subscriber's broker, which alone knows that
+                // nobody wants them. On a broker in between, the way to the same subscription of a
+                // renamed cluster will do.
+                let is_renamed = |other: Audience| {
+                    key_of(other).is_some_and(|key| Some(key) == key_of(audience))
+                };
+                let renamed = ways
+                    .iter()
+                    .find(|(other, way)| way.durable && is_renamed(**other));
+                forwarder.role = Role::Orphan;
+                forwarder.next_hop = old_hop.or(renamed.map(|(_, way)| way.next_hop()));
+            } else {
+                forwarder.role = Role::Orphan;
+                forwarder.next_hop = None;
+            }
+
+            let has_new_hop = forwarder.next_hop != old_hop;
+            if has_new_hop || forwarder.is_kept != was_kept {
                 forwarder.store(cx, id);
             }
-            let is_same =
-                (forwarder.role, forwarder.next_hop) == (role, next_hop) && role != Role::Orphan;
-            changed.extend((!is_same).then_some(id));
+            if has_new_hop || forwarder.role != old_role || old_role == Role::Orphan {
+                changed.push(id);
+            }
         }
         changed
     }
 
-    /// A subscription's audience names its cluster. When that name changes, a forwarder with messages for the old
-    /// audience takes the way to the new one, also for new messages, which keeps their order. The last broker delivers them.
+    /// A subscription's audience names its cluster. When that name changes, a forwarder with
+    /// messages for the old audience takes the way to the new one, also for new messages, which
+    /// keeps their order. The last broker delivers them.
     fn follow_renamed_clusters(
         &self,
         queues: &QueueSet,
@@ -352,37 +339,58 @@ impl Forwarders {
         ways: &mut SortedMap<Audience, Way<'_>>,
     ) {
         for (&old, &id) in self.by_topic.get(topic).into_iter().flatten() {
-            let Some(key) =
-                key_of(old).filter(|_| !ways.contains_key(&old) && !local.contains(&old))
-            else {
+            let Some(key) = key_of(old) else { continue };
+            if ways.contains_key(&old) || local.contains(&old) {
                 continue;
-            };
+            }
+
             let next_hop = self.by_id[&id].next_hop;
             if next_hop.is_none()
                 && queues
                     .topics()
                     .bindings_of(topic)
-                    .any(|it| it.is_durable() && it.digest() == Some(key))
+                    .any(|binding| binding.is_durable() && binding.digest() == Some(key))
             {
                 local.insert(old);
                 continue;
             }
+
             let is_same = |(new, way): &(&Audience, &Way<'_>)| {
                 key_of(**new) == Some(key)
                     && way.durable
                     && self.find(topic, **new).is_none()
                     && next_hop.is_none_or(|peer| peer == way.next_hop())
             };
-            if let Some((&new, _)) = ways
-                .iter()
-                .find(is_same)
-                .filter(|_| has_messages(queues, id))
+            let renamed = ways.iter().find(is_same).map(|(new, _)| *new);
+            if let Some(new) = renamed
+                && has_messages(queues, id)
+                && let Some(way) = ways.remove(&new)
             {
-                let way = ways.remove(&new);
-                ways.extend(way.map(|way| (old, way)));
+                ways.insert(old, way);
             }
         }
     }
+}
+
+/// Returns the audiences of a topic that this broker serves itself.
+fn local_audiences(
+    cx: &Context,
+    queues: &QueueSet,
+    topic: &QueueName,
+    ways: &SortedMap<Audience, Way<'_>>,
+) -> SortedSet<Audience> {
+    let bindings = || queues.topics().bindings_of(topic);
+    let mut local = vec![Audience::Broker(own_tag(cx)), Audience::Node(own_tag(cx))];
+    local.extend(bindings().map(|binding| audience_of(cx, binding)));
+
+    // The cluster's name may be configured only after recovery, so `audience_of` is not enough.
+    let keys = SortedSet::from_iter(bindings().filter_map(Binding::digest));
+    for (audience, way) in ways {
+        if way.cluster_key.is_some_and(|key| keys.contains(&key)) {
+            local.push(*audience);
+        }
+    }
+    SortedSet::from_iter(local)
 }
 
 fn has_messages(queues: &QueueSet, id: QueueId) -> bool {
@@ -399,7 +407,8 @@ fn parse_selectors(way: &Way<'_>) -> Option<Vec<Arc<Selector>>> {
 }
 
 impl Env<'_> {
-    /// Deletes the queue if it is a forwarder that has long had no purpose. The delay bridges changes of route.
+    /// Deletes the queue if it is a forwarder that has been unused for [`GRACE_MS`]. The delay lets
+    /// it survive a change of route.
     pub(super) fn delete_unused_forwarder(&mut self, has_incoming_lanes: bool) {
         let Some(forwarder) = self.shared.forwarders.by_id.get_mut(&self.id) else {
             return;
@@ -407,21 +416,26 @@ impl Env<'_> {
         let Some(stats) = self.queues.get(self.id).map(Queue::stats) else {
             return;
         };
+
         let is_empty = stats.depth + stats.staged == 0;
         let is_unused = match forwarder.role {
             Role::Origin => false,
             Role::Recipient => is_empty && !has_incoming_lanes,
             Role::Orphan => is_empty || !forwarder.is_kept,
         };
-        forwarder.unused_ms =
-            is_unused.then(|| forwarder.unused_ms.unwrap_or(self.cx.now.mono_ms()));
-        let Some(due_ms) = forwarder.unused_ms.map(|since_ms| since_ms + GRACE_MS) else {
+
+        if !is_unused {
+            forwarder.unused_ms = None;
             return;
-        };
+        }
+
+        let since_ms = *forwarder.unused_ms.get_or_insert(self.cx.now.mono_ms());
+        let due_ms = since_ms + GRACE_MS;
         if self.now_ms() < due_ms {
             self.shared.forwarders.deadlines.insert((due_ms, self.id));
             return;
         }
+
         self.shared.forwarders.delete(
             self.cx,
             self.queues,

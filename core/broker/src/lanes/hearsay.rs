@@ -1,7 +1,8 @@
 //! The subscriptions on nodes that have not reported them themselves. Registry only.
 //!
-//! *Hearsay* comes from a third node or from the database. It may be out of date, so it only adds durable interests, and
-//! only while their node is not connected. That node's next list corrects them.
+//! *Gossip* about a node comes from a third node, in a [`TopicFrame::Hearsay`], or from the
+//! database. It may be out of date, so it only adds durable interests, and only while that node is
+//! not connected. The node's next list corrects them.
 
 use super::interests::{Interests, MAX_LIST_BYTES, interest_of_node};
 use super::outlet::Outlets;
@@ -23,7 +24,8 @@ const MAX_VIRTUAL_QUEUES: usize = 1 << 16;
 pub(super) struct Hearsay {
     /// The nodes whose own list has arrived on a session that is still up.
     reporting: SortedMap<BrokerId, SessionRef>,
-    /// The latest hearsay about those, in case their session has failed unnoticed.
+    /// The latest gossip about the nodes in `reporting`, in case their session has failed
+    /// unnoticed.
     pending: SortedMap<BrokerId, (Vec<Interest>, Informant)>,
     /// Nodes that an operator has abandoned here, and perhaps not yet on the other nodes.
     abandoned: SortedSet<BrokerId>,
@@ -50,7 +52,8 @@ impl Hearsay {
         self.abandoned.insert(node);
     }
 
-    /// Returns whether interests were added.
+    /// Applies gossip about a node, or saves it while that node reports for itself. Returns whether
+    /// interests were added.
     pub(super) fn learn(
         &mut self,
         cx: &mut Context,
@@ -109,9 +112,11 @@ impl Hearsay {
                 outlets.send_topic(to.id, TopicFrame::Hearsay { node, interests });
             }
         }
+
         if has_catalog(to) {
             return;
         }
+
         let mut bytes = 0;
         let names = queues
             .topics()
@@ -128,7 +133,8 @@ impl Hearsay {
         }
     }
 
-    /// Creates only what is new in the list, so that an operator can delete a queue on one node after the other.
+    /// Creates only what is new in the list, so that an operator can delete a queue on one node
+    /// after the other.
     pub(super) fn on_virtual_queues(
         &mut self,
         host: &mut Host<'_>,
@@ -137,9 +143,9 @@ impl Hearsay {
     ) {
         let known = &mut self.exchanges.entry(from.id).or_default().received_queues;
         let old = std::mem::replace(known, SortedSet::from_iter(names));
-        known
-            .difference(&old)
-            .for_each(|name| require_virtual_queue(host.cx, host.topology, name.as_str()));
+        for name in known.difference(&old) {
+            require_virtual_queue(host.cx, host.topology, name.as_str());
+        }
     }
 }
 
@@ -154,28 +160,29 @@ fn require_virtual_queue(cx: &mut Context, topology: &mut Topology, name: &str) 
 }
 
 impl Lanes {
-    /// Applies the name of the cluster, and the subscriptions in the database. Topics must be routed again afterwards.
+    /// Applies the name of the cluster, and the subscriptions in the database. Topics must be
+    /// routed again afterwards.
     pub(crate) fn configure_topics(&mut self, cx: &mut Context, topology: &mut Topology) {
         let network = cx.network.clone();
         let topics = &mut self.topics;
         topics.interests.rename_cluster(cx);
         topics.interests.untracked.remove_stored();
-        for node in network
-            .other_nodes
-            .iter()
-            .filter(|_| cx.shard() == REGISTRY)
-            .collect::<Vec<_>>()
-        {
+
+        if cx.shard() != REGISTRY {
+            return;
+        }
+        for node in network.other_nodes.iter() {
             topics.hearsay.learn_stored(cx, &mut topics.interests, node);
             if !topics.hearsay.reporting.contains_key(&node.broker) {
-                node.virtual_queues
-                    .iter()
-                    .for_each(|name| require_virtual_queue(cx, topology, name));
+                for name in &node.virtual_queues {
+                    require_virtual_queue(cx, topology, name);
+                }
             }
         }
     }
 
-    /// The outbox cannot continue without these subscriptions, so they count even for a node that was abandoned.
+    /// The outbox cannot continue without these subscriptions, so they count even for a node that
+    /// was abandoned.
     pub(super) fn on_missed(&mut self, host: &mut Host<'_>, nodes: &[OtherNode]) {
         let topics = &mut self.topics;
         let mut has_changed = false;
@@ -184,10 +191,11 @@ impl Lanes {
             has_changed |= topics
                 .hearsay
                 .learn_stored(host.cx, &mut topics.interests, node);
-            node.virtual_queues
-                .iter()
-                .for_each(|name| require_virtual_queue(host.cx, host.topology, name));
+            for name in &node.virtual_queues {
+                require_virtual_queue(host.cx, host.topology, name);
+            }
         }
+
         if has_changed {
             self.route_topics(host, &Pattern::any());
         }

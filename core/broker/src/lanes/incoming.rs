@@ -34,7 +34,8 @@ pub(super) struct Incoming {
     pub(super) refusal: Option<LaneRefusal>,
     pub(super) conflict: Option<Conflict>,
     pub(super) meter: Meter,
-    /// The size of the latest message; the maximum before the first, so that a byte limit begins with one credit.
+    /// The size of the latest message; the maximum before the first, so that a byte limit begins
+    /// with one credit.
     pub(super) last_bytes: u64,
     /// A lent message has arrived since the station last looked.
     pub(super) has_borrowed: bool,
@@ -42,8 +43,10 @@ pub(super) struct Incoming {
     granted: u64,
     /// The session and epoch in which the source was asked to close.
     released: Option<(SessionRef, u64)>,
-    /// The latest route, which neighbors share, and whether it names this queue as home.
-    route: (Bytes, bool),
+    /// The route of the latest message. Consecutive messages usually share it.
+    route: Bytes,
+    /// Whether `route` begins at this queue, so that the message is coming back.
+    is_returning: bool,
     /// Counts of arrivals by the batch that they wait for.
     unflushed: VecDeque<(Ticket, u64)>,
     upload: Option<Box<Upload>>,
@@ -57,7 +60,7 @@ struct Upload {
     length: u64,
     received: u64,
     written: u64,
-    /// Its first chunk is to be searched for a duplicate id.
+    /// The first chunk must still be searched for a duplicate id.
     is_checked: bool,
     id: Option<DuplicateId>,
 }
@@ -76,7 +79,8 @@ impl Incoming {
             granted: 0,
             has_borrowed: false,
             released: None,
-            route: (Bytes::new(), false),
+            route: Bytes::new(),
+            is_returning: false,
             unflushed: VecDeque::new(),
             upload: None,
         }
@@ -84,14 +88,12 @@ impl Incoming {
 
     pub(super) fn recover(lane: &RecoveredLane) -> Incoming {
         let floors = lane.open.iter().map(|open| {
-            (
-                open.epoch,
-                if planted(Planted::ForgetFloor) {
-                    0
-                } else {
-                    open.floor
-                },
-            )
+            let floor = if planted(Planted::ForgetFloor) {
+                0
+            } else {
+                open.floor
+            };
+            (open.epoch, floor)
         });
         Incoming {
             target: Target::recover(lane.epoch, floors.collect()),
@@ -100,11 +102,10 @@ impl Incoming {
     }
 
     pub(super) fn check_session(&mut self, env: &mut Env<'_>) {
-        if self
-            .session
-            .take_if(|session| env.shared.outlets.session(*session).is_none())
-            .is_some()
+        if let Some(session) = self.session
+            && env.shared.outlets.session(session).is_none()
         {
+            self.session = None;
             self.abort_upload(env);
         }
     }
@@ -171,8 +172,11 @@ impl Incoming {
                     env.write(self.id, LaneOp::Close { up_to })
                 }
                 Action::Send(response) => {
-                    // On an attached lane, a refused proposal is only a late one from another connection.
-                    if let (Response::Conflict { conflict, .. }, None) = (response, self.session) {
+                    // On an attached lane, a refused proposal is only a late one from another
+                    // connection.
+                    if let Response::Conflict { conflict, .. } = response
+                        && self.session.is_none()
+                    {
                         self.conflict = Some(conflict);
                         env.report_conflict(self.id.peer, conflict);
                     }
@@ -180,17 +184,21 @@ impl Incoming {
                 }
             }
         }
-        self.session = self.session.filter(|_| self.target.is_open());
-        if self
-            .upload
-            .as_ref()
-            .is_some_and(|u| !self.target.expects(u.transfer.epoch, u.transfer.number))
+
+        if !self.target.is_open() {
+            self.session = None;
+        }
+        if let Some(upload) = &self.upload
+            && !self
+                .target
+                .expects(upload.transfer.epoch, upload.transfer.number)
         {
             self.abort_upload(env);
         }
     }
 
-    /// `via` is the pairing that the frame came over, if that may deliver to the queue. `outgoing` are the queue's lanes.
+    /// Stores a message, begins its upload, or refuses it. `via` is the pairing that the frame came
+    /// over, if that may deliver to the queue. `outgoing` are the queue's outgoing lanes.
     pub(super) fn on_transfer(
         &mut self,
         env: &mut Env<'_>,
@@ -205,11 +213,13 @@ impl Incoming {
         if !self.target.expects(transfer.epoch, transfer.number) || self.upload.is_some() {
             return;
         }
+
         transfer.streamed = transfer.streamed.filter(|length| *length > 0);
         self.last_bytes = transfer.streamed.unwrap_or(transfer.content.len() as u64);
         if let Some(reason) = self.check(env, &transfer, via) {
             return self.refuse(env, reason);
         }
+
         if let Some(lender) = Origin::lender(transfer.route) {
             if via.is_some_and(Pairing::is_node) {
                 self.has_borrowed |= lender == self.id.peer;
@@ -219,11 +229,13 @@ impl Incoming {
         }
         let is_checked =
             via.is_some_and(|via| via.passage.intake == Intake::Deduplicated) && is_new(&transfer);
-        if self.route.0 != transfer.route {
-            let is_home = Route::decode(transfer.route)
+
+        if self.route != transfer.route {
+            self.is_returning = Route::decode(transfer.route)
                 .is_ok_and(|route| route.is_home(env.broker(), env.id));
-            self.route = (Bytes::copy_from_slice(transfer.route), is_home);
+            self.route = Bytes::copy_from_slice(transfer.route);
         }
+
         // If the occupant is this very message, its confirm frees the position.
         let expects_confirm = |lane: &Outgoing| {
             lane.moving() > 0 && env.shared.outlets.newest_to(lane.id.peer).is_some()
@@ -233,16 +245,20 @@ impl Incoming {
         {
             return self.refuse(env, MessageRefusal::Busy);
         }
+
         if transfer.head.due_ms().is_some() && !via.is_some_and(Pairing::is_node) {
             transfer.head.flags = transfer.head.flags.without(HeadFlags::DELAYED);
         }
         transfer.head = localize(transfer.head, env.cx.broker_ms());
         let Some(length) = transfer.streamed else {
-            let id = is_checked
-                .then(|| stored_duplicate_id(&transfer.head, transfer.content, self.last_bytes))
-                .flatten();
+            let id = if is_checked {
+                stored_duplicate_id(&transfer.head, transfer.content, self.last_bytes)
+            } else {
+                None
+            };
             return self.store(env, Payload::Slice(transfer.content), transfer, id);
         };
+
         let transfer = Transfer {
             route: &[],
             group: None,
@@ -261,16 +277,17 @@ impl Incoming {
         }));
     }
 
-    /// Returns the state of the entry at the position of a returning message. Neither may replace the other, because a
-    /// broker that was restored from a backup gives positions away again.
+    /// Returns the state of the entry at the position of a returning message. Neither may replace
+    /// the other, because a broker that was restored from a backup gives positions away again.
     fn occupant(&self, env: &Env<'_>, sequence: Sequence) -> Option<State> {
-        if self.route.1 {
+        if self.is_returning {
             Some(env.queue()?.entry(sequence)?.state)
         } else {
             None
         }
     }
 
+    /// Returns why a message must be refused, if it must.
     fn check(
         &self,
         env: &Env<'_>,
@@ -283,6 +300,7 @@ impl Incoming {
         if is_oversized || oversize(length, transfer.overlay.as_deref(), &self.credit).is_some() {
             return Some(MessageRefusal::TooLarge);
         }
+
         if transfer.streamed.is_none()
             && via.is_some_and(|via| {
                 !via.allows_sender(env, &transfer.head, transfer.content, length)
@@ -290,6 +308,7 @@ impl Incoming {
         {
             return Some(MessageRefusal::Sender);
         }
+
         // Credit reserves nothing, because local producers and other lanes fill the same queue.
         let fits = env.queue().is_some_and(|queue| {
             let is_below_ceiling = || {
@@ -303,10 +322,15 @@ impl Incoming {
         });
         let is_allowed = via.is_some_and(|via| via.passage.intake != Intake::Closed)
             && transfer.number < self.granted;
-        (!(is_allowed && fits && env.cx.storage.can_store(length))).then_some(MessageRefusal::Busy)
+        if is_allowed && fits && env.cx.storage.can_store(length) {
+            None
+        } else {
+            Some(MessageRefusal::Busy)
+        }
     }
 
-    /// The queue must exist, and the target must expect the message.
+    /// Enqueues a message, unless it is a duplicate. The queue must exist, and the target must
+    /// expect the message.
     fn store(
         &mut self,
         env: &mut Env<'_>,
@@ -329,22 +353,22 @@ impl Incoming {
             queue.apply_durability(&mut head);
         }
 
-        if id.is_some_and(|id| {
-            env.queues
+        if let Some(id) = id
+            && env
+                .queues
                 .publisher()
                 .is_repeated(env.cx, env.id, id, head.persistent())
-        }) {
+        {
             env.cx.storage.discard(&payload);
-            env.write(
-                self.id,
-                LaneOp::Arrive {
-                    epoch,
-                    floor: number.saturating_add(1),
-                    origins: Vec::new(),
-                },
-            );
+            let arrival = LaneOp::Arrive {
+                epoch,
+                floor: number.saturating_add(1),
+                origins: Vec::new(),
+            };
+            env.write(self.id, arrival);
             return self.target.arrive();
         }
+
         let (content, stored) = env.cx.storage.keep(payload, head.persistent());
         let message = Enqueue {
             head,
@@ -352,13 +376,14 @@ impl Incoming {
             stored,
             overlay,
         };
+
         let occupant = self.occupant(env, home_sequence);
-        let home = self.route.1 && occupant.is_none();
+        let home = self.is_returning && occupant.is_none();
         // The occupant may be a copy that was reclaimed in doubt, and is delivered first.
-        let deliveries =
-            deliveries.saturating_add(occupant.is_some_and(|state| state != State::Moving).into());
+        let may_be_duplicate = occupant.is_some_and(|state| state != State::Moving);
+        let deliveries = deliveries.saturating_add(may_be_duplicate.into());
         let origin = Origin {
-            route: self.route.0.clone(),
+            route: self.route.clone(),
             sequence: home_sequence,
         };
         let arrival = Arrival {
@@ -371,23 +396,22 @@ impl Incoming {
             origin,
             home,
         };
+
         match env
             .queues
             .change(env.cx, env.id, |queue, turn, _| queue.arrive(arrival, turn))
         {
             Some(Arrived::Stored(sequence)) if stored.is_none() => {
-                env.cx.storage.register_volatile(
-                    content,
-                    head.level(),
-                    EntryKey {
-                        queue: env.id,
-                        sequence,
-                    },
-                )
+                let key = EntryKey {
+                    queue: env.id,
+                    sequence,
+                };
+                env.cx.storage.register_volatile(content, head.level(), key)
             }
             Some(_) => {}
             None => unreachable!("a deleted queue refuses messages"),
         }
+
         self.target.arrive();
         match self.unflushed.back_mut() {
             _ if env.id.is_transient() => {}
@@ -406,14 +430,13 @@ impl Incoming {
         bytes: &[u8],
         via: Option<&Pairing>,
     ) {
-        let is_expected = self.target.expects(epoch, number);
-        let Some(upload) = self
-            .upload
-            .as_mut()
-            .filter(|u| is_expected && u.received < u.length)
-        else {
+        let Some(upload) = &mut self.upload else {
             return;
         };
+        if !self.target.expects(epoch, number) || upload.received >= upload.length {
+            return;
+        }
+
         if upload.received == 0
             && via.is_some_and(|via| {
                 !via.allows_sender(env, &upload.transfer.head, bytes, upload.length)
@@ -421,6 +444,7 @@ impl Incoming {
         {
             return self.refuse(env, MessageRefusal::Sender);
         }
+
         if std::mem::take(&mut upload.is_checked) {
             upload.id = stored_duplicate_id(&upload.transfer.head, bytes, upload.length);
         }
@@ -433,6 +457,7 @@ impl Incoming {
         {
             return self.refuse(env, MessageRefusal::Busy);
         }
+
         env.cx
             .storage
             .large()
@@ -446,34 +471,28 @@ impl Incoming {
         if let Some(upload) = self.upload.as_mut().filter(|upload| upload.file == file) {
             upload.written = bytes;
             let Transfer { epoch, number, .. } = upload.transfer;
-            self.send_on(
-                env,
-                self.session,
-                ToSource::Written {
-                    epoch,
-                    number,
-                    bytes,
-                },
-            );
+            let written = ToSource::Written {
+                epoch,
+                number,
+                bytes,
+            };
+            self.send_on(env, self.session, written);
         }
     }
 
-    /// The upload for a deleted queue ends with its lane.
+    /// Enqueues a large message whose file is durable. If the queue was deleted, the upload stays
+    /// until its lane ends.
     pub(super) fn on_synced(&mut self, env: &mut Env<'_>, file: LargeId) {
         if let Some(upload) = self
             .upload
             .take_if(|upload| upload.file == file && env.queue().is_some())
         {
-            self.store(
-                env,
-                Payload::Large {
-                    id: file,
-                    length: upload.length,
-                },
-                upload.transfer,
-                upload.id,
-            );
-            self.has_borrowed |= Origin::lender(&self.route.0) == Some(self.id.peer);
+            let payload = Payload::Large {
+                id: file,
+                length: upload.length,
+            };
+            self.store(env, payload, upload.transfer, upload.id);
+            self.has_borrowed |= Origin::lender(&self.route) == Some(self.id.peer);
         }
     }
 
@@ -494,15 +513,14 @@ impl Incoming {
     pub(super) fn conclude(&mut self, env: &mut Env<'_>, refusal: Option<LaneRefusal>) {
         self.respond(env, Target::confirm);
         self.refusal = refusal;
-        let (Some(reason), epoch) = (
-            refusal.filter(|_| self.target.is_open()),
-            self.target.epoch(),
-        ) else {
-            return;
-        };
-        if let Some(session) = self.way_back(env)
-            && self.released.replace((session, epoch)) != self.released
+        let Some(reason) = refusal else { return };
+
+        let epoch = self.target.epoch();
+        if self.target.is_open()
+            && let Some(session) = self.way_back(env)
+            && self.released != Some((session, epoch))
         {
+            self.released = Some((session, epoch));
             self.send_on(env, Some(session), ToSource::Release { epoch, reason });
         }
     }
@@ -523,7 +541,8 @@ impl Incoming {
             shortage,
         };
         self.granted = self.granted.max(limit);
-        if std::mem::replace(&mut self.credit, credit) != credit {
+        if self.credit != credit {
+            self.credit = credit;
             self.send_on(env, self.session, ToSource::Credit(credit));
         }
     }
@@ -552,18 +571,17 @@ impl Incoming {
     }
 
     fn send_on(&self, env: &mut Env<'_>, session: Option<SessionRef>, body: ToSource) {
-        env.shared.outlets.send(
-            session,
-            &Frame::ToSource {
-                source: self.id.peer_queue,
-                target: self.id.queue,
-                body,
-            },
-        );
+        let frame = Frame::ToSource {
+            source: self.id.peer_queue,
+            target: self.id.queue,
+            body,
+        };
+        env.shared.outlets.send(session, &frame);
     }
 }
 
-/// Returns whether a message comes straight from its producer's node. Any other may have been here before.
+/// Returns whether a message comes straight from its producer's node. Any other may have been here
+/// before.
 fn is_new(transfer: &Transfer<'_>) -> bool {
     transfer.overlay.is_none()
         && transfer.deliveries == 0

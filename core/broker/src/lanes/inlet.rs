@@ -1,4 +1,5 @@
-//! Splits a peer's stream into frames on the connection's shard, and takes each to the shard that it is for.
+//! Splits a peer's stream into frames on the connection's shard, and takes each to the shard that
+//! it is for.
 
 use super::custody::duplicate_ids;
 use super::topics::SUBSCRIPTION_ADVERT;
@@ -45,16 +46,16 @@ impl Lanes {
         let Some(session) = inlet.and_then(|inlet| inlet.accepted.take()) else {
             return;
         };
-        // Demand for queues that do not exist here was ignored while there was nobody to pass it on to.
-        for other in self
-            .shared
-            .outlets
-            .sessions()
-            .filter(|other| relays(other, &session))
-        {
-            cx.outbox
-                .send(other.id.shard, other.id.frame(&Frame::Refresh));
+
+        // Demand for queues that do not exist here was ignored while there was nobody to pass it on
+        // to.
+        for other in self.shared.outlets.sessions() {
+            if relays(other, &session) {
+                cx.outbox
+                    .send(other.id.shard, other.id.frame(&Frame::Refresh));
+            }
         }
+
         cx.outbox
             .send_to_others(|| Body::Lanes(LanesMail::Up(session.clone())));
         cx.outbox.send(REGISTRY, Body::Peers(PeersMail::Up(id)));
@@ -66,12 +67,14 @@ impl Lanes {
         if inlet.failed {
             return;
         }
+
         if !inlet.partial.is_empty() {
             inlet.partial.extend_from_slice(&bytes);
             bytes = std::mem::take(&mut inlet.partial);
         }
         let mut rest = &bytes[..];
         let result = self.split(host, id, &mut rest);
+
         let inlet = self.inlets.entry(id).or_default();
         inlet.partial = if rest.len() == bytes.len() {
             bytes
@@ -107,6 +110,7 @@ impl Lanes {
                 frame.write(&mut rewritten);
                 bytes = &rewritten;
             }
+
             match (frame, &session) {
                 (Frame::Control(control), _) => cx
                     .outbox
@@ -143,15 +147,17 @@ impl Lanes {
                 },
             }
         }
-        forwarded.into_iter().for_each(|(shard, bytes)| {
+
+        for (shard, bytes) in forwarded {
             host.cx
                 .outbox
-                .send(shard, Body::Lanes(LanesMail::Frames(id, bytes)))
-        });
+                .send(shard, Body::Lanes(LanesMail::Frames(id, bytes)));
+        }
         Ok(())
     }
 
-    /// Notes a frame's stamp. Returns whether it has changed the frame, by shortening the time to live of its message.
+    /// Notes a frame's stamp. Returns whether it has changed the frame, by shortening the time to
+    /// live of its message.
     fn count_transit(
         &mut self,
         cx: &Context,
@@ -167,18 +173,17 @@ impl Lanes {
             } if transfer.head.ttl_ms != 0 => Some(&mut transfer.head),
             _ => return false,
         };
+
         let Some(stamp_ms) = Frame::stamp_ms(bytes) else {
             return false;
         };
-        let transit_ms = self
-            .inlets
-            .entry(id)
-            .or_default()
-            .transit
-            .observe(stamp_ms, cx.now.mono_ms());
-        let Some(head) = head.filter(|_| transit_ms > 0) else {
+        let inlet = self.inlets.entry(id).or_default();
+        let transit_ms = inlet.transit.observe(stamp_ms, cx.now.mono_ms());
+        let Some(head) = head else { return false };
+        if transit_ms == 0 {
             return false;
-        };
+        }
+
         *head = aged(*head, transit_ms);
         true
     }
@@ -235,11 +240,11 @@ impl Lanes {
             }
             Frame::DuplicateIds { .. } => {}
             Frame::Refresh => {
-                let pairings = self
-                    .stations
-                    .values_mut()
-                    .filter_map(|station| station.pairing(from.id));
-                pairings.for_each(|pairing| pairing.refresh());
+                for station in self.stations.values_mut() {
+                    if let Some(pairing) = station.pairing(from.id) {
+                        pairing.refresh();
+                    }
+                }
                 self.review();
             }
             Frame::Control(_) | Frame::Ready | Frame::Topic(_) => {
@@ -248,7 +253,8 @@ impl Lanes {
         }
     }
 
-    /// Creates the queue that an advert names, if messages are pushed to it or could pass through it.
+    /// Creates the queue that an advert names, if messages are pushed to it or could pass through
+    /// it.
     fn on_missing(
         &mut self,
         cx: &mut Context,
@@ -270,39 +276,33 @@ impl Lanes {
         // The queue of a virtual topic must exist wherever the topic has publishers.
         let is_subscribed =
             !state.demand.is_empty() && terms.sends && virtual_topic_of(name).is_some();
+
         let may_create = topology
             .address_policy(&cx.config, name.as_str())
             .auto_create
             && topology.directory().by_name(name.as_str()).is_none();
-        let rights = [
-            Right::Create,
-            if is_pushed {
-                Right::Send
-            } else {
-                Right::Receive
-            },
-        ];
-        if !((is_pushed || is_relayed || is_subscribed)
-            && advert.kind == 0
-            && terms.covers(name)
-            && may_create)
-        {
-            self.answer_missing(from, advert, LaneRefusal::NotFound);
-        } else if rights.iter().any(|right| {
-            cx.access
-                .authorize(&from.principal, *right, name.as_str())
-                .is_err()
-        }) {
-            self.answer_missing(from, advert, LaneRefusal::Unauthorized);
-        } else {
-            let address = Address::Queue(name.clone());
-            topology.require_address(
-                cx,
-                &from.principal,
-                address,
-                Waiter::Advert(from.id, Box::new(advert)),
-            );
+        let is_needed = is_pushed || is_relayed || is_subscribed;
+        if !is_needed || advert.kind != 0 || !terms.covers(name) || !may_create {
+            return self.answer_missing(from, advert, LaneRefusal::NotFound);
         }
+
+        let has_right = |right| {
+            cx.access
+                .authorize(&from.principal, right, name.as_str())
+                .is_ok()
+        };
+        let right_to_use = if is_pushed {
+            Right::Send
+        } else {
+            Right::Receive
+        };
+        if !has_right(Right::Create) || !has_right(right_to_use) {
+            return self.answer_missing(from, advert, LaneRefusal::Unauthorized);
+        }
+
+        let address = Address::Queue(name.clone());
+        let waiter = Waiter::Advert(from.id, Box::new(advert));
+        topology.require_address(cx, &from.principal, address, waiter);
     }
 
     pub(super) fn on_resolved(&mut self, host: &mut Host<'_>, id: SessionRef, advert: Advert) {
@@ -355,13 +355,16 @@ fn local_queue(topology: &Topology, frame: &Frame<'_>) -> Option<QueueId> {
             ..
         }) => {
             let id = topology.directory().by_name(name.as_str())?.id;
-            ((id.kind() == QueueKind::Subscription) == (*kind == SUBSCRIPTION_ADVERT)).then_some(id)
+            let is_subscription = id.kind() == QueueKind::Subscription;
+            let wants_subscription = *kind == SUBSCRIPTION_ADVERT;
+            (is_subscription == wants_subscription).then_some(id)
         }
         _ => None,
     }
 }
 
-/// Returns whether demand from `downstream` is passed on to `upstream`. Nodes of a cluster reach each other directly.
+/// Returns whether demand from `downstream` is passed on to `upstream`. Nodes of a cluster reach
+/// each other directly.
 pub(super) fn relays(downstream: &Session, upstream: &Session) -> bool {
     let is_chain =
         downstream.terms.sends && upstream.terms.receives && downstream.peer() != upstream.peer();

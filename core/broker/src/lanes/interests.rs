@@ -1,6 +1,7 @@
 //! What other brokers subscribe to, and what this broker tells them. Registry only.
 //!
-//! Interests spread as path vectors. The durable ones are stored, so that messages are kept for a peer that is down.
+//! Interests spread as path vectors. The durable ones are stored, so that messages are kept for a
+//! peer that is down.
 
 use super::topics::has_catalog;
 use super::untracked::{Informant, Untracked};
@@ -23,7 +24,8 @@ pub(super) const MAX_LIST_BYTES: usize = 1 << 20;
 
 /// Hearsay adds no further neighbor beyond this many.
 const MAX_NEIGHBORS: usize = 4096;
-/// Limit on the list that hearsay builds up for one node. It must fit into the frame that passes it on.
+/// Limit on the list that hearsay builds up for one node. It must fit into the frame that passes it
+/// on.
 const MAX_HEARSAY_BYTES: usize = MAX_FRAME_BYTES - 1024;
 
 wire_struct! {
@@ -63,7 +65,7 @@ wire_struct! {
         terms: Terms,
         /// The user whose permissions limit what the neighbor gets.
         user: Option<String>,
-        /// Those with wildcards first, and then in order.
+        /// The interests with wildcards come first. The others are sorted by topic.
         interests: Vec<Interest>,
     }
 }
@@ -102,14 +104,16 @@ impl Received {
 
     fn stored(&self) -> Option<Vec<u8>> {
         let interests = self.durable();
-        (!interests.is_empty()).then(|| {
-            Received {
-                terms: self.terms.clone(),
-                user: self.user.clone(),
-                interests,
-            }
-            .encode()
-        })
+        if interests.is_empty() {
+            return None;
+        }
+
+        let durable = Received {
+            terms: self.terms.clone(),
+            user: self.user.clone(),
+            interests,
+        };
+        Some(durable.encode())
     }
 }
 
@@ -127,12 +131,19 @@ impl Table {
     }
 }
 
+/// Orders the ways to one audience. The lowest is best.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_interrupted: bool,
+    path_length: usize,
+    next_hop: BrokerId,
+}
+
 /// The best way to an audience, and what that wants of a topic.
 pub(super) struct Way<'a> {
     /// The audience's key, if it is a subscription of this node's own cluster.
     pub(super) cluster_key: Option<u64>,
-    /// Whether it is interrupted, its length, and the next broker. The lowest is best.
-    rank: (bool, usize, BrokerId),
+    rank: Rank,
     /// Whether the audience has a durable subscription.
     pub(super) durable: bool,
     pub(super) selectors: Vec<Option<&'a str>>,
@@ -140,11 +151,11 @@ pub(super) struct Way<'a> {
 
 impl Way<'_> {
     pub(super) fn next_hop(&self) -> BrokerId {
-        self.rank.2
+        self.rank.next_hop
     }
 
     pub(super) fn is_interrupted(&self) -> bool {
-        self.rank.0
+        self.rank.is_interrupted
     }
 }
 
@@ -159,7 +170,8 @@ impl Interests {
         self.tables.is_empty() && self.untracked.is_empty()
     }
 
-    /// Returns whether a durable subscription is missing from the tables, so that no message can be routed.
+    /// Returns whether a durable subscription is missing from the tables, so that no message can be
+    /// routed.
     pub(super) fn is_incomplete(&self) -> bool {
         !self.untracked.is_empty()
     }
@@ -171,14 +183,12 @@ impl Interests {
     pub(super) fn recover(&mut self, meta: &Meta) {
         let received = Received::decode(meta.value.as_deref().unwrap_or_default());
         if let (Ok(neighbor), Ok(received)) = (Neighbor::decode(&meta.key), received) {
-            self.tables.insert(
-                neighbor,
-                Table {
-                    received,
-                    session: None,
-                    expires_ms: None,
-                },
-            );
+            let table = Table {
+                received,
+                session: None,
+                expires_ms: None,
+            };
+            self.tables.insert(neighbor, table);
         }
     }
 
@@ -191,6 +201,7 @@ impl Interests {
     ) -> SortedSet<Pattern> {
         interests.retain(|interest| from.terms.sends && !interest.path.contains(&own_tag(cx)));
         sort(&mut interests);
+
         let neighbor = Neighbor::of(from);
         let user = from.principal.user().map(ToString::to_string);
         let old = self.tables.remove(&neighbor);
@@ -203,26 +214,33 @@ impl Interests {
             cx.storage
                 .set_meta(MetaKind::Interests, neighbor.encode(), new.stored());
         }
-        let before = old
-            .iter()
-            .flat_map(|old| old.received.interests.iter().map(|it| (old.session, it)));
+
+        let before = old.iter().flat_map(|old| {
+            old.received
+                .interests
+                .iter()
+                .map(|interest| (old.session, interest))
+        });
         let before = SortedSet::from_iter(before);
-        let after = SortedSet::from_iter(new.interests.iter().map(|it| (Some(from.id), it)));
+        let after = SortedSet::from_iter(
+            new.interests
+                .iter()
+                .map(|interest| (Some(from.id), interest)),
+        );
         let differing = before.difference(&after).chain(after.difference(&before));
         let mut changed =
             SortedSet::from_iter(differing.map(|(_, interest)| Pattern::of_topic(&interest.topic)));
         if neighbor.bridge.is_none() && self.untracked.remove_nodes(&|node| node == neighbor.peer) {
             changed = SortedSet::from_iter([Pattern::any()]);
         }
+
         if !new.interests.is_empty() {
-            self.tables.insert(
-                neighbor,
-                Table {
-                    received: new,
-                    session: Some(from.id),
-                    expires_ms: None,
-                },
-            );
+            let table = Table {
+                received: new,
+                session: Some(from.id),
+                expires_ms: None,
+            };
+            self.tables.insert(neighbor, table);
         }
         changed
     }
@@ -246,22 +264,22 @@ impl Interests {
             .into_iter()
             .flat_map(|table| &table.received.interests);
         let known = SortedSet::from_iter(known.map(subject));
-        interests
-            .iter_mut()
-            .for_each(|interest| move_to_own_cluster(cx, interest));
-        interests.retain(|it| {
-            it.durable && !it.path.contains(&own_tag(cx)) && !known.contains(&subject(it))
+        for interest in &mut interests {
+            move_to_own_cluster(cx, interest);
+        }
+        interests.retain(|interest| {
+            interest.durable
+                && !interest.path.contains(&own_tag(cx))
+                && !known.contains(&subject(interest))
         });
         if interests.is_empty() {
             return false;
         }
+
         let table = self.tables.get(&neighbor);
-        interests.extend(
-            table
-                .into_iter()
-                .flat_map(|table| &table.received.interests)
-                .cloned(),
-        );
+        if let Some(table) = table {
+            interests.extend_from_slice(&table.received.interests);
+        }
         let interests = condense(interests);
         if table.is_none() && self.tables.len() >= MAX_NEIGHBORS
             || interests.encode().len() > MAX_HEARSAY_BYTES
@@ -277,6 +295,7 @@ impl Interests {
             }
             return is_new;
         }
+
         let received = Received {
             terms: cluster_terms(),
             user: None,
@@ -309,42 +328,38 @@ impl Interests {
 
     /// Applies the cluster's current name to the subscriptions of its nodes.
     pub(super) fn rename_cluster(&mut self, cx: &Context) {
-        let nodes = self
-            .tables
-            .iter_mut()
-            .filter(|(neighbor, _)| neighbor.bridge.is_none());
-        nodes
-            .flat_map(|(_, table)| &mut table.received.interests)
-            .for_each(|it| move_to_own_cluster(cx, it));
+        for (neighbor, table) in self.tables.iter_mut() {
+            if neighbor.bridge.is_none() {
+                for interest in &mut table.received.interests {
+                    move_to_own_cluster(cx, interest);
+                }
+            }
+        }
     }
 
-    /// Returns the other names under which the peer has dialed a bridge with the terms of `session`.
+    /// Returns the other names under which the peer has dialed a bridge with the terms of
+    /// `session`.
     pub(super) fn former_names(&self, session: &Session) -> SortedSet<Neighbor> {
-        let is_renamed = |&(
-            neighbor,
-            Table {
-                received,
-                session: up,
-                ..
-            },
-        ): &(&Neighbor, &Table)| {
-            let terms = || Terms {
-                bridge: session.terms.bridge.clone(),
-                ..received.terms.clone()
-            };
+        let mut names = SortedSet::new();
+        for (neighbor, table) in &self.tables {
             let is_dialed =
                 neighbor.bridge.is_some() && !neighbor.is_local && !session.label.is_local;
-            is_dialed && neighbor.peer == session.peer() && up.is_none() && terms() == session.terms
-        };
-        SortedSet::from_iter(
-            self.tables
-                .iter()
-                .filter(is_renamed)
-                .map(|(neighbor, _)| neighbor.clone()),
-        )
+            if !is_dialed || neighbor.peer != session.peer() || table.session.is_some() {
+                continue;
+            }
+
+            let renamed = Terms {
+                bridge: session.terms.bridge.clone(),
+                ..table.received.terms.clone()
+            };
+            if renamed == session.terms {
+                names.insert(neighbor.clone());
+            }
+        }
+        names
     }
 
-    /// Returns whether any neighbor was forgotten.
+    /// Forgets the interests of the neighbors that are gone. Returns whether there were any.
     pub(super) fn forget(&mut self, cx: &mut Context, is_gone: NeighborFilter<'_>) -> bool {
         self.untracked.remove_nodes(&|peer| {
             is_gone(&Neighbor {
@@ -353,6 +368,7 @@ impl Interests {
                 is_local: false,
             })
         });
+
         let before = self.tables.len();
         for (neighbor, _) in self.tables.extract_if(.., |neighbor, _| is_gone(neighbor)) {
             cx.storage
@@ -389,17 +405,16 @@ impl Interests {
         is_usable: NeighborFilter<'_>,
     ) -> SortedMap<Audience, Way<'a>> {
         let mut ways = SortedMap::new();
-        for (neighbor, table) in self
-            .tables
-            .iter()
-            .filter(|(from, table)| is_usable(from) && table.received.allows(cx, topic))
-        {
+        for (neighbor, table) in &self.tables {
+            if !is_usable(neighbor) || !table.received.allows(cx, topic) {
+                continue;
+            }
             for interest in table.received.matching(topic) {
-                let rank = (
-                    table.is_interrupted(interest),
-                    interest.path.len(),
-                    neighbor.peer,
-                );
+                let rank = Rank {
+                    is_interrupted: table.is_interrupted(interest),
+                    path_length: interest.path.len(),
+                    next_hop: neighbor.peer,
+                };
                 let new = Way {
                     rank,
                     selectors: Vec::new(),
@@ -407,8 +422,9 @@ impl Interests {
                     durable: false,
                 };
                 let way = ways.entry(interest.audience).or_insert(new);
-                if let (Audience::Subscription { key, .. }, None, 0) =
-                    (interest.audience, &neighbor.bridge, interest.hops)
+                if let Audience::Subscription { key, .. } = interest.audience
+                    && neighbor.bridge.is_none()
+                    && interest.hops == 0
                 {
                     way.cluster_key = Some(key);
                 }
@@ -448,6 +464,7 @@ impl Interests {
                     .rights(principal, topic.as_str())
                     .contains(Right::Send)
         };
+
         let local = queues
             .topics()
             .bindings()
@@ -461,8 +478,10 @@ impl Interests {
             interest.hops <= interest.max_hops
                 && (has_wildcards(interest) || is_carried(&interest.topic))
         });
+
         if !terms.on_demand {
-            // A static bridge carries all its topics, but that is no reason for brokers further away to send theirs.
+            // A static bridge carries all its topics, but that is no reason for brokers further
+            // away to send theirs.
             let all = Binding {
                 key: None,
                 shared: false,
@@ -479,15 +498,15 @@ impl Interests {
         condense(wanted)
     }
 
-    /// A node relays nothing between two others. No interest returns to a broker that it came through.
+    /// Returns the interests of other neighbors that are passed on over a session. A node relays
+    /// nothing between two other nodes, and no interest returns to a broker that it came through.
     fn relayed_to(&self, cx: &Context, session: &Session) -> Vec<Interest> {
         let peer = Tag::from(session.peer()).value;
         let mut relayed = Vec::new();
-        for (_, table) in self
-            .tables
-            .iter()
-            .filter(|(from, _)| from.bridge.is_some() || !session.is_cluster())
-        {
+        for (from, table) in &self.tables {
+            if from.bridge.is_none() && session.is_cluster() {
+                continue;
+            }
             let onward = table.received.interests.iter().filter(|interest| {
                 !interest.path.contains(&peer)
                     && (has_wildcards(interest) || table.received.allows(cx, &interest.topic))
@@ -536,9 +555,12 @@ pub(super) fn is_in_own_cluster(cx: &Context, audience: Audience) -> bool {
     matches!(audience, Audience::Subscription { cluster, .. } if Some(cluster) == own_cluster(cx))
 }
 
-/// Takes an interest of another node. Unless it has crossed a bridge, it belongs to this cluster, whatever its name was.
+/// Takes an interest of another node. Unless it has crossed a bridge, it belongs to this cluster,
+/// whatever its name was.
 fn move_to_own_cluster(cx: &Context, interest: &mut Interest) {
-    if let (Audience::Subscription { cluster, .. }, 0) = (&mut interest.audience, interest.hops) {
+    if interest.hops == 0
+        && let Audience::Subscription { cluster, .. } = &mut interest.audience
+    {
         *cluster = own_cluster(cx).unwrap_or(*cluster);
     }
 }
@@ -573,30 +595,33 @@ fn sort(interests: &mut Vec<Interest>) {
     interests.append(&mut exact);
 }
 
-fn subject(of: &Interest) -> (&QueueName, Audience, &Option<String>, bool) {
-    (&of.topic, of.audience, &of.selector, of.durable)
+fn subject(interest: &Interest) -> (&QueueName, Audience, &Option<String>, bool) {
+    (
+        &interest.topic,
+        interest.audience,
+        &interest.selector,
+        interest.durable,
+    )
 }
 
 fn has_wildcards(interest: &Interest) -> bool {
     Pattern::of_topic(&interest.topic).has_wildcards()
 }
 
-/// Keeps the best way for each interest. A list that is too long loses its selectors, and then its topics. That only
-/// costs traffic, because the subscriber's broker filters again.
+/// Keeps the best way for each interest. A list that is too long loses its selectors, and then its
+/// topics. That only costs traffic, because the subscriber's broker filters again.
 fn condense(mut interests: Vec<Interest>) -> Vec<Interest> {
     let steps: [fn(&mut Interest); 3] = [
         |_| {},
-        |it| it.selector = None,
-        |it| it.topic = Pattern::any().as_name().clone(),
+        |interest| interest.selector = None,
+        |interest| interest.topic = Pattern::any().as_name().clone(),
     ];
     for widen in steps {
         interests.iter_mut().for_each(widen);
         sort_by(&mut interests, |a, b| {
-            (subject(a), a.interrupted, a.path.len()).cmp(&(
-                subject(b),
-                b.interrupted,
-                b.path.len(),
-            ))
+            let key_a = (subject(a), a.interrupted, a.path.len());
+            let key_b = (subject(b), b.interrupted, b.path.len());
+            key_a.cmp(&key_b)
         });
         interests.dedup_by(|a, b| subject(a) == subject(b));
         if interests.encode().len() <= MAX_LIST_BYTES {

@@ -1,10 +1,14 @@
-//! Returns the messages that consumers have left behind to their first node, while that still has later ones.
+//! Returns the messages that consumers have left behind to their first node, while that still has
+//! later ones.
 //!
-//! They resume their positions there. If they waited for demand, the next consumer would get the later messages first.
+//! They resume their positions there. If they waited for demand, the next consumer would get the
+//! later messages first.
 //!
-//! A consumer may attach here, and either node may crash, at any point of a return. Three rules keep the order:
+//! A consumer may attach here, and either node may crash, at any point of a return. Three rules
+//! keep the order:
 //!
-//! 1. The newest message goes first, so what remains here is always older than what the first node has.
+//! 1. The newest message goes first, so what remains here is always older than what the first node
+//!    has.
 //! 2. This node takes nothing from the first node while leftovers are on their way.
 //! 3. A leftover forgets its visit, so that no return delay holds it back.
 
@@ -33,7 +37,8 @@ impl Station {
         self.steer(node, Flow::Usual, Scope::All);
     }
 
-    /// Returns whether a node's messages would overtake leftovers. Those that it pushes are not of their sequence.
+    /// Returns whether a node's messages would overtake leftovers. Those that it pushes are not of
+    /// their sequence.
     pub(super) fn is_returning_leftovers(&self, to: &Pairing) -> bool {
         self.outgoing
             .iter()
@@ -43,45 +48,45 @@ impl Station {
     }
 
     fn steer(&mut self, node: BrokerId, flow: Flow, scope: Scope) {
-        for pairing in self
-            .pairings
-            .iter_mut()
-            .filter(|it| it.is_node() && it.session.peer() == node)
-        {
-            pairing.passage.flow = flow;
-            pairing.passage.cargo.scope = scope;
+        for pairing in &mut self.pairings {
+            if pairing.is_node() && pairing.session.peer() == node {
+                pairing.passage.flow = flow;
+                pairing.passage.cargo.scope = scope;
+            }
         }
     }
 
     /// Returns the node that the oldest ready message should go back to.
     fn owner_of_leftovers(&self, env: &mut Env<'_>) -> Option<BrokerId> {
-        let has_more =
-            |it: &&Pairing| it.is_node() && it.remote.supply > 0 && it.remote.refusal.is_none();
+        let has_more = |pairing: &&Pairing| {
+            pairing.is_node() && pairing.remote.supply > 0 && pairing.remote.refusal.is_none()
+        };
         let is_unwanted = self.activity.demand.consumers == 0
             && env.ready() > 0
             && env
                 .queue()
                 .is_some_and(|queue| queue.paged().0 == 0 && queue.unpaged().0 <= MAX_LEFTOVERS)
-            && self
-                .pairings
-                .iter()
-                .all(|it| !it.has_demand() && (it.session.is_cluster() || !it.pushes()));
+            && self.pairings.iter().all(|pairing| {
+                !pairing.has_demand() && (pairing.session.is_cluster() || !pairing.pushes())
+            });
         if !is_unwanted || self.custody.is_some() || !may_return(env) {
             return None;
         }
+
         let origin = env.queues.lend(env.cx, env.id, |queue, _, _| {
             queue.first_ready().and_then(|at| queue.origin_of(at))
         })??;
         let route = Route::decode(&origin.route).ok()?;
         let mut nodes = self.pairings.iter().filter(has_more);
-        let node = nodes
-            .find(|it| route.is_home(it.session.peer(), it.remote_id))?
-            .session
-            .peer();
-        self.activity
-            .active_ms
-            .is_none_or(|at_ms| env.has_reached(at_ms + DELAY_MS))
-            .then_some(node)
+        let first_node =
+            nodes.find(|pairing| route.is_home(pairing.session.peer(), pairing.remote_id))?;
+
+        if let Some(active_ms) = self.activity.active_ms
+            && !env.has_reached(active_ms + DELAY_MS)
+        {
+            return None;
+        }
+        Some(first_node.session.peer())
     }
 }
 

@@ -1,4 +1,5 @@
-//! Selectors and groups over lanes: what a queue tells its peers about its consumers, and what it lets each peer have.
+//! Selectors and groups over lanes: what a queue tells its peers about its consumers, and what it
+//! lets each peer have.
 
 use super::Env;
 use super::pairing::Pairing;
@@ -10,11 +11,12 @@ use packhorse_queue::Queue;
 /// Limits of the selectors in one advert. A queue with more asks for all messages.
 const MAX_SELECTORS: usize = 16_384;
 const MAX_SELECTOR_BYTES: usize = 1 << 20;
-/// A list of selectors is renewed at most once per millisecond for so many of them.
+/// The pause between renewals of a list of selectors is one millisecond per this many selectors.
 const SELECTORS_PER_MS: usize = 32;
-/// How long groups stay with a peer after its consumers have gone, beyond the configured delays: at least, and at
-/// most while it reports messages that could still return.
-const GROUP_GRACE_MS: (u64, u64) = (1_000, 30_000);
+/// How long groups stay with a peer after its consumers have gone, beyond the configured delays.
+const MIN_GROUP_GRACE_MS: u64 = 1_000;
+/// The grace period while the peer reports messages that could still return.
+const MAX_GROUP_GRACE_MS: u64 = 30_000;
 
 /// Selectors with their credit. An empty list, like an empty selector, stands for all messages.
 pub(super) type Selectors = Vec<(String, u64)>;
@@ -38,7 +40,8 @@ pub(super) fn covers(wide: &Selectors, narrow: &Selectors) -> bool {
 }
 
 impl Station {
-    /// Renews the selectors that a peer is told: those of the consumers here, and those that are relayed.
+    /// Renews the selectors that a peer is told: those of the consumers here, and those that are
+    /// relayed.
     pub(super) fn renew_selectors(&mut self, env: &mut Env<'_>, at: usize) {
         let upstream = &self.pairings[at];
         let is_selective = env.queue().is_some_and(Queue::has_selector_demand)
@@ -52,6 +55,7 @@ impl Station {
         {
             return self.pairings[at].selectors.clear();
         }
+
         let due_ms = upstream.selectors_ms + (upstream.selectors.len() / SELECTORS_PER_MS) as u64;
         if self.activity.polls || env.has_reached(due_ms) {
             let selectors = self.collect_selectors(env, upstream);
@@ -64,16 +68,18 @@ impl Station {
         let local = env
             .queue()
             .and_then(|queue| queue.selector_demand(self.lingers(env, upstream)));
-        let unfiltered =
-            (self.activity.demand.consumers > 0).then_some(("", self.activity.demand.credit));
-        let unfiltered = unfiltered.filter(|_| local.is_none());
+        let wants_all = local.is_none() && self.activity.demand.consumers > 0;
         let mut demand = local.unwrap_or_default();
-        demand.extend(unfiltered);
-        if self.interleaves {
-            demand
-                .iter_mut()
-                .for_each(|(text, credit)| *credit = upstream.fair_share(env, text).max(*credit));
+        if wants_all {
+            demand.insert("", self.activity.demand.credit);
         }
+
+        if self.interleaves {
+            for (text, credit) in demand.iter_mut() {
+                *credit = upstream.fair_share(env, text).max(*credit);
+            }
+        }
+
         for downstream in self.downstreams(upstream) {
             let selectors = &downstream.remote.selectors;
             let unfiltered = selectors
@@ -91,6 +97,7 @@ impl Station {
                     .or_insert(credit);
             }
         }
+
         // Rounding down to a power of two saves an advert for most deliveries.
         let rounded = |credit: u64| credit.checked_ilog2().map_or(0, |bits| 1 << bits);
         within_limits(
@@ -103,12 +110,11 @@ impl Station {
 
     /// Tells the queue which peers take only some of its messages.
     pub(super) fn restrict_peers(&self, env: &mut Env<'_>) {
-        let Some(queue) = env
-            .queue()
-            .filter(|_| env.id.kind() != QueueKind::Forwarder && self.reply_path.is_none())
-        else {
+        let Some(queue) = env.queue() else { return };
+        if env.id.kind() == QueueKind::Forwarder || self.reply_path.is_some() {
             return;
-        };
+        }
+
         let has_groups = queue.has_groups();
         let known = Vec::from_iter(queue.peers());
         let now_ms = env.now_ms();
@@ -138,6 +144,7 @@ impl Station {
                 former.retain(|other| *other != peer);
             }
         }
+
         for peer in former {
             env.update_peer(|queue| queue.set_peer_demand(peer, &[], true, now_ms));
         }
@@ -163,6 +170,7 @@ impl Station {
         let Some((since_ms, moving)) = since_ms.zip(self.moving_to(peer)) else {
             return false;
         };
+
         let is_relay = self
             .pairings
             .iter()
@@ -173,33 +181,34 @@ impl Station {
             .and_then(|custody| custody.loans.is_open(peer))
         {
             Some(true) => {
-                // The next visit recalls them.
+                // Schedule the next visit, which recalls the lent messages.
                 env.has_reached(since_ms + 1);
                 return true;
             }
             Some(false) if !is_relay => return false,
             _ => {}
         }
+
         let has_supply = self
             .pairings
             .iter()
             .any(|pairing| pairing.session.peer() == peer && pairing.remote.supply > 0);
-        let delay_ms = env.cx.network.lanes.return_delay_ms
-            + env
-                .cx
-                .network
-                .cluster
-                .as_ref()
-                .map_or(0, |cluster| cluster.redistribution_delay_ms)
-            + if has_supply {
-                GROUP_GRACE_MS.1
-            } else {
-                GROUP_GRACE_MS.0
-            };
+        let network = &env.cx.network;
+        let redistribution_ms = network
+            .cluster
+            .as_ref()
+            .map_or(0, |cluster| cluster.redistribution_delay_ms);
+        let grace_ms = if has_supply {
+            MAX_GROUP_GRACE_MS
+        } else {
+            MIN_GROUP_GRACE_MS
+        };
+        let delay_ms = network.lanes.return_delay_ms + redistribution_ms + grace_ms;
         moving > 0 || !env.has_reached(since_ms + delay_ms)
     }
 
-    /// Returns whether the queue's messages are for an exclusive consumer that is not behind this pairing.
+    /// Returns whether the queue's messages are for an exclusive consumer that is not behind this
+    /// pairing.
     pub(super) fn is_exclusive_elsewhere(&self, env: &Env<'_>, pairing: &Pairing) -> bool {
         if pairing.passage.is_homed {
             return pairing.passage.flow == Flow::Bypassed;

@@ -1,4 +1,5 @@
-//! The host of a lane's [`Source`]: applies its records to the queue and the store, and sends its frames.
+//! The host of a lane's [`Source`]: applies its records to the queue and the store, and sends its
+//! frames.
 
 mod transfer;
 
@@ -17,7 +18,16 @@ use std::ops::Range;
 use transfer::Download;
 
 /// Range of the back-off after a refusal.
-const RETRY_MS: (u64, u64) = (2, 1_000);
+const MIN_RETRY_MS: u64 = 2;
+const MAX_RETRY_MS: u64 = 1_000;
+
+/// A batch of messages that the target has not confirmed.
+#[derive(Debug)]
+struct UnconfirmedBatch {
+    /// The number after that of the last message.
+    end: u64,
+    bytes: u64,
+}
 
 #[derive(Debug)]
 pub(super) struct Outgoing {
@@ -32,17 +42,17 @@ pub(super) struct Outgoing {
     pub(super) meter: Meter,
     /// When the lane last heard from its target or began to wait for it, in monotonic milliseconds.
     pub(super) waiting_since_ms: u64,
-    /// When it last sent a message that had reached its limit of bounces.
+    /// When the lane last sent a message that had reached its limit of bounces.
     pub(super) bounced_ms: Option<u64>,
-    /// It has sent a lent message since the station last looked.
+    /// The lane has sent a lent message since the station last looked.
     pub(super) has_lent: bool,
     source: Source,
     credit: Credit,
     window: u64,
-    /// Unconfirmed batches: the number after the last message, and the bytes.
-    flights: VecDeque<(u64, u64)>,
+    unconfirmed: VecDeque<UnconfirmedBatch>,
     in_flight_bytes: u64,
-    /// The number after the last leftover that was sent. After a restart, any moving message may be one.
+    /// The number after the last leftover that was sent. After a restart, any moving message may be
+    /// one.
     leftovers_end: u64,
     download: Option<Box<Download>>,
     retry_at_ms: u64,
@@ -64,7 +74,7 @@ impl Outgoing {
             source: Source::default(),
             credit: Credit::default(),
             window: 0,
-            flights: VecDeque::new(),
+            unconfirmed: VecDeque::new(),
             in_flight_bytes: 0,
             leftovers_end: 0,
             download: None,
@@ -75,13 +85,16 @@ impl Outgoing {
 
     pub(super) fn recover(lane: &RecoveredLane, now_ms: u64) -> Outgoing {
         let (used, moving) = match lane.open.iter().rfind(|open| open.floor > 0) {
-            Some(open) => (
-                open.epoch,
-                open.handovers.first().map_or(open.floor, |run| run.first)..open.floor,
-            ),
-            None => <(QueueName, (u64, u64))>::decode(&lane.label)
-                .map_or((0, 0..0), |(_, (used, n))| (used, n..n)),
+            Some(open) => {
+                let first = open.handovers.first().map_or(open.floor, |run| run.first);
+                (open.epoch, first..open.floor)
+            }
+            None => match <(QueueName, (u64, u64))>::decode(&lane.label) {
+                Ok((_, (used, end))) => (used, end..end),
+                Err(_) => (0, 0..0),
+            },
         };
+
         Outgoing {
             leftovers_end: if moving.is_empty() { 0 } else { moving.end },
             source: Source::recover(lane.epoch, used, moving),
@@ -98,7 +111,7 @@ impl Outgoing {
         self.source.phase() != Phase::Closed
     }
 
-    /// Returns how many numbers are unresolved.
+    /// Returns how many messages have left and are neither confirmed nor reclaimed.
     pub(super) fn moving(&self) -> u64 {
         self.source.moving().end - self.source.moving().start
     }
@@ -110,9 +123,9 @@ impl Outgoing {
     }
 
     fn current_credit(&self) -> Option<Credit> {
-        Some(self.credit).filter(|credit| {
-            self.source.phase() == Phase::Active && credit.epoch == self.source.epoch()
-        })
+        let is_current =
+            self.source.phase() == Phase::Active && self.credit.epoch == self.source.epoch();
+        is_current.then_some(self.credit)
     }
 
     /// Returns how many messages the target's credit and the window allow.
@@ -138,9 +151,8 @@ impl Outgoing {
     }
 
     pub(super) fn check_session(&mut self, env: &mut Env<'_>) {
-        if self
-            .session
-            .is_some_and(|session| env.shared.outlets.session(session).is_none())
+        if let Some(session) = self.session
+            && env.shared.outlets.session(session).is_none()
         {
             self.detach(env);
         }
@@ -237,6 +249,7 @@ impl Outgoing {
         if is_attached && self.session != Some(from) {
             return;
         }
+
         self.waiting_since_ms = env.now_ms();
         match frame {
             ToSource::Response(response) => self.on_response(env, response),
@@ -261,17 +274,20 @@ impl Outgoing {
             number,
             reason,
         } = response
-            && (phase, epoch) == (Phase::Active, self.source.epoch())
+            && phase == Phase::Active
+            && epoch == self.source.epoch()
             && reason != MessageRefusal::Busy
         {
             self.reject(env, number, &describe_refused(reason).text);
         }
+
         self.run(env, None, |source, out| source.handle(response, out));
         if self.meter.totals.confirmed_total > confirmed {
             self.meter.progress_ms = Some(env.now_ms());
             self.retry_delay_ms = 0;
             self.refused = None;
         }
+
         match (phase, self.source.phase(), response) {
             (Phase::Proposed, Phase::Active, _) => env.write(
                 self.id,
@@ -293,7 +309,8 @@ impl Outgoing {
         }
     }
 
-    /// A static bridge dead-letters what the target will not take. Other lanes leave it to other consumers.
+    /// A static bridge dead-letters what the target will not take. Other lanes leave it to other
+    /// consumers.
     pub(super) fn dead_letters(&self, env: &Env<'_>) -> bool {
         let session = self.session.and_then(|id| env.shared.outlets.session(id));
         session.is_some_and(|session| !session.terms.on_demand)
@@ -312,11 +329,12 @@ impl Outgoing {
     }
 
     fn back_off(&mut self, env: &Env<'_>) {
-        self.retry_delay_ms = (self.retry_delay_ms * 2).clamp(RETRY_MS.0, RETRY_MS.1);
+        self.retry_delay_ms = (self.retry_delay_ms * 2).clamp(MIN_RETRY_MS, MAX_RETRY_MS);
         self.retry_at_ms = env.now_ms() + self.retry_delay_ms;
     }
 
-    /// Takes a step of the protocol. One that may begin an epoch needs the queue's name, for the lane's label.
+    /// Takes a step of the protocol. One that may begin an epoch needs the queue's name, for the
+    /// lane's label.
     fn run(
         &mut self,
         env: &mut Env<'_>,
@@ -357,6 +375,7 @@ impl Outgoing {
                 Action::Send(request) => self.send(env, ToTarget::Request(request)),
             }
         }
+
         self.land(env);
     }
 

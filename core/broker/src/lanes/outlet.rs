@@ -1,8 +1,8 @@
 //! This shard's frames for each session.
 //!
-//! A turn's frames leave together when its batch is durable. That one rule gives the protocol all its orderings: a
-//! handover is durable before the message is sent, an arrival before its confirm, and a fence before its answer.
-//! Only flow control may go at once, if it overtakes nothing.
+//! A turn's frames leave together when its batch is durable. That one rule gives the protocol all
+//! its orderings: a handover is durable before the message is sent, an arrival before its confirm,
+//! and a fence before its answer. Only flow control may go at once, if it overtakes nothing.
 
 use super::agenda::Line;
 use crate::context::Context;
@@ -12,7 +12,8 @@ use packhorse_model::{BrokerId, Planted, QueueId, SortedMap, SortedSet, planted}
 use packhorse_store::Ticket;
 use std::sync::Arc;
 
-/// Unconfirmed bytes of all lanes of one shard and session. A full queue gets no credit, so it holds none of them.
+/// Unconfirmed bytes of all lanes of one shard and session. A full queue gets no credit, so it
+/// holds none of them.
 const IN_FLIGHT_BYTES: u64 = 24 << 20;
 
 #[derive(Debug)]
@@ -67,10 +68,8 @@ impl Outlets {
 
     /// Returns whether any session was removed.
     pub(super) fn remove(&mut self, is_gone: impl Fn(&Session) -> bool) -> bool {
-        self.0
-            .extract_if(.., |_, outlet| is_gone(&outlet.session))
-            .count()
-            > 0
+        let removed = self.0.extract_if(.., |_, outlet| is_gone(&outlet.session));
+        removed.count() > 0
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -137,17 +136,17 @@ impl Outlets {
         let Some(outlet) = self.0.get_mut(&id) else {
             return cx.outbox.send(REGISTRY, Body::Peers(PeersMail::Quiet(id)));
         };
+
         outlet.ending = true;
-        outlet
-            .unfinished
-            .insert(SortedSet::new())
-            .extend(queues.copied());
+        outlet.unfinished = Some(queues.copied().collect());
     }
 
     /// Notes which of the ending sessions a queue is done with.
     pub(super) fn finish(&mut self, queue: QueueId, is_in_use: impl Fn(SessionRef) -> bool) {
         for (id, outlet) in self.0.iter_mut() {
-            if let Some(unfinished) = outlet.unfinished.as_mut().filter(|_| !is_in_use(*id)) {
+            if let Some(unfinished) = &mut outlet.unfinished
+                && !is_in_use(*id)
+            {
                 unfinished.remove(&queue);
             }
         }
@@ -189,11 +188,9 @@ impl Outlets {
                     cx.send_when_durable(id.shard, frames);
                 }
             }
-            if outlet
-                .unfinished
-                .take_if(|queues| queues.is_empty())
-                .is_some()
-            {
+
+            if outlet.unfinished.as_ref().is_some_and(SortedSet::is_empty) {
+                outlet.unfinished = None;
                 cx.send_when_durable(REGISTRY, Body::Peers(PeersMail::Quiet(id)));
             }
         }

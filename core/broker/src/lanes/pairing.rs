@@ -1,7 +1,8 @@
 //! What a queue and its namesake at the other end of one session know about each other.
 //!
-//! Each sends an *advert* once it has supply or demand, and whenever its state changes after that. A broker keeps
-//! nothing for a name that it has no queue for: if the queue comes into use later, its own advert starts the pairing.
+//! Each sends an *advert* once it has supply or demand, and whenever its state changes after that.
+//! A broker keeps nothing for a name that it has no queue for: if the queue comes into use later,
+//! its own advert starts the pairing.
 
 use super::inlet::relays;
 use super::matching::{Selectors, within_limits};
@@ -26,7 +27,8 @@ const ESTIMATE_MS: u64 = 250;
 /// How long a poll waits for a peer's answer.
 const ANSWER_MS: u64 = 1_000;
 /// Range of the back-off when messages are to be pushed to a queue that does not exist.
-const RETRY_MS: (u64, u64) = (1_000, 8_000);
+const MIN_RETRY_MS: u64 = 1_000;
+const MAX_RETRY_MS: u64 = 8_000;
 
 #[derive(Debug)]
 pub(super) struct Pairing {
@@ -49,7 +51,8 @@ pub(super) struct Pairing {
     pub(super) selectors_ms: u64,
     /// Ready messages that may go to this peer. Apart from zero, this is an estimate.
     pub(super) backlog: u64,
-    /// The peer is a node that takes messages without demand: as their home or lender, or because of a drain.
+    /// The peer is a node that takes messages without demand: as their home or lender, or because
+    /// of a drain.
     pub(super) evacuates: bool,
     pub(super) plain: Option<Box<PlainLinks>>,
     /// Only for a temporary name: how far to look it up through this peer.
@@ -58,11 +61,11 @@ pub(super) struct Pairing {
     pub(super) audience: Option<Audience>,
     pub(super) passage: Passage,
     pub(super) reports: Reports,
-    exchange: Exchange,
+    exchange: AdvertExchange,
 }
 
 #[derive(Debug, Default)]
-struct Exchange {
+struct AdvertExchange {
     /// The latest advert, and its time.
     sent: Option<(QueueState, u64)>,
     question: u64,
@@ -99,7 +102,7 @@ impl Pairing {
                 .map(|forwarder| forwarder.audience),
             passage: Passage::default(),
             reports: Reports::default(),
-            exchange: Exchange::default(),
+            exchange: AdvertExchange::default(),
             session,
         }
     }
@@ -114,20 +117,24 @@ impl Pairing {
                 .authorize(principal, right, name.as_str())
                 .is_ok()
         };
+
         self.may_send = terms.sends && has(Right::Receive);
         self.may_receive = terms.receives && has(Right::Send);
         // In a cluster, the owner of an exclusive queue may be on another node.
         self.may_send &= self.session.is_cluster() || !env.queues.is_exclusive(env.id);
         if env.cx.may_use_temporary(principal, name) {
-            // Only a peer that is not the home needs permission to take replies, which are somebody else's.
+            // Only a peer that is not the home needs permission to take replies, which are somebody
+            // else's.
             self.may_send = self.may_send || !terms.receives;
             self.may_receive = terms.receives;
         }
+
         self.trusts_senders = env.cx.access.is_open()
             || !matches!(principal, Principal::Guest(_)) && has(Right::Manage);
     }
 
-    /// Checks the user id of an arriving message, as for a producer's. `start` is the first part of `whole` bytes.
+    /// Checks the user id of an arriving message, as for a producer's. `start` is the first part of
+    /// `whole` bytes.
     pub(super) fn allows_sender(
         &self,
         env: &Env<'_>,
@@ -159,6 +166,11 @@ impl Pairing {
         relays(&self.session, &upstream.session)
     }
 
+    /// Returns whether the peer's queue with this id has been deleted or replaced.
+    pub(super) fn is_remote_gone(&self, queue: QueueId) -> bool {
+        self.remote_id > queue || self.remote_id == queue && !self.remote_exists
+    }
+
     pub(super) fn has_demand(&self) -> bool {
         !self.remote.demand.is_empty()
     }
@@ -173,9 +185,10 @@ impl Pairing {
             Some(LaneRefusal::Closing)
         } else if !self.may_receive {
             Some(LaneRefusal::Unauthorized)
+        } else if env.shared.draining && self.passage.intake != Intake::Returned {
+            Some(LaneRefusal::Draining)
         } else {
-            (env.shared.draining && self.passage.intake != Intake::Returned)
-                .then_some(LaneRefusal::Draining)
+            None
         }
     }
 
@@ -189,7 +202,9 @@ impl Pairing {
     }
 
     pub(super) fn refresh(&mut self) {
-        self.exchange.sent.take_if(|_| !self.remote_exists);
+        if !self.remote_exists {
+            self.exchange.sent = None;
+        }
     }
 
     pub(super) fn on_advert(&mut self, env: &mut Env<'_>, advert: Advert) {
@@ -201,12 +216,14 @@ impl Pairing {
             ..
         } = advert;
         let now_ms = env.now_ms();
-        self.exchange.asked_ms = self
-            .exchange
-            .asked_ms
-            .filter(|_| answer < self.exchange.question)
-            .map(|_| now_ms);
-        // Successive queues of one name may live on different shards, whose adverts can overtake each other.
+        if answer >= self.exchange.question {
+            self.exchange.asked_ms = None;
+        } else if let Some(asked_ms) = &mut self.exchange.asked_ms {
+            *asked_ms = now_ms;
+        }
+
+        // Successive queues of one name may live on different shards, whose adverts can overtake
+        // each other.
         let is_stale = if queue == QueueId(0) {
             self.remote_exists
         } else {
@@ -215,11 +232,13 @@ impl Pairing {
         if is_stale {
             return;
         }
+
         self.remote_exists = queue != QueueId(0) && state.refusal != Some(LaneRefusal::Gone);
         self.exchange.owes_answer |=
             question > 0 && (queue, question) != (self.remote_id, self.exchange.peer_question);
         self.remote_id = queue.max(self.remote_id);
         self.exchange.peer_question = question;
+
         if state.demand.contains(&env.broker().into())
             || state.demand.len() > self.session.terms.max_hops.into()
         {
@@ -231,26 +250,30 @@ impl Pairing {
             self.remote_left_ms = now_ms;
         }
         if state.refusal == Some(LaneRefusal::Gone) {
-            self.exchange.retry_at_ms = now_ms + RETRY_MS.0;
+            self.exchange.retry_at_ms = now_ms + MIN_RETRY_MS;
             self.exchange.retry_delay_ms = 0;
         }
-        let new_refusal = state
-            .refusal
-            .filter(|new| *new != LaneRefusal::Closing && self.remote.refusal != Some(*new));
-        if let Some(refusal) =
-            new_refusal.filter(|_| self.pushes() && self.backlog > 0 && !self.passage.is_homed)
+
+        if let Some(refusal) = state.refusal
+            && refusal != LaneRefusal::Closing
+            && self.remote.refusal != Some(refusal)
+            && self.pushes()
+            && self.backlog > 0
+            && !self.passage.is_homed
         {
             let peer = &self.session.label.node;
             let why = describe_refusal(refusal).text;
             env.warn(&format!("messages cannot go to broker \"{peer}\": {why}"));
         }
+
         self.remote = QueueState {
             selectors: within_limits(state.selectors),
             ..state
         };
     }
 
-    /// Sends an advert if the peer needs one. A poll asks for the peer's, which may not show the newest messages yet.
+    /// Sends an advert if the peer needs one. A poll asks for the peer's, which may not show the
+    /// newest messages yet.
     pub(super) fn advertise(
         &mut self,
         env: &mut Env<'_>,
@@ -272,6 +295,7 @@ impl Pairing {
             },
             selectors: Vec::new(),
         };
+
         let asks = polls && refusal.is_none() && self.session.terms.on_demand
             || !self.remote_exists && self.seeks_remote(env, name, &state);
         if asks {
@@ -280,28 +304,28 @@ impl Pairing {
             self.exchange.question = env.cx.now.mono_us.max(self.exchange.question + 1);
             self.exchange.asked_ms.get_or_insert(env.now_ms());
         }
+
         if asks || self.exchange.owes_answer || self.remote_exists && self.is_news(env, &state) {
-            self.send(
-                env,
-                name,
-                QueueState {
-                    selectors: self.selectors.clone(),
-                    ..state
-                },
-            );
+            let state = QueueState {
+                selectors: self.selectors.clone(),
+                ..state
+            };
+            self.send(env, name, state);
         }
     }
 
     fn seeks_remote(&mut self, env: &mut Env<'_>, name: &QueueName, state: &QueueState) -> bool {
-        let insists = self
-            .lookup_hops
-            .map_or_else(|| self.pushes() && self.backlog > 0, |hops| hops > 0);
-        if insists && env.has_reached(self.exchange.retry_at_ms) {
+        let keeps_asking = match self.lookup_hops {
+            Some(hops) => hops > 0,
+            None => self.pushes() && self.backlog > 0,
+        };
+        if keeps_asking && env.has_reached(self.exchange.retry_at_ms) {
             self.exchange.retry_delay_ms =
-                (self.exchange.retry_delay_ms * 2).clamp(RETRY_MS.0, RETRY_MS.1);
+                (self.exchange.retry_delay_ms * 2).clamp(MIN_RETRY_MS, MAX_RETRY_MS);
             self.exchange.retry_at_ms = env.now_ms() + self.exchange.retry_delay_ms;
             return true;
         }
+
         // A user without permission learns only of queues that the bridge names.
         let is_named = || self.session.terms.include.has_name(name.as_str());
         match &self.exchange.sent {
@@ -321,21 +345,24 @@ impl Pairing {
         let Some((sent, sent_ms)) = &self.exchange.sent else {
             return true;
         };
-        let essence = |of: &QueueState| (of.supply > 0, of.evacuates, of.withholds, of.refusal);
-        essence(sent) != essence(state)
+        (sent.supply > 0) != (state.supply > 0)
+            || sent.evacuates != state.evacuates
+            || sent.withholds != state.withholds
+            || sent.refusal != state.refusal
             || sent.demand != state.demand
             || sent.selectors != self.selectors
             || sent.supply != state.supply && env.has_reached(sent_ms + ESTIMATE_MS)
     }
 
     fn send(&mut self, env: &mut Env<'_>, name: &QueueName, state: QueueState) {
-        let Exchange {
+        let AdvertExchange {
             question,
             peer_question: answer,
             ..
         } = self.exchange;
         self.exchange.sent = Some((state.clone(), env.now_ms()));
         self.exchange.owes_answer = false;
+
         let kind = match env.id.kind() {
             _ if self.lookup_hops.is_some() => replies::ADVERT_KIND,
             QueueKind::Subscription => SUBSCRIPTION_ADVERT,
@@ -365,14 +392,11 @@ impl Pairing {
             || self.exchange.owes_answer
         {
             self.exchange.question = 0;
-            self.send(
-                env,
-                name,
-                QueueState {
-                    refusal: Some(LaneRefusal::Gone),
-                    ..QueueState::default()
-                },
-            );
+            let state = QueueState {
+                refusal: Some(LaneRefusal::Gone),
+                ..QueueState::default()
+            };
+            self.send(env, name, state);
         }
     }
 }

@@ -1,11 +1,13 @@
-//! What a queue's home and loans allow over one pairing, and the reports by which two nodes agree on that.
+//! What a queue's home and loans allow over one pairing, and the reports by which two nodes agree
+//! on that.
 
 use super::Env;
 use super::pairing::Pairing;
 use packhorse_lane::wire::{CustodyReport, Frame};
 use packhorse_model::{BrokerId, Head, HeadFlags, Origin, QueueId, Sequence};
 
-/// Each visit derives it anew. The default restricts nothing.
+/// The restrictions on the messages that cross one pairing. Each visit derives them anew, and the
+/// default restricts nothing.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Passage {
     pub(super) flow: Flow,
@@ -69,7 +71,7 @@ pub(super) enum Intake {
     Deduplicated,
     /// Lent messages ignore the queue's limits: what fills the queue may be waiting for them.
     Unlimited,
-    /// They are coming back, which not even a drain prevents.
+    /// The messages are returning to their lender, which takes them even while it drains.
     Returned,
     Closed,
 }
@@ -135,22 +137,19 @@ impl Pairing {
         self.heard().is_some_and(what)
     }
 
-    /// It must precede the visit's confirms: a lender takes the latest report to cover all that is confirmed.
+    /// Sends the report if it has changed. It must precede the visit's confirms, because a lender
+    /// takes the latest report to cover all that is confirmed.
     pub(super) fn send_report(&mut self, env: &mut Env<'_>) {
         let target = self.remote_id;
         let report = self.passage.report;
-        if self.is_node()
-            && self.remote_exists
-            && self.reports.told.replace((target, report)) != self.reports.told
-        {
-            env.shared.outlets.send(
-                Some(self.session.id),
-                &Frame::Custody {
-                    source: env.id,
-                    target,
-                    report,
-                },
-            );
+        if self.is_node() && self.remote_exists && self.reports.told != Some((target, report)) {
+            self.reports.told = Some((target, report));
+            let frame = Frame::Custody {
+                source: env.id,
+                target,
+                report,
+            };
+            env.shared.outlets.send(Some(self.session.id), &frame);
         }
     }
 }

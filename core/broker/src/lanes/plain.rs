@@ -1,5 +1,6 @@
-//! Bridges to brokers without lanes. The connection's front end moves the messages through an ordinary consumer or
-//! producer per queue. This decides which of those links may run, and keeps their statistics.
+//! Bridges to brokers without lanes. The connection's front end moves the messages through an
+//! ordinary consumer or producer per queue. This decides which of those links may run, and keeps
+//! their statistics.
 
 use super::station::Station;
 use super::{Env, Meter};
@@ -42,7 +43,8 @@ impl PlainLinks {
     ) {
         for (role, window) in [(LinkRole::Consumer, push), (LinkRole::Producer, pull)] {
             let link = self.link(role);
-            if std::mem::replace(&mut link.window, window) != window {
+            if link.window != window {
+                link.window = window;
                 link.status.get_or_insert_default();
                 link.meter.label = Some(session.label.clone());
                 let event = PeerEvent::Window {
@@ -66,26 +68,26 @@ impl PlainLinks {
 }
 
 impl Station {
-    /// A message carries no route through a plain peer. So that it does not circle, a queue that is bridged both ways
-    /// is pulled for local consumers, and pushed only while there are none.
+    /// A message carries no route through a plain peer. So that it does not circle, a queue that is
+    /// bridged both ways is pulled for local consumers, and pushed only while there are none.
     pub(super) fn steer_plain(&mut self, env: &mut Env<'_>, name: &QueueName, at: usize) {
         let pairing = &self.pairings[at];
         let demand = self.activity.demand;
-        let (session, Some(stats)) = (
-            pairing.session.clone(),
-            env.queue().map(|queue| queue.stats()),
-        ) else {
+        let session = pairing.session.clone();
+        let Some(stats) = env.queue().map(|queue| queue.stats()) else {
             return;
         };
+
         let terms = &session.terms;
         let has_consumers = demand.consumers > demand.bridges;
         let to_same_peer = self
             .pairings
             .iter()
-            .map(|p| &p.session)
-            .filter(|s| s.plain && s.address == session.address);
-        let is_duplex = to_same_peer.clone().any(|s| s.terms.sends)
-            && to_same_peer.clone().any(|s| s.terms.receives);
+            .map(|pairing| &pairing.session)
+            .filter(|other| other.plain && other.address == session.address);
+        let is_duplex = to_same_peer.clone().any(|other| other.terms.sends)
+            && to_same_peer.clone().any(|other| other.terms.receives);
+
         let pull = if pairing.refusal(env).is_some() || is_duplex && !has_consumers {
             0
         } else if is_duplex || terms.on_demand {
@@ -96,6 +98,7 @@ impl Station {
         } else {
             terms.window
         };
+
         let Some(links) = &mut self.pairings[at].plain else {
             return;
         };
@@ -104,15 +107,11 @@ impl Station {
             stats.ready > 0 || links.push.window > 0 || env.cx.network.cluster.is_some();
         let pushes =
             terms.sends && has_supply && !yields && !env.shared.outlets.is_ending(session.id);
+
         // The credit of a pushing link is no reason to pull.
         let pull = if links.push.window > 0 { 0 } else { pull };
-        links.set_windows(
-            env,
-            &session,
-            name,
-            if pushes { terms.window } else { 0 },
-            pull,
-        );
+        let push = if pushes { terms.window } else { 0 };
+        links.set_windows(env, &session, name, push, pull);
     }
 
     pub(super) fn on_plain_status(
@@ -128,6 +127,7 @@ impl Station {
         else {
             return;
         };
+
         let link = links.link(role);
         link.meter.totals.add(&Traffic {
             moving: 0,
@@ -140,11 +140,13 @@ impl Station {
     }
 }
 
-/// A plain peer cannot list its queues, so a bridge pulls into those that exist here, and creates those that it names.
+/// A plain peer cannot list its queues, so a bridge pulls into those that exist here, and creates
+/// those that it names.
 pub(super) fn create_pulled_queues(cx: &mut Context, topology: &mut Topology, session: &Session) {
     if !(session.plain && session.terms.receives && session.id.shard == cx.shard()) {
         return;
     }
+
     let names = session
         .terms
         .include

@@ -1,7 +1,9 @@
-//! Holds the acknowledgement of a subscription until the connected nodes have stored it. Registry only.
+//! Holds the acknowledgement of a subscription until the connected nodes have stored it. Registry
+//! only.
 //!
-//! A `Sync` frame follows the lists that name the subscription, and a node answers it when those are durable. The node
-//! first does the same with its other peers, which may hear of the subscription from no other node.
+//! A `Sync` frame follows the lists that name the subscription, and a node answers it when those
+//! are durable. The node first does the same with its other peers, which may hear of the
+//! subscription from no other node.
 
 use super::Lanes;
 use super::outlet::Outlets;
@@ -13,7 +15,8 @@ use packhorse_lane::wire::TopicFrame;
 use packhorse_model::{SortedMap, SortedSet};
 use std::collections::VecDeque;
 
-/// Limit on the wait for a node that stays connected but does not answer, for example because its disk is full.
+/// Limit on the wait for a node that stays connected but does not answer, for example because its
+/// disk is full.
 const TIMEOUT_MS: u64 = 10_000;
 
 #[derive(Debug, Default)]
@@ -22,7 +25,8 @@ pub(super) struct Propagation {
     own: Waiters<Box<Acknowledgement>>,
     /// Answers to nodes that have asked for a relay.
     relayed: Waiters<SessionRef>,
-    /// The unanswered `Sync` frames of other nodes, with their flag `relay`. A repeated one is ignored.
+    /// The unanswered `Sync` frames of other nodes, with their flag `relay`. A repeated one is
+    /// ignored.
     received: SortedSet<(SessionRef, bool)>,
     /// A node may be about to connect.
     pub(super) is_connecting: bool,
@@ -45,10 +49,12 @@ struct Waiter<T> {
     reply: T,
 }
 
-/// The numbers of the last waiters that a session's unanswered `Sync` and its answered ones cover.
+/// How far one session has answered.
 #[derive(Debug, Default)]
 struct Progress {
+    /// The number of the last waiter that the unanswered `Sync` covers.
     asked: Option<u64>,
+    /// The number of the last waiter that an answer covers.
     answered: u64,
 }
 
@@ -92,12 +98,10 @@ impl<T> Waiters<T> {
                 .take(2)
                 .any(|waiter| self.awaits(waiter, node))
         };
-        for id in outlets
-            .sessions()
-            .filter(|node| is_needed(node))
-            .map(|node| node.id)
-            .collect::<Vec<_>>()
-        {
+
+        let needed = outlets.sessions().filter(|node| is_needed(node));
+        let ids: Vec<_> = needed.map(|node| node.id).collect();
+        for id in ids {
             let progress = self.sessions.entry(id).or_default();
             if progress.asked.is_none() {
                 progress.asked = Some(self.last_number);
@@ -171,7 +175,8 @@ impl Propagation {
         }
     }
 
-    /// Stops waiting for a link that has closed. Its consumer leaves the queue only when the link's shard is answered.
+    /// Stops waiting for a link that has closed. Its consumer leaves the queue only when the link's
+    /// shard is answered.
     pub(super) fn cancel(&mut self, cx: &mut Context, link: LinkRef) {
         let at = self
             .own
@@ -183,7 +188,8 @@ impl Propagation {
         }
     }
 
-    /// Continues by mail, behind the creation of the queues of virtual topics that earlier frames have asked for.
+    /// Continues by mail, behind the creation of the queues of virtual topics that earlier frames
+    /// have asked for.
     pub(super) fn on_sync(&mut self, cx: &mut Context, from: SessionRef, relay: bool) {
         if self.received.insert((from, relay)) {
             cx.outbox
@@ -204,7 +210,8 @@ impl Propagation {
         outlets.send_topic(to, TopicFrame::Synced { relay });
     }
 
-    /// Releases what needs no further answer. Asks for the missing answers if the nodes have the current lists.
+    /// Releases what needs no further answer. Asks for the missing answers if the nodes have the
+    /// current lists.
     #[inline]
     pub(super) fn update(
         &mut self,
@@ -216,6 +223,7 @@ impl Propagation {
         if self.own.queue.is_empty() && self.relayed.queue.is_empty() {
             return;
         }
+
         let mut late_node = None;
         let is_held = self.is_connecting || cx.members.awaiting_circuit().next().is_some();
         while let Some((acknowledgement, late)) = self.own.pop(cx, outlets, is_held) {
@@ -236,6 +244,7 @@ impl Propagation {
             );
             cx.outbox.warn(text);
         }
+
         while let Some((to, _)) = self.relayed.pop(cx, outlets, false) {
             self.answer(outlets, to, true);
         }

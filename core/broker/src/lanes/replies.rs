@@ -1,9 +1,9 @@
 //! Messages for a temporary destination of another broker, its *home*.
 //!
-//! They enter a *proxy*: a transient queue of the same name on the registry shard. The proxy looks the name up at its
-//! peers, which create proxies in turn until the home answers with demand. Ordinary lanes then follow that demand,
-//! without any record. A proxy ends when the destination does, or when it has long had no way to a home outside
-//! the cluster.
+//! They enter a *proxy*: a transient queue of the same name on the registry shard. The proxy looks
+//! the name up at its peers, which create proxies in turn until the home answers with demand.
+//! Ordinary lanes then follow that demand, without any record. A proxy ends when the destination
+//! does, or when it has long had no way to a home outside the cluster.
 
 use super::inlet::relays;
 use super::pairing::Pairing;
@@ -23,7 +23,7 @@ const MAX_HOPS: u8 = 16;
 /// How long a proxy keeps its messages without a way to the home.
 const UNREACHABLE_MS: u64 = 30_000;
 
-/// The part that a station of a temporary name has beyond others.
+/// The extra state of a station whose queue has a temporary name.
 #[derive(Debug)]
 pub(super) struct ReplyPath {
     home: BrokerId,
@@ -45,8 +45,9 @@ impl ReplyPath {
     }
 }
 
-/// Returns the session as a temporary name sees it. Replies travel against the direction of their requests, and
-/// under names that no operator can list, so of a bridge's terms only the exclusions apply.
+/// Returns the session as a temporary name sees it. Replies travel against the direction of their
+/// requests, and under names that no operator can list, so of a bridge's terms only the exclusions
+/// apply.
 pub(super) fn reply_session(
     cx: &Context,
     session: &Session,
@@ -56,6 +57,7 @@ pub(super) fn reply_session(
     if session.plain || session.terms.exclude.matches(name.as_str()) {
         return None;
     }
+
     let sends = home != cx.storage.broker_id();
     let receives = home != session.peer();
     let terms = Terms {
@@ -70,11 +72,13 @@ pub(super) fn reply_session(
 }
 
 impl Lanes {
-    /// Registry only: handles an advert for a temporary name that the connection's shard did not know.
+    /// Registry only: handles an advert for a temporary name that the connection's shard did not
+    /// know.
     pub(super) fn on_lookup(&mut self, host: &mut Host<'_>, id: SessionRef, advert: Advert) {
         let Some(from) = self.shared.outlets.session(id).cloned() else {
             return;
         };
+
         let hops = advert.state.supply.min(MAX_HOPS.into()) as u8;
         if advert.question > 0
             && hops > 1
@@ -87,24 +91,29 @@ impl Lanes {
             let proxy = queue.id;
             host.queues.create(host.cx, host.topology, queue);
             self.at(host, proxy, |station, _| {
-                station
-                    .reply_path
-                    .iter_mut()
-                    .for_each(|path| path.hops = hops - 1)
+                if let Some(path) = &mut station.reply_path {
+                    path.hops = hops - 1;
+                }
             });
         }
+
         self.on_resolved(host, id, advert);
     }
 
     fn can_pass_on(&self, cx: &Context, from: &Session, name: &QueueName) -> bool {
-        let upstream =
-            reply_session(cx, from, name).filter(|_| cx.may_use_temporary(&from.principal, name));
+        let Some(upstream) = reply_session(cx, from, name) else {
+            return false;
+        };
+        if !cx.may_use_temporary(&from.principal, name) {
+            return false;
+        }
+
         let mut others = self
             .shared
             .outlets
             .sessions()
             .filter_map(|other| reply_session(cx, other, name));
-        upstream.is_some_and(|upstream| others.any(|other| relays(&other, &upstream)))
+        others.any(|other| relays(&other, &upstream))
     }
 }
 
@@ -119,7 +128,8 @@ impl Station {
         })
     }
 
-    /// Begins the visit of a transient queue: steers the lookups, and ends the proxy and lanes that have no future.
+    /// Begins the visit of a transient queue: steers the lookups, and ends the proxy and lanes that
+    /// have no future.
     pub(super) fn maintain_reply_path(&mut self, env: &mut Env<'_>) {
         if let Some(path) = &mut self.reply_path
             && path.home != env.broker()
@@ -127,22 +137,22 @@ impl Station {
         {
             env.queues.delete_temporary(env.cx, env.id, why);
         }
-        // Neither end of these lanes survives its queue, so there is no tomb to reconcile with.
+
+        // Neither end of these lanes survives its queue, so no state remains to reconcile with.
         let is_deleted = env.queue().is_none();
         let has_ended = |lane: LaneId| {
             let mut to_peer = self
                 .pairings
                 .iter()
                 .filter(|pairing| pairing.session.peer() == lane.peer);
-            is_deleted
-                || to_peer.any(|pairing| {
-                    (pairing.remote_id, !pairing.remote_exists) > (lane.peer_queue, false)
-                })
+            is_deleted || to_peer.any(|pairing| pairing.is_remote_gone(lane.peer_queue))
         };
+
         for mut lane in self.incoming.extract_if(.., |lane| has_ended(lane.id)) {
             lane.conclude(env, None);
             lane.forget(env);
         }
+
         for mut lane in self.outgoing.extract_if(.., |lane| {
             has_ended(lane.id) || lane.released == Some(LaneRefusal::Gone)
         }) {
@@ -168,13 +178,15 @@ impl ReplyPath {
         let has_way = pairings
             .iter()
             .any(|pairing| pairing.may_send && pairing.has_demand());
-        // A node announces the end of its destinations, so its replies wait for as long as it is a member.
+        // A node announces the end of its destinations, so its replies wait for as long as it is a
+        // member.
         let is_node = env
             .cx
             .members
             .others
             .get(&self.home)
             .is_some_and(|member| !member.is_legacy);
+
         let says_gone = |pairing: &Pairing| match pairing.remote.refusal {
             Some(LaneRefusal::Gone) => is_home(pairing) || !has_way && !is_node,
             Some(LaneRefusal::NotFound) => is_home(pairing),
@@ -183,6 +195,7 @@ impl ReplyPath {
         if pairings.iter().any(says_gone) {
             return Some("the temporary destination no longer exists at its broker");
         }
+
         let is_neighbor = pairings.iter().any(is_home);
         for pairing in pairings {
             let asks = pairing.may_send
@@ -193,8 +206,13 @@ impl ReplyPath {
                 };
             pairing.lookup_hops = Some(if asks { self.hops } else { 0 });
         }
-        self.lost_ms = (!has_way && !is_node).then(|| self.lost_ms.unwrap_or(env.now_ms()));
-        let is_given_up = env.queue().is_some() && env.has_reached(self.lost_ms? + UNREACHABLE_MS);
+
+        if has_way || is_node {
+            self.lost_ms = None;
+            return None;
+        }
+        let lost_ms = *self.lost_ms.get_or_insert(env.now_ms());
+        let is_given_up = env.queue().is_some() && env.has_reached(lost_ms + UNREACHABLE_MS);
         is_given_up.then_some("the broker of the temporary destination cannot be reached")
     }
 }

@@ -104,25 +104,22 @@ struct Row {
     peer: BrokerId,
     peer_queue: QueueId,
     label: Option<Arc<Label>>,
-    /// Without the texts that identify it.
+    /// The lane's state and traffic. [`Row::into_report`] adds the names and the id.
     report: LaneReport,
 }
 
 impl Row {
     fn label(&self, known: &SortedMap<BrokerId, Arc<Label>>) -> Arc<Label> {
-        self.label
-            .as_ref()
-            .or(known.get(&self.peer))
-            .cloned()
-            .unwrap_or_else(|| {
-                let node = format!("{:032x}", u128::from_be_bytes(self.peer.0));
-                Arc::new(Label {
-                    peer: self.peer,
-                    node,
-                    bridge: None,
-                    is_local: false,
-                })
-            })
+        if let Some(label) = self.label.as_ref().or(known.get(&self.peer)) {
+            return label.clone();
+        }
+
+        Arc::new(Label {
+            peer: self.peer,
+            node: format!("{:032x}", u128::from_be_bytes(self.peer.0)),
+            bridge: None,
+            is_local: false,
+        })
     }
 
     fn traffic(&self) -> Traffic {
@@ -174,18 +171,15 @@ impl Inspection<'_> {
             pairings,
             ..
         } = self.station;
-        let lanes = outgoing
-            .iter()
-            .map(|lane| self.outgoing(lane))
-            .chain(incoming.iter().map(|lane| self.incoming(lane)));
-        lanes
-            .chain(
-                pairings
-                    .iter()
-                    .flat_map(|p| [true, false].map(|out| self.without_lane(p, out)))
-                    .flatten(),
-            )
-            .collect()
+        let mut rows = Vec::new();
+        rows.extend(outgoing.iter().map(|lane| self.outgoing(lane)));
+        rows.extend(incoming.iter().map(|lane| self.incoming(lane)));
+        for pairing in pairings {
+            for is_outgoing in [true, false] {
+                rows.extend(self.without_lane(pairing, is_outgoing));
+            }
+        }
+        rows
     }
 
     fn ready(&self) -> u64 {
@@ -223,7 +217,7 @@ impl Inspection<'_> {
                 LinkState::Refused,
                 Some(describe_refusal(refusal)),
             ),
-            None if pairing.says(|it| it.wants_home) && !pairing.passage.is_homed => {
+            None if pairing.says(|report| report.wants_home) && !pairing.passage.is_homed => {
                 (pairing.backlog, LinkState::Up, Some(awaiting_home()))
             }
             None if is_wanted && pairing.backlog == 0 && self.ready() > 0 => (
@@ -244,14 +238,13 @@ impl Inspection<'_> {
     }
 
     fn outgoing(&self, lane: &Outgoing) -> Row {
-        let pairing = self
-            .station
-            .pairings
-            .iter()
-            .find(|p| Some(p.session.id) == lane.session && p.session.terms.sends);
+        let pairing = self.station.pairings.iter().find(|pairing| {
+            Some(pairing.session.id) == lane.session && pairing.session.terms.sends
+        });
         let (backlog, state, stall) = pairing.map_or((0, LinkState::Disabled, None), |pairing| {
             self.supply(pairing)
         });
+
         let phase = lane.source().phase();
         let waited_ms = self.now_ms - lane.waiting_since_ms;
         let is_overdue = (lane.moving() > 0 || phase == Phase::Proposed) && waited_ms >= STALL_MS;
@@ -261,11 +254,14 @@ impl Inspection<'_> {
                 format!("the peer has not answered for {} s", waited_ms / 1000),
             )
         };
-        let shortage = lane
-            .shortage()
-            .map(describe_shortage)
-            .or(lane.refused.map(describe_refused))
-            .filter(|_| backlog > 0);
+        let shortage = if backlog > 0 {
+            lane.shortage()
+                .map(describe_shortage)
+                .or(lane.refused.map(describe_refused))
+        } else {
+            None
+        };
+
         let (state, stall) = match (phase, lane.released) {
             (Phase::Conflict(conflict), _) => {
                 (LinkState::Refused, Some(describe_conflict(conflict)))
@@ -275,16 +271,14 @@ impl Inspection<'_> {
             (Phase::Proposed, _) => (LinkState::Handshaking, is_overdue.then(overdue)),
             _ => (state, is_overdue.then(overdue).or(stall).or(shortage)),
         };
+
         let backlog = if lane.session.is_none() && lane.is_open() {
             self.ready()
         } else {
             backlog
         };
-        let traffic = self.traffic(
-            &lane.meter,
-            backlog,
-            self.queue.map_or(0, |queue| queue.moving_on(lane.id)),
-        );
+        let moving = self.queue.map_or(0, |queue| queue.moving_on(lane.id));
+        let traffic = self.traffic(&lane.meter, backlog, moving);
         let epoch = lane.source().epoch();
         let credit = lane.credit();
         let report = LaneReport {
@@ -307,11 +301,10 @@ impl Inspection<'_> {
     fn incoming(&self, lane: &Incoming) -> Row {
         let peer = lane.id.peer;
         let peer_queue = lane.id.peer_queue;
-        let pairings = self
-            .station
-            .pairings
-            .iter()
-            .filter(|p| (p.session.peer(), p.remote_id) == (peer, peer_queue));
+        let pairings =
+            self.station.pairings.iter().filter(|pairing| {
+                pairing.session.peer() == peer && pairing.remote_id == peer_queue
+            });
         let backlog = pairings
             .clone()
             .map(|pairing| pairing.remote.supply)
@@ -322,6 +315,7 @@ impl Inspection<'_> {
             .clone()
             .any(|pairing| pairing.remote.withholds)
             .then_some(LaneRefusal::Unauthorized);
+
         let (state, stall) = match (lane.conflict, lane.refusal.or(withheld)) {
             (Some(conflict), _) => (LinkState::Refused, Some(describe_conflict(conflict))),
             _ if self.lanes.shared.outlets.newest_to(peer).is_none() => disconnected(),
@@ -329,14 +323,10 @@ impl Inspection<'_> {
             _ if self.queue.and_then(|queue| Gate::of(queue)) == Some(&Gate::closed()) => {
                 (LinkState::Up, Some(awaiting_home()))
             }
-            _ => (
-                LinkState::Up,
-                lane.credit
-                    .shortage
-                    .filter(|_| backlog > 0)
-                    .map(describe_shortage),
-            ),
+            _ if backlog > 0 => (LinkState::Up, lane.credit.shortage.map(describe_shortage)),
+            _ => (LinkState::Up, None),
         };
+
         let epoch = lane.target.epoch();
         let credit = lane.outstanding();
         let traffic = self.traffic(&lane.meter, backlog, 0);
@@ -364,6 +354,7 @@ impl Inspection<'_> {
             traffic: self.traffic(&idle, 0, 0),
             ..LaneReport::default()
         };
+
         if let Some(links) = &pairing.plain {
             let (link, backlog) = if outgoing {
                 (&links.push, self.ready())
@@ -371,9 +362,10 @@ impl Inspection<'_> {
                 (&links.pull, 0)
             };
             let status = link.status.clone()?;
-            let is_full = match outgoing {
-                true => backlog > 0 && status.credit == 0,
-                false => self.queue.is_some_and(|queue| queue.full().is_some()),
+            let is_full = if outgoing {
+                backlog > 0 && status.credit == 0
+            } else {
+                self.queue.is_some_and(|queue| queue.full().is_some())
             };
             let shortage = (is_full && status.state == LinkState::Up)
                 .then(|| describe_shortage(Shortage::Full));
@@ -404,6 +396,7 @@ impl Inspection<'_> {
         } else {
             return None;
         }
+
         Some(Row {
             peer,
             peer_queue: pairing.remote_id,
@@ -438,7 +431,8 @@ impl Lanes {
             })
     }
 
-    /// Merges this shard's lanes into a page, which keeps one lane too many to show that more follow.
+    /// Merges this shard's lanes into a page, which keeps one lane too many to show that more
+    /// follow.
     fn list(&self, cx: &Context, queues: &QueueSet, filter: &LaneFilter, survey: &mut Survey) {
         let length = filter
             .limit
@@ -448,11 +442,13 @@ impl Lanes {
             .as_ref()
             .or(filter.after.as_ref())
             .map_or(QueueId(0), |id| position(id).0);
+
         let mut page: Vec<LaneReport> = Vec::new();
         for (queue, name, row) in self.rows(cx, queues, first) {
             if page.len() >= length && position(&page[length - 1].id).0 < queue {
                 break;
             }
+
             let lane = row.into_report(survey, queue, name);
             let wanted = [
                 (&filter.id, Some(&lane.id)),
@@ -468,6 +464,7 @@ impl Lanes {
                 page.push(lane);
             }
         }
+
         survey.lanes.append(&mut page);
         sort_by(&mut survey.lanes, |a, b| {
             position(&a.id).cmp(&position(&b.id))
@@ -479,52 +476,57 @@ impl Lanes {
         if let Subject::Lanes(filter) = &survey.subject {
             return self.list(cx, queues, &filter.clone(), survey);
         }
+
         survey.messages += queues.topics().copies_in_transit();
         for queue in queues.iter() {
             let stats = queue.stats();
             survey.messages += stats.depth + stats.staged;
             let may_leave = stats.ready > 0
                 && matches!(queue.id().kind(), QueueKind::Queue | QueueKind::Forwarder);
-            let covering = survey
-                .backlogs
-                .iter_mut()
-                .filter(|(terms, _)| may_leave && terms.covers(queue.name()));
-            covering.for_each(|(_, backlog)| *backlog += stats.ready);
+            for (terms, backlog) in survey.backlogs.iter_mut() {
+                if may_leave && terms.covers(queue.name()) {
+                    *backlog += stats.ready;
+                }
+            }
         }
+
         for station in self.stations.values() {
             let is_home = station
                 .custody
                 .as_ref()
                 .is_some_and(|custody| custody.is_home());
-            survey.open_lanes +=
-                u64::from(is_home && self.shared.draining && !cx.members.others.is_empty());
+            if is_home && self.shared.draining && !cx.members.others.is_empty() {
+                survey.open_lanes += 1;
+            }
             let outgoing = station
                 .outgoing
                 .iter()
                 .filter(|lane| lane.is_open() && lane.session.is_some())
                 .count();
-            survey.open_lanes += (outgoing
-                + station
-                    .incoming
-                    .iter()
-                    .filter(|lane| lane.target.is_open())
-                    .count()) as u64;
+            let incoming = station
+                .incoming
+                .iter()
+                .filter(|lane| lane.target.is_open())
+                .count();
+            survey.open_lanes += (outgoing + incoming) as u64;
         }
+
         for (label, totals) in self.shared.retired.iter() {
-            survey.sums.entry(label.clone()).or_default().0.add(totals);
+            let (traffic, _) = survey.sums.entry(label.clone()).or_default();
+            traffic.add(totals);
         }
+
         for (_, name, mut row) in self.rows(cx, queues, QueueId(0)) {
             let (traffic, first) = survey.sums.entry(row.label(&survey.labels)).or_default();
-            // The bridge or node reports its own connection, which may lead to the peer's replacement by now.
+            // The bridge or node reports its own connection, which may lead to the peer's
+            // replacement by now.
             if row.report.state == LinkState::Connecting {
                 row.report.traffic.backlog = 0;
             }
             traffic.add(&row.traffic());
-            if let Some(stall) = row
-                .report
-                .stall
-                .as_ref()
-                .filter(|_| first.is_none() && row.is_stalled())
+            if first.is_none()
+                && row.is_stalled()
+                && let Some(stall) = &row.report.stall
             {
                 *first = Some(Stall::new(
                     stall.code,
@@ -536,6 +538,15 @@ impl Lanes {
 
     pub(crate) fn alarms(&self, cx: &Context, queues: &QueueSet) -> Vec<Alarm> {
         let mut alarms = self.stranded_alarms(cx, queues);
+        alarms.extend(self.stall_alarms(cx, queues));
+        alarms.extend(self.custody_alarms(cx, queues));
+        alarms.extend(self.bounce_alarms(cx));
+        alarms
+    }
+
+    /// Reports the lanes that make no progress, and the messages that are in doubt.
+    fn stall_alarms(&self, cx: &Context, queues: &QueueSet) -> Vec<Alarm> {
+        let mut alarms = Vec::new();
         let mut in_doubt = 0;
         let mut stalled = 0;
         for (_, name, row) in self.rows(cx, queues, QueueId(0)) {
@@ -554,19 +565,20 @@ impl Lanes {
                 in_doubt += traffic.moving;
             } else if row.is_stalled() && has_lasted {
                 stalled += 1;
-                let peer = row.label.as_ref().map_or("", |label| &label.node);
-                let text = || {
-                    format!(
+                if stalled <= MAX_ALARMS {
+                    let peer = row.label.as_ref().map_or("", |label| &label.node);
+                    let text = format!(
                         "the lane of queue \"{name}\" with broker \"{peer}\" is stalled: {}",
                         stall.text
-                    )
-                };
-                alarms.extend((stalled <= MAX_ALARMS).then(|| Alarm {
-                    code: "lane-stalled",
-                    text: text(),
-                }));
+                    );
+                    alarms.push(Alarm {
+                        code: "lane-stalled",
+                        text,
+                    });
+                }
             }
         }
+
         if stalled > MAX_ALARMS {
             let text = format!(
                 "{} more lanes are stalled; see `packhorse lane list`",
@@ -587,7 +599,11 @@ impl Lanes {
                 text,
             });
         }
-        alarms.extend(self.custody_alarms(cx, queues));
+
+        alarms
+    }
+
+    fn bounce_alarms(&self, cx: &Context) -> Vec<Alarm> {
         let bounces = |lane: &Outgoing| {
             lane.bounced_ms
                 .is_some_and(|at| cx.now.mono_ms() < at + BOUNCE_ALARM_MS)
@@ -596,10 +612,18 @@ impl Lanes {
             .stations
             .values()
             .filter(|station| station.outgoing.iter().any(bounces));
-        alarms.extend(bouncing.filter_map(|station| station.name.as_ref()).take(MAX_ALARMS).map(|name| Alarm {
-            code: "messages-bouncing",
-            text: format!("messages of queue \"{name}\" keep moving between brokers; check for consumers that fail"),
-        }));
+        let names = bouncing.filter_map(|station| station.name.as_ref());
+
+        let mut alarms = Vec::new();
+        for name in names.take(MAX_ALARMS) {
+            let text = format!(
+                "messages of queue \"{name}\" keep moving between brokers; check for consumers that fail"
+            );
+            alarms.push(Alarm {
+                code: "messages-bouncing",
+                text,
+            });
+        }
         alarms
     }
 }
@@ -620,13 +644,6 @@ pub(crate) fn outgoing_lane_id(lane: LaneId) -> String {
 
 /// Lanes are ordered by the number of the local queue, with which their id begins.
 fn position(id: &str) -> (QueueId, &str) {
-    (
-        QueueId(
-            id.split('-')
-                .next()
-                .and_then(|number| number.parse().ok())
-                .unwrap_or(0),
-        ),
-        id,
-    )
+    let number = id.split('-').next().and_then(|number| number.parse().ok());
+    (QueueId(number.unwrap_or(0)), id)
 }

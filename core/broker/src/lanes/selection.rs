@@ -1,4 +1,5 @@
-//! Which messages may go to a peer: hop limits, and the delays that keep messages from going back and forth.
+//! Which messages may go to a peer: hop limits, and the delays that keep messages from going back
+//! and forth.
 
 use super::Env;
 use super::passage::Cargo;
@@ -9,13 +10,14 @@ use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, Origin, Sequence, SortedSet};
 use packhorse_queue::LaneCursor;
 
-/// How long a queue must be idle before a message moves that has reached its limit of bounces. Each further bounce
-/// doubles the time.
+/// How long a queue must be idle before a message moves that has reached its limit of bounces. Each
+/// further bounce doubles the time.
 const BOUNCE_HOLD_MS: u64 = 1_000;
 const MAX_BOUNCE_HOLD_MS: u64 = 60_000;
 /// The return delay after [`Local::Finished`].
 const FINISHED_DELAY_MS: u64 = 100;
-/// How long messages that the peer has rejected are passed over. Its permissions may change meanwhile.
+/// How long messages that the peer has rejected are passed over. Its permissions may change
+/// meanwhile.
 const EXCLUSION_MS: u64 = 30_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,11 +41,12 @@ pub(super) struct Rules {
 /// The consumers of the source queue, as they matter to another node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Local {
-    /// There are some, or were a moment ago.
+    /// The queue has consumers, or had some a moment ago.
     Present,
     #[default]
     Absent,
-    /// They have consumed something before they left, so what they leave behind is not circling.
+    /// The consumers acknowledged something before they left, so the remaining messages are not
+    /// circling.
     Finished,
 }
 
@@ -56,14 +59,14 @@ impl Rules {
             .saturating_add(self.max_hops.is_some().into())
     }
 
-    /// Returns how long the local consumers must have been idle before a message may go, or `None` if it never may.
+    /// Returns how long the local consumers must have been idle before a message may go, or `None`
+    /// if it never may.
     fn delay_ms(&self, route: &Route) -> Option<u64> {
         if route.hops_to(self.peer).is_none() || self.evacuates {
-            return self
-                .max_hops
-                .is_none_or(|max| self.hops(route) <= max)
-                .then_some(0);
+            let is_in_reach = self.max_hops.is_none_or(|max| self.hops(route) <= max);
+            return is_in_reach.then_some(0);
         }
+
         let excess = route.transfers().checked_sub(self.options.max_bounces);
         let hold_ms = excess.map_or(1, |excess| {
             (BOUNCE_HOLD_MS << excess.min(6)).min(MAX_BOUNCE_HOLD_MS)
@@ -78,7 +81,8 @@ impl Rules {
             }
             Local::Present => delay_ms.max(hold_ms),
             Local::Absent => delay_ms.max(1),
-            // An operator who has raised the delay wants messages to wait for their consumer's return.
+            // An operator who has raised the delay wants messages to wait for their consumer's
+            // return.
             Local::Finished if delay_ms > LaneOptions::default().return_delay_ms => delay_ms,
             Local::Finished => delay_ms.clamp(1, FINISHED_DELAY_MS),
         })
@@ -97,12 +101,14 @@ pub(super) struct Selection {
 }
 
 impl Selection {
-    /// Adds messages that the peer has rejected, and gives all another chance a while after the latest.
+    /// Adds messages that the peer has rejected, and gives all another chance a while after the
+    /// latest.
     pub(super) fn exclude(&mut self, env: &mut Env<'_>, rejected: impl Iterator<Item = Sequence>) {
         for sequence in rejected {
             self.excluded.insert(sequence);
             self.excluded_until_ms = env.now_ms() + EXCLUSION_MS;
         }
+
         // Some may have been consumed here, so the size of the queue bounds the set.
         let is_stale = self.excluded.len() as u64 > 2 * env.ready();
         if is_stale || !self.excluded.is_empty() && env.has_reached(self.excluded_until_ms) {
@@ -125,10 +131,12 @@ impl Selection {
             self.rules = Some(rules);
             self.shortest_delay_ms = None;
         }
+
         let shortest = &mut self.shortest_delay_ms;
         let excluded = &self.excluded;
-        // Neighbors usually have the same route.
-        let mut last = (Bytes::new(), Some(0));
+        // Consecutive messages usually have the same route, so its delay is cached.
+        let mut last_route = Bytes::new();
+        let mut last_delay_ms = Some(0);
         let filter = move |sequence, length, origin: Option<&Origin>| {
             let is_acceptable = length <= rules.max_bytes
                 && !excluded.contains(&sequence)
@@ -136,24 +144,27 @@ impl Selection {
             let Some(Origin { route, .. }) = origin else {
                 return is_acceptable;
             };
-            if last.0 != *route {
+
+            if last_route != *route {
                 // The rest of its group would overtake a lent message that waited.
                 let rules = Rules {
                     evacuates: rules.evacuates
                         || rules.max_hops.is_none() && Origin::lender(route).is_some(),
                     ..rules
                 };
-                last = (
-                    route.clone(),
-                    Route::decode(route).map_or(Some(0), |route| rules.delay_ms(&route)),
-                );
+                last_route = route.clone();
+                last_delay_ms =
+                    Route::decode(route).map_or(Some(0), |route| rules.delay_ms(&route));
             }
-            *shortest = shortest
-                .iter()
-                .copied()
-                .chain(last.1.filter(|delay| *delay > idle_ms))
-                .min();
-            is_acceptable && last.1.is_some_and(|delay| delay <= idle_ms)
+
+            let Some(delay_ms) = last_delay_ms else {
+                return false;
+            };
+            if delay_ms > idle_ms {
+                *shortest = Some(shortest.map_or(delay_ms, |known| known.min(delay_ms)));
+                return false;
+            }
+            is_acceptable
         };
         (&mut self.cursor, filter)
     }

@@ -1,4 +1,5 @@
-//! The sending half of a visit: chooses a session per peer, opens and closes lanes, and shares the backlog among them.
+//! The sending half of a visit: chooses a session per peer, opens and closes lanes, and shares the
+//! backlog among them.
 
 use super::Env;
 use super::matching::covers;
@@ -13,7 +14,8 @@ use packhorse_queue::Backlog;
 
 /// How long an on-demand bridge leaves messages to local consumers.
 const BRIDGE_DELAY_MS: u64 = 100;
-/// With a longer redistribution delay, the consumers on other nodes do not count as waiting for a message.
+/// With a longer redistribution delay, the consumers on other nodes do not count as waiting for a
+/// message.
 const MAX_AWAITED_DELAY_MS: u64 = 1_000;
 
 impl Station {
@@ -26,22 +28,28 @@ impl Station {
                 self.outgoing.remove(at).forget(env);
             }
         }
+
         self.restrict_peers(env);
         let mut credit: u64 = self.outgoing.iter().map(Outgoing::credit).sum();
         let mut first_served = None;
         for at in 0..self.pairings.len() {
             self.pairings[at].backlog = 0;
             if self.route_to(env, self.pairings[at].session.peer()) == Some(at) {
-                first_served = first_served.or(self.offer(env, at, &mut credit).then_some(at));
+                let is_served = self.offer(env, at, &mut credit);
+                if is_served && first_served.is_none() {
+                    first_served = Some(at);
+                }
                 self.attach_if_needed(env, name, at);
             }
         }
+
         // Peers take turns when messages come one at a time.
         self.pairings
             .rotate_left(first_served.map_or(0, |at| at + 1));
     }
 
-    /// Tells the queue how many messages the consumers on other nodes are waiting for, which are no backlog.
+    /// Tells the queue how many messages the consumers on other nodes are waiting for, which are no
+    /// backlog.
     pub(super) fn report_peer_credit(&self, env: &mut Env<'_>) {
         let Some(queue) = env.queue() else { return };
         let before = queue.peer_credit();
@@ -60,7 +68,8 @@ impl Station {
         }
         let credit = u32::try_from(credit).unwrap_or(u32::MAX);
 
-        // A dispatch trims what nobody waits for any more, and lets the next values pass once somebody waits.
+        // A dispatch trims what nobody waits for any more, and lets the next values pass once
+        // somebody waits.
         let has_ended = before > 0 && credit == 0;
         let has_begun = before == 0 && credit > 0;
         if has_ended && (env.ready() > 0 || keeps_last_values) || has_begun && keeps_last_values {
@@ -72,8 +81,8 @@ impl Station {
         }
     }
 
-    /// Returns how many messages a node would take. It is at least 1 if more credit will follow, and at most 1 if that
-    /// depends on what is in the messages.
+    /// Returns how many messages a node would take. It is at least 1 if more credit will follow,
+    /// and at most 1 if that depends on what is in the messages.
     fn credit_of_node(&self, env: &mut Env<'_>, at: usize) -> u64 {
         let pairing = &self.pairings[at];
         let is_reachable = pairing.session.is_cluster()
@@ -100,7 +109,8 @@ impl Station {
         lane_credit.min(awaited_by(env, pairing))
     }
 
-    /// A draining node sends each queue to one other node, which keeps the order. One with consumers is preferred.
+    /// A draining node sends each queue to one other node, which keeps the order. One with
+    /// consumers is preferred.
     fn choose_evacuation(&mut self, env: &Env<'_>, name: &QueueName) {
         let rank = |pairing: &&Pairing| {
             let shortage = self
@@ -119,9 +129,10 @@ impl Station {
                 pairing.session.peer(),
             )
         };
+
         let is_retained = || {
             env.id.kind() == QueueKind::Queue
-                && env.shared.retaining.iter().any(|it| it.covers(name))
+                && env.shared.retaining.iter().any(|terms| terms.covers(name))
         };
         let evacuates = env.shared.draining && !is_retained();
         let nodes = self.pairings.iter().filter(|pairing| {
@@ -131,47 +142,35 @@ impl Station {
                 && !pairing.passage.is_homed
         });
         let chosen = nodes.min_by_key(rank).map(|pairing| pairing.session.id);
-        self.pairings.iter_mut().for_each(|pairing| {
+        for pairing in &mut self.pairings {
             pairing.evacuates =
-                chosen == Some(pairing.session.id) || pairing.passage.flow == Flow::Pushed
-        });
+                chosen == Some(pairing.session.id) || pairing.passage.flow == Flow::Pushed;
+        }
     }
 
-    /// Returns the pairing that carries messages to a peer. One that pushes is preferred, and then the newest.
+    /// Returns the pairing that carries messages to a peer. One that pushes is preferred, and then
+    /// the newest.
     pub(super) fn route_to(&self, env: &Env<'_>, peer: BrokerId) -> Option<usize> {
+        let cluster = env.cx.network.cluster.as_ref();
         let redistributes = env.id.kind() == packhorse_model::QueueKind::Subscription
             || self.reply_path.is_some()
-            || env
-                .cx
-                .network
-                .cluster
-                .as_ref()
-                .is_some_and(|cluster| cluster.redistribute)
+            || cluster.is_some_and(|cluster| cluster.redistribute)
                 && env
                     .queue()
                     .is_none_or(|queue| !packhorse_model::is_system_queue(queue.name().as_str()));
-        let usable = self.pairings.iter().enumerate().filter(
-            |(
-                _,
-                Pairing {
-                    session,
-                    may_send,
-                    evacuates,
-                    passage,
-                    ..
-                },
-            )| {
-                let is_enabled = !session.is_cluster()
-                    || redistributes
-                    || passage.is_homed
-                    || session.is_pushed(*evacuates);
-                session.peer() == peer
-                    && *may_send
-                    && is_enabled
-                    && !session.plain
-                    && !env.shared.outlets.is_ending(session.id)
-            },
-        );
+
+        let usable = self.pairings.iter().enumerate().filter(|(_, pairing)| {
+            let session = &pairing.session;
+            let is_enabled = !session.is_cluster()
+                || redistributes
+                || pairing.passage.is_homed
+                || pairing.pushes();
+            session.peer() == peer
+                && pairing.may_send
+                && is_enabled
+                && !session.plain
+                && !env.shared.outlets.is_ending(session.id)
+        });
         usable
             .max_by_key(|(_, pairing)| (pairing.pushes(), pairing.session.id))
             .map(|(at, _)| at)
@@ -184,20 +183,22 @@ impl Station {
             .position(|lane| (lane.id.peer, lane.id.peer_queue) == remote)
     }
 
-    /// Reconciles a lane after a reconnect, or closes it if it is not wanted. Returns whether it must be remembered.
+    /// Reconciles a lane after a reconnect, or closes it if it is not wanted. Returns whether it
+    /// must be remembered.
     fn maintain(&mut self, env: &mut Env<'_>, name: &QueueName, at: usize) -> bool {
         let LaneId {
             peer, peer_queue, ..
         } = self.outgoing[at].id;
         let route = self.route_to(env, peer).map(|route| &self.pairings[route]);
-        let is_gone = route.is_some_and(|p| (p.remote_id, !p.remote_exists) > (peer_queue, false));
+        let is_gone = route.is_some_and(|pairing| pairing.is_remote_gone(peer_queue));
         let lane = &mut self.outgoing[at];
         let is_drained = env.shared.draining
             && env.ready() + route.map_or(0, |to| delayed(env, to)) + lane.moving() == 0;
-        let wanted = route.filter(|p| {
-            !is_gone && !is_drained && p.remote.refusal.is_none() && lane.released.is_none()
+        let wanted = route.filter(|pairing| {
+            !is_gone && !is_drained && pairing.remote.refusal.is_none() && lane.released.is_none()
         });
         let wanted = wanted.map(|pairing| pairing.session.id);
+
         let Some(session) = wanted
             .or(lane.session)
             .or(env.shared.outlets.newest_to(peer))
@@ -205,17 +206,24 @@ impl Station {
             lane.await_peer(env);
             return true;
         };
+
         lane.use_session(env, session);
         if env.queue().is_none() {
             lane.announce_deletion(env);
             return false;
         }
+
         if wanted.is_none() {
             lane.close(env, name);
         } else if lane.moving() > 0 {
             lane.attach(env, name);
         }
-        lane.is_open() || !(lane.released.take() == Some(LaneRefusal::Gone) || is_gone)
+
+        if lane.is_open() {
+            return true;
+        }
+        let released = lane.released.take();
+        released != Some(LaneRefusal::Gone) && !is_gone
     }
 
     fn attach_if_needed(&mut self, env: &mut Env<'_>, name: &QueueName, at: usize) {
@@ -232,17 +240,19 @@ impl Station {
         let is_relay = || {
             self.pairings
                 .iter()
-                .any(|p| may_supply(p) && pairing.relays_to(p))
+                .any(|other| may_supply(other) && pairing.relays_to(other))
         };
         let is_needed = pairing.backlog > 0 && (pairing.pushes() || pairing.has_demand())
             || pairing.has_demand() && !env.shared.draining && is_relay();
+
         let id = LaneId {
             queue: env.id,
             role: LaneRole::Source,
             peer: pairing.session.peer(),
             peer_queue: pairing.remote_id,
         };
-        // Messages on their way to a deleted queue of the same name may come back, and must not be overtaken.
+        // Messages on their way to a deleted queue of the same name may come back, and must not be
+        // overtaken.
         let is_blocked = |lane: &Outgoing| {
             lane.id.peer == id.peer && (lane.moving() > 0 || lane.released.is_some())
         };
@@ -253,6 +263,7 @@ impl Station {
         {
             return;
         }
+
         let lane = self.lane_of(pairing).unwrap_or(self.outgoing.len());
         if lane == self.outgoing.len() {
             push_exact(&mut self.outgoing, Outgoing::new(id));
@@ -261,7 +272,8 @@ impl Station {
         self.outgoing[lane].attach(env, name);
     }
 
-    /// Sends a peer its share, in proportion to the credit of the lanes still to be served. Returns whether it got any.
+    /// Sends a peer its share, in proportion to the credit of the lanes still to be served. Returns
+    /// whether it got any.
     fn offer(&mut self, env: &mut Env<'_>, at: usize, total_credit: &mut u64) -> bool {
         let lane = self.lane_of(&self.pairings[at]);
         let surplus = self.surplus(env, &self.pairings[at]);
@@ -271,11 +283,14 @@ impl Station {
             .div_ceil((*total_credit).max(1))
             .min(credit);
         *total_credit -= credit;
-        // Searching without demand would pass over all returning messages each time that a consumer leaves.
+
+        // Searching without demand would pass over all returning messages each time that a consumer
+        // leaves.
         if surplus == 0 || !self.pairings[at].pushes() && !self.pairings[at].has_demand() {
             self.pairings[at].backlog = surplus;
             return false;
         }
+
         let idle_ms = self.idle_ms(env, &self.pairings[at]);
         let pairing = &mut self.pairings[at];
         let mut lane = lane.map(|lane| &mut self.outgoing[lane]);
@@ -288,6 +303,7 @@ impl Station {
         let sent = lane.map_or(0, |lane| {
             lane.send_messages(env, &rules, share, cursor, &mut filter)
         });
+
         if let Some(custody) = &mut self.custody
             && self
                 .outgoing
@@ -298,6 +314,7 @@ impl Station {
                 .loans
                 .on_lent(env, rules.peer, pairing.passage.report.is_exclusive);
         }
+
         let backlog =
             env.queues
                 .lend_with_contents(env.cx, env.id, |queue, contents, turn, out| {
@@ -312,6 +329,7 @@ impl Station {
             }
             Some(Backlog::Empty) | None => pairing.backlog = delayed(env, pairing),
         }
+
         if let Some((delay_ms, idle_ms)) = pairing.selection.shortest_delay_ms().zip(idle_ms) {
             env.has_reached(env.now_ms() + delay_ms - idle_ms);
             if let Some(at_ms) = self.activity.absent_at_ms() {
@@ -338,12 +356,15 @@ impl Station {
         if pairing.passage.flow == Flow::Direct {
             return env.ready();
         }
+
         let refuses = self.activity.refusing_ms.is_some();
-        let surplus = env.ready().saturating_sub(if refuses {
+        let local_credit = if refuses {
             0
         } else {
             self.activity.demand.credit
-        });
+        };
+        let surplus = env.ready().saturating_sub(local_credit);
+
         let delay_ms = match &env.cx.network.cluster {
             Some(cluster)
                 if cluster.redistribution_delay_ms <= BRIDGE_DELAY_MS
@@ -355,23 +376,21 @@ impl Station {
             _ if pairing.session.terms.prefer_local => BRIDGE_DELAY_MS,
             _ => 0,
         };
-        let is_due = surplus > 0
-            && self
-                .activity
-                .refusing_ms
-                .or(self.activity.kept_up_ms)
-                .is_none_or(|at_ms| env.has_reached(at_ms + delay_ms));
+
+        let since_ms = self.activity.refusing_ms.or(self.activity.kept_up_ms);
+        let is_due = surplus > 0 && since_ms.is_none_or(|at_ms| env.has_reached(at_ms + delay_ms));
         if is_due { surplus } else { 0 }
     }
 
-    /// Returns whether a peer's demand is ignored, in favor of a shorter path or an exclusive consumer.
+    /// Returns whether a peer's demand is ignored, in favor of a shorter path or an exclusive
+    /// consumer.
     pub(super) fn is_bypassed(&self, env: &Env<'_>, pairing: &Pairing) -> bool {
         let path = &pairing.remote.demand;
-        let is_shorter = |p: &Pairing| {
-            p.may_send
-                && p.remote.demand.first() == path.first()
-                && p.remote.demand.len() < path.len()
-                && covers(&p.remote.selectors, &pairing.remote.selectors)
+        let is_shorter = |other: &Pairing| {
+            other.may_send
+                && other.remote.demand.first() == path.first()
+                && other.remote.demand.len() < path.len()
+                && covers(&other.remote.selectors, &pairing.remote.selectors)
         };
         path.len() > 1 && self.pairings.iter().any(is_shorter)
             || self.is_exclusive_elsewhere(env, pairing)
@@ -379,12 +398,13 @@ impl Station {
 
     /// Returns how long messages have had a reason to return to a peer, if they have one now.
     fn idle_ms(&self, env: &Env<'_>, pairing: &Pairing) -> Option<u64> {
-        // Credit on a pushing lane says nothing about consumers, so there the peer's demand must have lasted as well.
-        let since_ms = self
-            .activity
-            .refusing_ms
-            .or(self.activity.active_ms)
-            .max(pairing.pushes().then_some(pairing.remote_demand_since_ms));
+        // Credit on a pushing lane says nothing about consumers, so there the peer's demand must
+        // have lasted as well.
+        let mut since_ms = self.activity.refusing_ms.or(self.activity.active_ms);
+        if pairing.pushes() {
+            since_ms = since_ms.max(Some(pairing.remote_demand_since_ms));
+        }
+
         let has_reason = (self.activity.demand.credit == 0 || self.activity.refusing_ms.is_some())
             && pairing.has_demand();
         has_reason.then(|| env.now_ms() - since_ms.unwrap_or(0))
@@ -449,8 +469,9 @@ fn rules(env: &Env<'_>, pairing: &Pairing, lane: Option<&Outgoing>, activity: &A
     }
 }
 
-/// Returns whether a node's consumers have come after the last local one left. Behind a balancer, that is how a
-/// consumer returns, so messages wait for it no longer unless an operator has raised the delays.
+/// Returns whether a node's consumers have come after the last local one left. Behind a balancer,
+/// that is how a consumer returns, so messages wait for it no longer unless an operator has raised
+/// the delays.
 fn has_successor(activity: &Activity, pairing: &Pairing) -> bool {
     let has_left_before = activity
         .active_ms

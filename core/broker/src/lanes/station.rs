@@ -1,4 +1,5 @@
-//! A *station* holds the pairings and lanes of one queue. It outlives the queue for as long as a lane is open.
+//! A *station* holds the pairings and lanes of one queue. It outlives the queue for as long as a
+//! lane is open.
 
 use super::Env;
 use super::custody::Custody;
@@ -38,16 +39,16 @@ pub(super) struct Station {
 #[derive(Debug, Default)]
 pub(super) struct Activity {
     pub(super) demand: Demand,
-    /// When they last had credit.
+    /// When the consumers last had credit.
     pub(super) active_ms: Option<u64>,
-    /// When their credit last covered all ready messages.
+    /// When the consumers' credit last covered all ready messages.
     pub(super) kept_up_ms: Option<u64>,
     keeps_up: bool,
-    /// Since when they have refused all ready messages.
+    /// Since when the consumers have refused all ready messages.
     pub(super) refusing_ms: Option<u64>,
-    /// There are none, or they have long had no credit, so demand from further away counts.
+    /// No consumer has had credit for a while, so demand from further away counts.
     pub(super) is_dormant: bool,
-    /// Since the last visit, one has asked for a drain that the queue could not fill.
+    /// Since the last visit, a consumer has asked for a drain that the queue could not fill.
     pub(super) polls: bool,
     pub(super) local: Local,
     /// The acknowledgements up to when the last consumer left.
@@ -62,37 +63,45 @@ impl Activity {
             .then_some(self.left_ms + ABSENT_MS)
     }
 
-    /// What held at the last visit has held until now.
+    /// Records the current demand. The demand of the last visit is taken to have lasted until now.
     fn update(&mut self, env: &mut Env<'_>, demand: Demand) {
         let ready = env.ready() - demand.unwanted;
         let now_ms = env.now_ms();
         let before = std::mem::replace(&mut self.demand, demand);
+
         if demand.consumers > 0 {
             self.local = Local::Present;
         } else if before.consumers > 0 {
             let total = env
                 .queue()
                 .map_or(0, |queue| queue.stats().acknowledged_total);
-            self.local = if std::mem::replace(&mut self.acknowledged, total) < total {
+            self.local = if self.acknowledged < total {
                 Local::Finished
             } else {
                 Local::Present
             };
+            self.acknowledged = total;
             self.left_ms = now_ms;
         }
         if self.absent_at_ms().is_some_and(|at_ms| at_ms <= now_ms) {
             self.local = Local::Absent;
         }
-        let is_active = before.credit > 0 || demand.credit > 0;
-        self.active_ms = self
-            .active_ms
-            .max(demand.credited_ms)
-            .max(is_active.then_some(now_ms));
-        let keeps_up = demand.credit > 0 && ready <= demand.credit;
-        if std::mem::replace(&mut self.keeps_up, keeps_up) || ready <= demand.credit {
+
+        self.active_ms = self.active_ms.max(demand.credited_ms);
+        if before.credit > 0 || demand.credit > 0 {
+            self.active_ms = self.active_ms.max(Some(now_ms));
+        }
+
+        if self.keeps_up || ready <= demand.credit {
             self.kept_up_ms = self.active_ms;
         }
-        self.refusing_ms = (demand.unwanted > 0).then(|| self.refusing_ms.unwrap_or(now_ms));
+        self.keeps_up = demand.credit > 0 && ready <= demand.credit;
+
+        if demand.unwanted > 0 {
+            self.refusing_ms.get_or_insert(now_ms);
+        } else {
+            self.refusing_ms = None;
+        }
         self.is_dormant = demand.consumers == 0
             || demand.credit == 0
                 && self
@@ -104,7 +113,9 @@ impl Activity {
 
 impl Station {
     pub(super) fn recover(&mut self, env: &Env<'_>, lane: &RecoveredLane) {
-        self.name = self.name.take().or(QueueName::decode(&lane.label).ok());
+        if self.name.is_none() {
+            self.name = QueueName::decode(&lane.label).ok();
+        }
         match lane.id.role {
             LaneRole::Source => {
                 push_exact(&mut self.outgoing, Outgoing::recover(lane, env.now_ms()))
@@ -129,7 +140,8 @@ impl Station {
 
     #[inline]
     pub(super) fn renew_pairings(&mut self, env: &mut Env<'_>) {
-        if self.generation.replace(env.shared.generation) != self.generation {
+        if self.generation != Some(env.shared.generation) {
+            self.generation = Some(env.shared.generation);
             self.pair(env);
         }
     }
@@ -139,51 +151,56 @@ impl Station {
     }
 
     fn pair(&mut self, env: &mut Env<'_>) {
-        self.name = env
-            .queue()
-            .map(|queue| queue.name().clone())
-            .or(self.name.take());
+        if let Some(queue) = env.queue() {
+            self.name = Some(queue.name().clone());
+        }
         let Some(name) = &self.name else { return };
-        self.reply_path = self
-            .reply_path
-            .take()
-            .or_else(|| ReplyPath::new(name))
-            .filter(|_| env.id.is_transient());
+        if !env.id.is_transient() {
+            self.reply_path = None;
+        } else if self.reply_path.is_none() {
+            self.reply_path = ReplyPath::new(name);
+        }
+
         let outlets = &env.shared.outlets;
         let is_over = |pairing: &mut Pairing| {
             env.queue().is_none() || outlets.session(pairing.session.id).is_none()
         };
         let over: Vec<_> = self.pairings.extract_if(.., is_over).collect();
-        for session in outlets.sessions().filter(|_| env.queue().is_some()) {
-            let carrier = match self.reply_path {
-                Some(_) => reply_session(env.cx, session, name),
-                None => env.carrier(session, name),
-            };
-            let Some(session) = carrier else { continue };
-            match self
-                .pairings
-                .iter_mut()
-                .find(|pairing| pairing.session.id == session.id)
-            {
-                // The next hop of a forwarder may have changed.
-                Some(pairing) => pairing.session = session,
-                None => push_exact(
-                    &mut self.pairings,
-                    Pairing::new(env, session, self.reply_path.is_some()),
-                ),
+
+        if env.queue().is_some() {
+            for session in outlets.sessions() {
+                let carrier = match self.reply_path {
+                    Some(_) => reply_session(env.cx, session, name),
+                    None => env.carrier(session, name),
+                };
+                let Some(session) = carrier else { continue };
+                match self
+                    .pairings
+                    .iter_mut()
+                    .find(|pairing| pairing.session.id == session.id)
+                {
+                    // The next hop of a forwarder may have changed.
+                    Some(pairing) => pairing.session = session,
+                    None => push_exact(
+                        &mut self.pairings,
+                        Pairing::new(env, session, self.reply_path.is_some()),
+                    ),
+                }
             }
         }
-        over.into_iter()
-            .for_each(|pairing| pairing.dissolve(env, name));
-        self.pairings
-            .iter_mut()
-            .for_each(|pairing| pairing.authorize(env, name));
-        self.outgoing
-            .iter_mut()
-            .for_each(|lane| lane.check_session(env));
-        self.incoming
-            .iter_mut()
-            .for_each(|lane| lane.check_session(env));
+
+        for pairing in over {
+            pairing.dissolve(env, name);
+        }
+        for pairing in &mut self.pairings {
+            pairing.authorize(env, name);
+        }
+        for lane in &mut self.outgoing {
+            lane.check_session(env);
+        }
+        for lane in &mut self.incoming {
+            lane.check_session(env);
+        }
     }
 
     pub(super) fn visit(&mut self, env: &mut Env<'_>) {
@@ -191,19 +208,22 @@ impl Station {
             self.renew_pairings(env);
             self.maintain_reply_path(env);
         }
-        match env
-            .queues
-            .demand(env.id)
-            .map(|demand| self.demand_at_home(env).unwrap_or(demand))
-        {
-            Some(demand) => self.activity.update(env, demand),
-            None => self.generation = None,
+
+        if let Some(demand) = env.queues.demand(env.id) {
+            let demand = self.demand_at_home(env).unwrap_or(demand);
+            self.activity.update(env, demand);
+        } else {
+            // The queue was deleted.
+            self.invalidate_pairings();
         }
+
         self.renew_pairings(env);
-        if !std::mem::replace(&mut self.has_restored_custody, true) {
+        if !self.has_restored_custody {
+            self.has_restored_custody = true;
             self.restore_custody(env);
         }
         self.update_custody(env);
+
         if let Some(name) = self.name.clone() {
             self.send_with_leftovers(env, &name);
             self.report_peer_credit(env);
@@ -214,10 +234,13 @@ impl Station {
                 holds_drains,
             );
         }
+
         if env.id.kind() == QueueKind::Forwarder {
             env.delete_unused_forwarder(!self.incoming.is_empty());
         }
-        self.reply_path.take_if(|_| env.queue().is_none());
+        if env.queue().is_none() {
+            self.reply_path = None;
+        }
         env.shared.outlets.finish(env.id, |session| {
             self.outgoing
                 .iter()
@@ -249,11 +272,9 @@ impl Station {
             .pairings
             .iter()
             .find(|pairing| pairing.session.id == from.id && pairing.may_receive);
-        match (
-            self.incoming.iter().position(|lane| lane.id == id),
-            body,
-            &self.name,
-        ) {
+
+        let position = self.incoming.iter().position(|lane| lane.id == id);
+        match (position, body, &self.name) {
             (Some(at), ToTarget::Transfer(transfer), _) => {
                 self.incoming[at].on_transfer(env, transfer, via, &self.outgoing)
             }
@@ -284,20 +305,19 @@ impl Station {
                     LaneRefusal::Gone
                 };
                 let body = ToSource::Release { epoch, reason };
-                env.shared.outlets.send(
-                    Some(from.id),
-                    &Frame::ToSource {
-                        source,
-                        target: env.id,
-                        body,
-                    },
-                );
+                let frame = Frame::ToSource {
+                    source,
+                    target: env.id,
+                    body,
+                };
+                env.shared.outlets.send(Some(from.id), &frame);
             }
             _ => {}
         }
     }
 
-    /// A peer has one lane per queue, plus those of deleted namesakes whose end got lost.
+    /// Returns whether a peer may open another lane. It needs one per queue, but the lanes of its
+    /// deleted queues of that name remain if their last frame was lost.
     fn admits(&self, env: &Env<'_>, new: LaneId) -> bool {
         const MAX_LANES_PER_PEER: usize = 1024;
         let lanes = self
@@ -324,14 +344,12 @@ impl Station {
             // The frame that closed the lane was lost with its connection.
             (None, ToSource::Release { epoch, .. }) => {
                 let body = ToTarget::Request(Request::Close { epoch });
-                env.shared.outlets.send(
-                    Some(from.id),
-                    &Frame::ToTarget {
-                        source: env.id,
-                        target,
-                        body,
-                    },
-                );
+                let frame = Frame::ToTarget {
+                    source: env.id,
+                    target,
+                    body,
+                };
+                env.shared.outlets.send(Some(from.id), &frame);
             }
             (None, _) => {}
         }
@@ -339,18 +357,21 @@ impl Station {
 
     pub(super) fn on_large(&mut self, env: &mut Env<'_>, event: LargeEvent) {
         match event {
-            LargeEvent::Written(file, bytes) => self
-                .incoming
-                .iter_mut()
-                .for_each(|lane| lane.on_written(env, file, bytes)),
-            LargeEvent::Synced(file) => self
-                .incoming
-                .iter_mut()
-                .for_each(|lane| lane.on_synced(env, file)),
-            LargeEvent::Read(token, chunk) => self
-                .outgoing
-                .iter_mut()
-                .for_each(|lane| lane.on_read(env, token, chunk.as_deref())),
+            LargeEvent::Written(file, bytes) => {
+                for lane in &mut self.incoming {
+                    lane.on_written(env, file, bytes);
+                }
+            }
+            LargeEvent::Synced(file) => {
+                for lane in &mut self.incoming {
+                    lane.on_synced(env, file);
+                }
+            }
+            LargeEvent::Read(token, chunk) => {
+                for lane in &mut self.outgoing {
+                    lane.on_read(env, token, chunk.as_deref());
+                }
+            }
         }
     }
 
@@ -373,7 +394,8 @@ impl Station {
     }
 }
 
-/// Most lists of a station have one element, and there may be very many stations.
+/// Appends without spare capacity. Most lists of a station have one element, and there may be very
+/// many stations.
 pub(super) fn push_exact<T>(list: &mut Vec<T>, item: T) {
     list.reserve_exact(1);
     list.push(item);

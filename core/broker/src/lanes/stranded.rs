@@ -1,7 +1,7 @@
 //! Topic messages whose way to another broker is removed. Registry only.
 //!
-//! They are *stranded* when no bridge or known node leads to their subscriptions any more. They stay, with an alarm,
-//! until there is a way again or an operator discards them.
+//! They are *stranded* when no bridge or known node leads to their subscriptions any more. They
+//! stay, with an alarm, until there is a way again or an operator discards them.
 
 use super::Lanes;
 use super::forwarders::Backlog;
@@ -27,7 +27,8 @@ impl Defined {
 }
 
 impl Lanes {
-    /// Returns the messages that have no way without some neighbors, including those that have none already.
+    /// Returns the messages that have no way without some neighbors, including those that have none
+    /// already.
     fn cut_off_without<'a>(
         &'a self,
         cx: &Context,
@@ -55,19 +56,20 @@ impl Lanes {
             .collect()
     }
 
-    /// Returns whether a neighbor is not defined any more, or its bridge leads to another broker by now.
+    /// Returns whether a neighbor is not defined any more, or its bridge leads to another broker by
+    /// now.
     fn is_obsolete(&self, neighbor: &Neighbor) -> bool {
-        let mut sessions = self
-            .shared
-            .outlets
-            .sessions()
-            .filter(|session| neighbor.is_local && session.label.is_local);
-        self.topics
-            .defined
-            .as_ref()
-            .is_some_and(|defined| !defined.has(neighbor))
-            || sessions.any(|session| {
-                session.label.bridge == neighbor.bridge && session.peer() != neighbor.peer
+        if let Some(defined) = &self.topics.defined
+            && !defined.has(neighbor)
+        {
+            return true;
+        }
+
+        neighbor.is_local
+            && self.shared.outlets.sessions().any(|session| {
+                session.label.is_local
+                    && session.label.bridge == neighbor.bridge
+                    && session.peer() != neighbor.peer
             })
     }
 
@@ -75,7 +77,8 @@ impl Lanes {
         self.cut_off_without(cx, queues, &|neighbor| self.is_obsolete(neighbor))
     }
 
-    /// Protects the messages that wait for some neighbors, also those of subscriptions that are not durable.
+    /// Protects the messages that wait for some neighbors, also those of subscriptions that are not
+    /// durable.
     pub(super) fn keep_messages_for(
         &mut self,
         cx: &mut Context,
@@ -87,11 +90,13 @@ impl Lanes {
             .iter()
             .map(|backlog| backlog.id)
             .collect();
-        ids.into_iter()
-            .for_each(|id| self.shared.forwarders.keep(cx, id));
+        for id in ids {
+            self.shared.forwarders.keep(cx, id);
+        }
     }
 
-    /// Follows a reload. The subscriptions behind a bridge that may have been renamed count until the new one connects.
+    /// Follows a reload. The subscriptions behind a bridge that may have been renamed count until
+    /// the new one connects.
     pub(super) fn on_bridge_removed(
         &mut self,
         cx: &mut Context,
@@ -105,16 +110,19 @@ impl Lanes {
         }
     }
 
-    /// Forgets what a bridge's peer subscribed to under earlier names of the bridge. Returns whether there was any.
+    /// Forgets what a bridge's peer subscribed to under earlier names of the bridge. Returns
+    /// whether there was any.
     pub(super) fn forget_former_names(&mut self, cx: &mut Context, session: &Session) -> bool {
         if session.is_cluster() {
             return false;
         }
+
         let current = Neighbor::of(session);
         let dialed = self.topics.interests.former_names(session);
-        let defined = self.topics.defined.as_ref().filter(|_| current.is_local);
-        let is_undefined =
-            |old: &Neighbor| old.is_local && defined.is_some_and(|defined| !defined.has(old));
+        let defined = self.topics.defined.as_ref();
+        let is_undefined = |old: &Neighbor| {
+            current.is_local && old.is_local && defined.is_some_and(|defined| !defined.has(old))
+        };
         let is_former = |old: &Neighbor| {
             old.peer == current.peer && (dialed.contains(old) || is_undefined(old))
         };
@@ -123,7 +131,8 @@ impl Lanes {
             .forget(cx, &|old| *old != current && is_former(old))
     }
 
-    /// Lets an operator's removal of a bridge go ahead, unless it would lose messages without being forced.
+    /// Lets an operator's removal of a bridge go ahead, unless it would lose messages without being
+    /// forced.
     pub(super) fn remove_bridge(
         &mut self,
         cx: &mut Context,
@@ -141,6 +150,7 @@ impl Lanes {
             !backlog.is_orphan || backlog.next_hop.is_some_and(|peer| peers.contains(&peer))
         });
         let (ids, messages) = total(&waiting);
+
         if messages > 0 && !force {
             let detail = format!(
                 "{messages} topic messages wait for bridge \"{name}\"; let it deliver them, or remove it with --force \
@@ -150,6 +160,7 @@ impl Lanes {
                 .outbox
                 .reply(id, Reply::Refused(conflict("bridge-in-use", detail)));
         }
+
         self.discard(cx, queues, ids);
         self.withdraw_from_bridge(cx, name);
         cx.outbox.post(Body::Peers(PeersMail::BridgeReleased(
@@ -168,19 +179,22 @@ impl Lanes {
         let stranded = self.stranded(cx, queues);
         let peers = SortedSet::from_iter(stranded.iter().filter_map(|backlog| backlog.next_hop));
         let (ids, messages) = total(&stranded);
+
         let neighbors = self
             .topics
             .interests
             .neighbors()
-            .filter(|it| peers.contains(&it.peer) && self.is_obsolete(it));
+            .filter(|neighbor| peers.contains(&neighbor.peer) && self.is_obsolete(neighbor));
         let obsolete = SortedSet::from_iter(neighbors.cloned());
         self.topics
             .interests
             .forget(cx, &|neighbor| obsolete.contains(neighbor));
-        obsolete
-            .iter()
-            .filter(|it| it.bridge.is_none())
-            .for_each(|node| self.topics.hearsay.abandon(node.peer));
+        for neighbor in obsolete.iter() {
+            if neighbor.bridge.is_none() {
+                self.topics.hearsay.abandon(neighbor.peer);
+            }
+        }
+
         self.discard(cx, queues, ids);
         cx.outbox.post(Body::Peers(PeersMail::Reply(
             command,
@@ -189,11 +203,11 @@ impl Lanes {
     }
 
     fn discard(&mut self, cx: &mut Context, queues: &mut QueueSet, ids: Vec<QueueId>) {
-        ids.into_iter().for_each(|id| {
+        for id in ids {
             self.shared
                 .forwarders
-                .delete(cx, queues, id, DiscardReason::Purged)
-        });
+                .delete(cx, queues, id, DiscardReason::Purged);
+        }
         self.review();
     }
 
@@ -212,6 +226,7 @@ impl Lanes {
         let named = topics()
             .take(MAX_ALARMS)
             .map(|(name, messages)| (format!("topic \"{name}\""), messages));
+
         let alarm = |(topics, messages)| Alarm {
             code: "messages-stranded",
             text: format!(
@@ -219,10 +234,11 @@ impl Lanes {
                  to; connect that broker again, or run `packhorse cluster discard-stranded`"
             ),
         };
-        named
-            .chain((others > 0).then(|| ("further topics".into(), others)))
-            .map(alarm)
-            .collect()
+        let mut alarms: Vec<_> = named.map(alarm).collect();
+        if others > 0 {
+            alarms.push(alarm(("further topics".into(), others)));
+        }
+        alarms
     }
 }
 

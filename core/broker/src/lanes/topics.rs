@@ -1,7 +1,9 @@
-//! Keeps interests and forwarders up to date with subscriptions, sessions and the frames of peers. Registry only.
+//! Keeps interests and forwarders up to date with subscriptions, sessions and the frames of peers.
+//! Registry only.
 
 use super::hearsay::Hearsay;
 use super::interests::{Interests, MAX_LIST_BYTES, Neighbor};
+use super::outlet::Outlets;
 use super::propagation::Propagation;
 use super::{Env, Host, Lanes};
 use crate::context::Context;
@@ -22,7 +24,8 @@ use std::sync::Arc;
 /// The kind of the adverts by which the queues of one subscription pair within a cluster.
 pub(super) const SUBSCRIPTION_ADVERT: u8 = 1;
 
-/// Each round of lists is followed by a pause of one millisecond per this many subscriptions and interests.
+/// Each round of lists is followed by a pause of one millisecond per this many subscriptions and
+/// interests.
 const INTERESTS_PER_MS: usize = 100;
 
 #[derive(Debug, Default)]
@@ -30,13 +33,14 @@ pub(super) struct TopicExchange {
     pub(super) interests: Interests,
     pub(super) hearsay: Hearsay,
     pub(super) propagation: Propagation,
-    /// `None` until the registry has reported them.
+    /// The bridges and nodes that this broker knows. `None` until the registry has reported them.
     pub(super) defined: Option<Arc<Defined>>,
     sent: SortedMap<SessionRef, Sent>,
     standing: Standing,
     /// Sessions of bridges that were removed.
     withdrawn: SortedSet<SessionRef>,
-    /// Hashes of subscriptions that are being removed because another node said so, which needs no echo.
+    /// Hashes of subscriptions that are being removed because another node said so, which needs no
+    /// echo.
     removing: SortedSet<u64>,
     /// The generation of the sessions and permissions that the forwarders were last routed for.
     generation: u64,
@@ -79,8 +83,10 @@ impl Env<'_> {
             QueueKind::Queue => Some(session.clone()),
             _ if !session.carries_topics => None,
             QueueKind::Forwarder => Some(self.shared.forwarders.get(self.id)?.view_of(session)),
-            _ => (session.is_cluster() && self.queues.topics().may_pair(self.id, session.peer()))
-                .then(|| session.clone()),
+            _ if session.is_cluster() && self.queues.topics().may_pair(self.id, session.peer()) => {
+                Some(session.clone())
+            }
+            _ => None,
         }
     }
 }
@@ -104,6 +110,7 @@ impl Lanes {
         {
             return;
         }
+
         let names = if pattern.has_wildcards() {
             SortedSet::from_iter(
                 local
@@ -115,11 +122,8 @@ impl Lanes {
             SortedSet::from_iter([pattern.as_name().clone()])
         };
         for name in names.iter().filter(|name| !name.is_temporary()) {
-            for id in self
-                .shared
-                .forwarders
-                .route(host, &self.topics.interests, name)
-            {
+            let forwarders = &mut self.shared.forwarders;
+            for id in forwarders.route(host, &self.topics.interests, name) {
                 self.stations.entry(id).or_default().invalidate_pairings();
                 self.shared.agenda.push(id);
             }
@@ -128,7 +132,10 @@ impl Lanes {
 
     /// Makes the queues of these subscriptions reconsider which nodes they pair with.
     pub(super) fn renew_pairings(&mut self, cx: &Context, ids: Vec<QueueId>) {
-        for id in ids.into_iter().filter(|_| cx.has_peers) {
+        if !cx.has_peers {
+            return;
+        }
+        for id in ids {
             self.stations.entry(id).or_default().invalidate_pairings();
             self.shared.agenda.push(id);
         }
@@ -139,15 +146,15 @@ impl Lanes {
         if host.cx.shard() != REGISTRY {
             return;
         }
+
         let topics = &mut self.topics;
         let now_ms = host.cx.now.mono_ms();
         let has_expired = topics
             .interests
             .next_expiry_ms()
             .is_some_and(|at_ms| at_ms <= now_ms);
-        if std::mem::replace(&mut topics.generation, self.shared.generation) != topics.generation
-            || has_expired
-        {
+        if topics.generation != self.shared.generation || has_expired {
+            topics.generation = self.shared.generation;
             let is_up = |session| self.shared.outlets.session(session).is_some();
             topics.interests.expire(now_ms, is_up);
             topics
@@ -156,6 +163,7 @@ impl Lanes {
             topics.propagation.end_sessions(is_up);
             topics.sent.retain(|session, _| is_up(*session));
             topics.withdrawn.retain(|session| is_up(*session));
+
             let nodes = self
                 .shared
                 .outlets
@@ -165,6 +173,7 @@ impl Lanes {
                 .retain_nodes(&SortedSet::from_iter(nodes.map(|node| node.peer())));
             self.route_topics(host, &Pattern::any());
         }
+
         while let Some(id) = self.shared.forwarders.pop_due(now_ms) {
             self.shared.agenda.push(id);
         }
@@ -190,16 +199,15 @@ impl Lanes {
         let other_names = LazyCell::new(|| {
             queues
                 .topics()
-                .named_subscriptions(MAX_LIST_BYTES, &|it| is_uniform(cx, it))
+                .named_subscriptions(MAX_LIST_BYTES, &|binding| is_uniform(cx, binding))
         });
+
         let outlets = &mut self.shared.outlets;
-        for session in outlets
-            .sessions()
-            .filter(|session| session.carries_topics)
-            .cloned()
-            .collect::<Vec<_>>()
-        {
-            // The lists leave out what is in the catalog, so the node must keep its old ones until it has that.
+        let sessions = outlets.sessions().filter(|session| session.carries_topics);
+        let sessions: Vec<_> = sessions.cloned().collect();
+        for session in sessions {
+            // The lists leave out what is in the catalog, so the node must keep its old ones until
+            // it has that.
             if is_synchronizing(cx, &session) {
                 continue;
             }
@@ -210,6 +218,7 @@ impl Lanes {
                     &*all_names
                 }
             };
+
             let sent = topics.sent.entry(session.id).or_default();
             let receives = session.terms.receives && !topics.withdrawn.contains(&session.id);
             let mut wanted = if receives {
@@ -218,41 +227,35 @@ impl Lanes {
                 Vec::new()
             };
             // Any other way to the same audience is better than one into a draining node.
-            wanted
-                .iter_mut()
-                .for_each(|interest| interest.interrupted |= self.shared.draining);
+            for interest in &mut wanted {
+                interest.interrupted |= self.shared.draining;
+            }
             work += wanted.len().max(queues.topics().bindings().count());
+
             // The names go first, because they say which of the interests are no-local.
             if session.is_cluster() && sent.names.as_ref() != Some(names()) {
-                outlets.send_topic(
-                    session.id,
-                    TopicFrame::Named(sent.names.insert(names().clone()).clone()),
-                );
+                sent.names = Some(names().clone());
+                outlets.send_topic(session.id, TopicFrame::Named(names().clone()));
             }
             if sent.interests.as_ref() != Some(&wanted) {
-                let hands_over =
-                    self.shared.draining && session.is_cluster() && !has_catalog(&session);
-                for (_, binding) in queues
-                    .topics()
-                    .bindings()
-                    .filter(|(_, it)| hands_over && it.is_durable())
-                {
-                    outlets.send_topic(session.id, TopicFrame::Handover(binding.encode().into()));
+                if self.shared.draining && session.is_cluster() && !has_catalog(&session) {
+                    hand_over_subscriptions(outlets, queues, session.id);
                 }
-                outlets.send_topic(
-                    session.id,
-                    TopicFrame::Interests(sent.interests.insert(wanted).clone()),
-                );
+                sent.interests = Some(wanted.clone());
+                outlets.send_topic(session.id, TopicFrame::Interests(wanted));
             }
+
             if session.reports_standing {
                 topics
                     .hearsay
                     .send(outlets, &session, &topics.interests, queues);
-                if sent.standing.replace(topics.standing) != sent.standing {
+                if sent.standing != Some(topics.standing) {
+                    sent.standing = Some(topics.standing);
                     outlets.send_topic(session.id, TopicFrame::Standing(topics.standing));
                 }
             }
         }
+
         topics.is_outdated = false;
         topics.paused_until_ms = cx.now.mono_ms() + (work / INTERESTS_PER_MS) as u64;
     }
@@ -262,13 +265,10 @@ impl Lanes {
         self.topics
             .interests
             .forget(cx, &|neighbor| neighbor.is_bridge(name));
-        for session in self
-            .shared
-            .outlets
-            .sessions()
-            .filter(|session| Neighbor::of(session).is_bridge(name))
-        {
-            self.topics.withdrawn.insert(session.id);
+        for session in self.shared.outlets.sessions() {
+            if Neighbor::of(session).is_bridge(name) {
+                self.topics.withdrawn.insert(session.id);
+            }
         }
         self.topics.paused_until_ms = 0;
         self.review();
@@ -279,6 +279,7 @@ impl Lanes {
         if self.topics.removing.remove(&key) {
             return;
         }
+
         let nodes = self.shared.outlets.sessions().filter(|session| {
             session.is_cluster() && session.carries_topics && !has_catalog(session)
         });
@@ -297,28 +298,7 @@ impl Lanes {
     ) {
         match frame {
             TopicFrame::Interests(interests) if !self.topics.withdrawn.contains(&from.id) => {
-                let mut changed = self.topics.interests.replace(host.cx, from, interests);
-                let is_renamed = self.forget_former_names(host.cx, from);
-                if is_renamed
-                    || changed
-                        .iter()
-                        .filter(|pattern| pattern.has_wildcards())
-                        .count()
-                        > 1
-                {
-                    changed = SortedSet::from_iter([Pattern::any()]);
-                }
-                changed
-                    .iter()
-                    .for_each(|pattern| self.route_topics(host, pattern));
-                if from.is_cluster() {
-                    self.topics.hearsay.on_own_list(from);
-                }
-                if from.is_cluster() && !from.reports_standing {
-                    host.cx
-                        .outbox
-                        .post(Body::Peers(PeersMail::Heard(from.id, Standing::Joined)));
-                }
+                self.on_interests(host, from, interests)
             }
             TopicFrame::Hearsay { node, interests }
                 if from.is_cluster() && node != host.cx.storage.broker_id() =>
@@ -343,12 +323,8 @@ impl Lanes {
             TopicFrame::Synced { relay } => self.topics.propagation.on_synced(from.id, relay),
             TopicFrame::Standing(standing) if from.is_cluster() => {
                 // The standing follows all hearsay that a session begins with.
-                if self
-                    .topics
-                    .interests
-                    .untracked
-                    .remove_outdated(from.peer(), from.id)
-                {
+                let untracked = &mut self.topics.interests.untracked;
+                if untracked.remove_outdated(from.peer(), from.id) {
                     self.route_topics(host, &Pattern::any());
                 }
                 host.cx
@@ -364,9 +340,8 @@ impl Lanes {
                     .topics()
                     .bindings()
                     .find(|(_, binding)| binding.digest() == Some(key));
-                if let Some(id) = named
-                    .map(|(id, _)| id)
-                    .filter(|id| host.queues.topics().consumers(*id) == 0)
+                if let Some((id, _)) = named
+                    && host.queues.topics().consumers(id) == 0
                 {
                     self.topics.removing.insert(key);
                     host.subscriptions()
@@ -383,6 +358,29 @@ impl Lanes {
                 take_over(host, from, &definition)
             }
             _ => {}
+        }
+    }
+
+    fn on_interests(&mut self, host: &mut Host<'_>, from: &Session, interests: Vec<Interest>) {
+        let changed = self.topics.interests.replace(host.cx, from, interests);
+        let is_renamed = self.forget_former_names(host.cx, from);
+
+        let wildcards = changed.iter().filter(|pattern| pattern.has_wildcards());
+        if is_renamed || wildcards.count() > 1 {
+            self.route_topics(host, &Pattern::any());
+        } else {
+            for pattern in changed.iter() {
+                self.route_topics(host, pattern);
+            }
+        }
+
+        if from.is_cluster() {
+            self.topics.hearsay.on_own_list(from);
+            if !from.reports_standing {
+                host.cx
+                    .outbox
+                    .post(Body::Peers(PeersMail::Heard(from.id, Standing::Joined)));
+            }
         }
     }
 
@@ -412,6 +410,7 @@ impl Lanes {
             self.shared.forwarders.require(host, topic, audience);
             self.route_topics(host, &pattern);
         }
+
         if let Some(id) = self.shared.forwarders.find(topic, audience) {
             self.at(host, id, |station, env| {
                 station.on_advert(env, from.id, advert)
@@ -449,40 +448,37 @@ pub(super) fn is_synchronizing(cx: &Context, session: &Session) -> bool {
     has_catalog(session) && !cx.members.is_synchronized(session.peer(), session.id)
 }
 
+/// Sends the durable subscriptions of this draining node to a node without a catalog.
+fn hand_over_subscriptions(outlets: &mut Outlets, queues: &QueueSet, to: SessionRef) {
+    for (_, binding) in queues.topics().bindings() {
+        if binding.is_durable() {
+            outlets.send_topic(to, TopicFrame::Handover(binding.encode().into()));
+        }
+    }
+}
+
 /// Creates a durable subscription of a draining node here. Lanes then bring its messages.
 fn take_over(host: &mut Host<'_>, from: &Session, definition: &[u8]) {
-    let Ok(
-        ref binding @ Binding {
-            key: Some(ref key), ..
-        },
-    ) = Binding::decode(definition)
-    else {
+    let Ok(binding) = Binding::decode(definition) else {
         return;
     };
-    if !key.durable
-        || host
-            .queues
-            .topics()
-            .find_subscription(host.topology, key)
-            .is_some()
-    {
+    let Some(key) = &binding.key else { return };
+    let topics = host.queues.topics();
+    if !key.durable || topics.find_subscription(host.topology, key).is_some() {
         return;
     }
-    if let Err(error) = host
-        .subscriptions()
-        .create_subscription(&from.principal, binding, REGISTRY)
-    {
-        host.cx.outbox.warn(format!(
+
+    let mut subscriptions = host.subscriptions();
+    if let Err(error) = subscriptions.create_subscription(&from.principal, &binding, REGISTRY) {
+        let text = format!(
             "cannot take over {key} from a draining node: {}",
             error.text
-        ));
-    } else if !binding.topic.has_wildcards()
-        && host
-            .topology
-            .directory()
-            .topic(binding.topic.as_str())
-            .is_none()
-    {
+        );
+        return host.cx.outbox.warn(text);
+    }
+
+    let directory = host.topology.directory();
+    if !binding.topic.has_wildcards() && directory.topic(binding.topic.as_str()).is_none() {
         let topic = Address::Topic(binding.topic.as_name().clone());
         host.topology
             .require_address(host.cx, &from.principal, topic, Waiter::Nobody);

@@ -1,12 +1,14 @@
 //! Measures how long a peer's frames were in transit, without comparing the two brokers' clocks.
 //!
-//! The peer stamps heartbeats and expiring messages with its monotonic time. Arrival time minus stamp is the unknown
-//! offset of the clocks plus the time in transit. A frame whose difference exceeds the smallest recent one was therefore
-//! in transit for at least that much longer. The estimate is a lower bound, so no message expires early.
+//! The peer stamps heartbeats and expiring messages with its monotonic time. Arrival time minus
+//! stamp is the unknown offset of the clocks plus the time in transit. A frame whose difference
+//! exceeds the smallest recent one was therefore in transit for at least that much longer. The
+//! estimate is a lower bound, so no message expires early.
 
 use packhorse_model::{Head, MAX_DURATION_MS};
 
-/// The smallest difference is taken from the current and the previous period, so that clock drift does not add up.
+/// The smallest difference is taken from the current and the previous period, so that clock drift
+/// does not add up.
 const PERIOD_MS: u64 = 10_000;
 /// Covers rounding, and the drift of two periods.
 const MARGIN_MS: u64 = 20;
@@ -25,18 +27,20 @@ impl Transit {
             self.previous = self.current.take();
             self.period_end_ms = now_ms + PERIOD_MS;
         }
+
         let difference = now_ms.wrapping_sub(stamp_ms) as i64;
-        let current = *self.current.insert(
-            self.current
-                .map_or(difference, |least| least.min(difference)),
-        );
-        difference
-            .abs_diff(self.previous.map_or(current, |least| least.min(current)))
-            .saturating_sub(MARGIN_MS)
+        let current = self
+            .current
+            .map_or(difference, |least| least.min(difference));
+        self.current = Some(current);
+
+        let least = self.previous.map_or(current, |least| least.min(current));
+        difference.abs_diff(least).saturating_sub(MARGIN_MS)
     }
 }
 
-/// Converts the times of a head to the age and the remaining time to live, as a transfer carries them.
+/// Converts the times of a head to the age and the remaining time to live, as a transfer carries
+/// them.
 pub(super) fn relative(head: &Head, now_ms: u64) -> Head {
     if head.due_ms().is_some() {
         return Head {
@@ -44,6 +48,7 @@ pub(super) fn relative(head: &Head, now_ms: u64) -> Head {
             ..*head
         };
     }
+
     let mut from_now = Head {
         arrived_ms: now_ms,
         ..*head
@@ -62,13 +67,12 @@ pub(super) fn aged(head: Head, transit_ms: u64) -> Head {
     if head.due_ms().is_some() {
         return relative(&head, transit_ms);
     }
-    let left = relative(
-        &Head {
-            arrived_ms: 0,
-            ..head
-        },
-        transit_ms,
-    );
+
+    let from_zero = Head {
+        arrived_ms: 0,
+        ..head
+    };
+    let left = relative(&from_zero, transit_ms);
     Head {
         arrived_ms: head.arrived_ms.saturating_add(transit_ms),
         ..left
@@ -83,16 +87,16 @@ pub(super) fn localize(head: Head, now_ms: u64) -> Head {
             ..head
         };
     }
+
     let mut local = Head {
         arrived_ms: now_ms.saturating_sub(head.arrived_ms),
         ..head
     };
-    match (Head {
+    let from_now = Head {
         arrived_ms: now_ms,
         ..head
-    })
-    .expires_ms()
-    {
+    };
+    match from_now.expires_ms() {
         // A time to live of 0 means none, so an expired message travels with 1 ms.
         Some(at_ms) if at_ms == now_ms + 1 => local.expire_at(now_ms),
         Some(at_ms) => local.expire_at(at_ms),

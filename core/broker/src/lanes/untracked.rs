@@ -1,4 +1,5 @@
-//! The nodes whose durable subscriptions exceed the limits on hearsay. While there is one, no topic can be routed.
+//! The nodes whose durable subscriptions exceed the limits on hearsay. While there is one, no topic
+//! can be routed.
 
 use crate::mail::SessionRef;
 use packhorse_model::{BrokerId, SortedMap};
@@ -9,7 +10,8 @@ const MAX_ENTRIES: usize = 4096;
 /// Where hearsay comes from: a node and its session, or with `None` the database.
 pub(super) type Informant = Option<(BrokerId, SessionRef)>;
 
-/// The latest informant, by the node that it spoke of (`None` beyond [`MAX_ENTRIES`]) and its own id.
+/// The latest informant, by the node that it spoke of (`None` beyond [`MAX_ENTRIES`]) and its own
+/// id.
 #[derive(Debug, Default)]
 pub(super) struct Untracked(SortedMap<(Option<BrokerId>, Option<BrokerId>), Informant>);
 
@@ -23,20 +25,17 @@ impl Untracked {
         let informant = from.map(|(id, _)| id);
         let is_listed = self.0.len() < MAX_ENTRIES || self.0.contains_key(&(Some(node), informant));
         let key = (is_listed.then_some(node), informant);
-        self.0
-            .insert(
-                key,
-                self.0.get(&key).map_or(from, |earlier| from.max(*earlier)),
-            )
-            .is_none()
+        let latest = self.0.get(&key).map_or(from, |earlier| from.max(*earlier));
+        self.0.insert(key, latest).is_none()
     }
 
-    /// Removes nodes that have reported for themselves or were abandoned. Returns whether there were any.
+    /// Removes nodes that have reported for themselves or were abandoned. Returns whether there
+    /// were any.
     pub(super) fn remove_nodes(&mut self, is_gone: &dyn Fn(BrokerId) -> bool) -> bool {
-        self.0
-            .extract_if(.., |(node, _), _| node.is_some_and(is_gone))
-            .count()
-            > 0
+        let removed = self
+            .0
+            .extract_if(.., |(node, _), _| node.is_some_and(is_gone));
+        removed.count() > 0
     }
 
     /// Removes what the database has said. The caller must take in its current list next.
@@ -44,15 +43,13 @@ impl Untracked {
         self.0.retain(|_, from| from.is_some());
     }
 
-    /// Removes what a node said only on earlier sessions, once it has sent all that it knows on `session`.
-    /// Returns whether there was anything.
+    /// Removes what a node said only on earlier sessions, once it has sent all that it knows on
+    /// `session`. Returns whether there was anything.
     pub(super) fn remove_outdated(&mut self, informant: BrokerId, session: SessionRef) -> bool {
-        self.0
-            .extract_if(.., |_, from| {
-                from.is_some_and(|(id, on)| id == informant && on < session)
-            })
-            .count()
-            > 0
+        let removed = self.0.extract_if(.., |_, from| {
+            from.is_some_and(|(id, heard_on)| id == informant && heard_on < session)
+        });
+        removed.count() > 0
     }
 }
 

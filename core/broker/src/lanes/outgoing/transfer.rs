@@ -1,6 +1,7 @@
-//! Takes messages from the queue and encodes them. A large message is streamed, and the lane waits for its confirm.
+//! Takes messages from the queue and encodes them. A large message is streamed, and the lane waits
+//! for its confirm.
 
-use super::Outgoing;
+use super::{Outgoing, UnconfirmedBatch};
 use crate::content::peer_refusal;
 use crate::lanes::passage::Scope;
 use crate::lanes::selection::{Local, Rules};
@@ -53,20 +54,19 @@ impl Outgoing {
     ) -> u64 {
         let is_free =
             count > 0 && self.download.is_none() && self.in_flight_bytes < IN_FLIGHT_BYTES;
-        let Some(session) = self
-            .session
-            .filter(|_| is_free && env.has_reached(self.retry_at_ms))
-        else {
+        let Some(session) = self.session else {
             return 0;
         };
-        if !env
-            .shared
-            .outlets
-            .get_mut(session)
-            .is_some_and(|outlet| outlet.admits(env.id))
-        {
+        if !is_free || !env.has_reached(self.retry_at_ms) {
             return 0;
         }
+        let Some(outlet) = env.shared.outlets.get_mut(session) else {
+            return 0;
+        };
+        if !outlet.admits(env.id) {
+            return 0;
+        }
+
         let departure = Departure {
             lane: self.id,
             epoch: self.source.epoch(),
@@ -89,34 +89,35 @@ impl Outgoing {
                 }
             });
         let batch = batch.unwrap_or_default();
-        let (count, Some(outlet)) = (batch.len() as u64, env.shared.outlets.get_mut(session))
-        else {
+
+        let count = batch.len() as u64;
+        if count == 0 {
+            return 0;
+        }
+
+        let Some(outlet) = env.shared.outlets.get_mut(session) else {
             return 0;
         };
-        if count > 0 {
-            let bytes: u64 = batch
-                .iter()
-                .map(|m| FRAME_BYTES + m.content.length().min(STREAM_WINDOW_BYTES))
-                .sum();
-            outlet.frames.reserve(bytes.min(INLINE_BYTES) as usize);
-            outlet.in_flight_bytes = outlet.in_flight_bytes + bytes;
-            outlet.has_transfers = true;
-            if self.moving() == 0 {
-                self.waiting_since_ms = env.now_ms();
-            }
-            self.flights
-                .push_back((self.source.leave(count).end, bytes));
-            self.in_flight_bytes += bytes;
-            if rules.cargo.is_leftovers() {
-                self.leftovers_end = self.source.next_number();
-            }
-            let lane_version = env
-                .shared
-                .outlets
-                .get_mut(session)
-                .map_or(0, |to| to.session.lane_version);
-            self.send_batch(env, rules, batch, lane_version);
+        let lane_version = outlet.session.lane_version;
+        let bytes: u64 = batch
+            .iter()
+            .map(|message| FRAME_BYTES + message.content.length().min(STREAM_WINDOW_BYTES))
+            .sum();
+        outlet.frames.reserve(bytes.min(INLINE_BYTES) as usize);
+        outlet.in_flight_bytes += bytes;
+        outlet.has_transfers = true;
+
+        if self.moving() == 0 {
+            self.waiting_since_ms = env.now_ms();
         }
+        let end = self.source.leave(count).end;
+        self.unconfirmed.push_back(UnconfirmedBatch { end, bytes });
+        self.in_flight_bytes += bytes;
+        if rules.cargo.is_leftovers() {
+            self.leftovers_end = self.source.next_number();
+        }
+
+        self.send_batch(env, rules, batch, lane_version);
         count
     }
 
@@ -142,6 +143,7 @@ impl Outgoing {
                 message.origin = None;
                 self.has_lent = true;
             }
+
             if let Some((bytes, max)) = oversize(
                 message.content.length(),
                 message.overlay.as_deref(),
@@ -156,6 +158,7 @@ impl Outgoing {
             } else {
                 self.send_message(env, message, &route);
             }
+
             if self.download.is_some() {
                 return self.send_chunks(env);
             }
@@ -175,15 +178,18 @@ impl Outgoing {
         if lends {
             route.rebase(rules.own, env.id);
         }
+
         let is_loan = lends || rules.cargo.scope == Scope::LentBy(rules.peer);
-        // Otherwise it would wait before it goes to a former borrower, while the rest of its group would not.
+        // A message that was lent forgets its visits. Otherwise it would wait before it goes to a
+        // former borrower, while the rest of its group would not.
         if !is_loan
             && rules.max_hops.is_none()
             && before.is_some_and(|route| Origin::lender(route).is_some())
         {
             route.forget_other_nodes(rules.own);
         }
-        // Otherwise later messages would overtake it while it waits to come here again.
+        // A leftover forgets its visit. Otherwise later messages would overtake it while it waits
+        // to come here again.
         if rules.cargo.is_leftovers() {
             route.forget_other_nodes(rules.peer);
         }
@@ -193,9 +199,12 @@ impl Outgoing {
         if route.transfers() >= rules.options.max_bounces && route.hops_to(rules.peer).is_some() {
             self.bounced_ms = Some(env.now_ms());
         }
+
         route.extend(rules.peer, rules.hops(&route));
         let mut encoded = route.encode();
-        encoded.extend(is_loan.then_some(LENT));
+        if is_loan {
+            encoded.push(LENT);
+        }
         encoded
     }
 
@@ -229,6 +238,7 @@ impl Outgoing {
             ),
             Content::Large { id, .. } => (&[][..], Some(Place::File(id))),
         };
+
         let transfer = Transfer {
             epoch: self.source.epoch(),
             number,
@@ -250,6 +260,7 @@ impl Outgoing {
             &self.frame(ToTarget::Transfer(transfer)),
             stamp_ms,
         );
+
         self.meter.totals.sent_total += 1;
         self.download = from.map(|from| {
             Box::new(Download {
@@ -274,12 +285,9 @@ impl Outgoing {
             let length = CHUNK_BYTES.min(download.length - download.sent);
             match &mut download.from {
                 Place::File(file) => {
-                    download.reading = Some(env.cx.storage.large().read(
-                        env.id,
-                        *file,
-                        download.sent,
-                        length as u32,
-                    ))
+                    let files = env.cx.storage.large();
+                    let token = files.read(env.id, *file, download.sent, length as u32);
+                    download.reading = Some(token);
                 }
                 Place::Memory(bytes) => {
                     let chunk = bytes.split_to(length as usize);
@@ -293,17 +301,15 @@ impl Outgoing {
         let Some(download) = &mut self.download else {
             return;
         };
-        download.sent = download.sent + bytes.len() as u64;
+        download.sent += bytes.len() as u64;
         download.reading = None;
         let number = download.number;
-        self.send(
-            env,
-            ToTarget::Chunk {
-                epoch: self.source.epoch(),
-                number,
-                bytes,
-            },
-        );
+        let chunk = ToTarget::Chunk {
+            epoch: self.source.epoch(),
+            number,
+            bytes,
+        };
+        self.send(env, chunk);
     }
 
     pub(in crate::lanes) fn on_read(
@@ -312,31 +318,28 @@ impl Outgoing {
         token: u64,
         chunk: Option<&[u8]>,
     ) {
-        let Some(download) = self
-            .download
-            .as_ref()
-            .filter(|download| download.reading == Some(token))
-        else {
+        let Some(download) = &self.download else {
             return;
         };
+        if download.reading != Some(token) {
+            return;
+        }
         if let Some(chunk) = chunk.filter(|chunk| !chunk.is_empty()) {
             self.send_chunk(env, chunk);
             return self.send_chunks(env);
         }
-        // The target cannot have stored it, and drops its part when the next epoch begins.
-        self.reclaim(
-            env,
-            download.number..download.number + 1,
-            Reclaim::Unreadable,
-        );
+
+        // The file is unreadable. The target cannot have stored the message, and drops what it has
+        // received when the next epoch begins.
+        let numbers = download.number..download.number + 1;
+        self.reclaim(env, numbers, Reclaim::Unreadable);
         self.detach(env);
     }
 
     pub(super) fn on_written(&mut self, env: &mut Env<'_>, epoch: u64, number: u64, bytes: u64) {
-        if let Some(download) = self
-            .download
-            .as_mut()
-            .filter(|d| (epoch, number) == (self.source.epoch(), d.number))
+        if let Some(download) = &mut self.download
+            && epoch == self.source.epoch()
+            && number == download.number
         {
             download.written = bytes;
             self.send_chunks(env);
@@ -350,10 +353,9 @@ impl Outgoing {
         if moving.is_empty() {
             self.leftovers_end = 0;
         }
-        while let Some((_, bytes)) = self
-            .flights
-            .pop_front_if(|(end, _)| !is_active || *end <= moving.start)
-        {
+
+        let has_ended = |batch: &mut UnconfirmedBatch| !is_active || batch.end <= moving.start;
+        while let Some(UnconfirmedBatch { bytes, .. }) = self.unconfirmed.pop_front_if(has_ended) {
             self.in_flight_bytes -= bytes;
             if let Some(outlet) = self
                 .session
@@ -362,14 +364,13 @@ impl Outgoing {
                 outlet.in_flight_bytes -= bytes;
             }
         }
-        // A streamed message nearly always fills its batch. Otherwise the rest was never sent, and leaves again.
-        if self
+
+        // A streamed message nearly always fills its batch. Otherwise the rest was never sent, and
+        // leaves again.
+        let ended = self
             .download
-            .take_if(|d| !is_active || d.number < moving.start)
-            .is_some()
-            && is_active
-            && !moving.is_empty()
-        {
+            .take_if(|download| !is_active || download.number < moving.start);
+        if ended.is_some() && is_active && !moving.is_empty() {
             self.run(env, None, |source, out| source.withdraw(moving, out));
         }
     }
