@@ -1,4 +1,4 @@
-//! Commands of operators and their answers, without any protocol's words. `shell/http` renders them.
+//! Operators' commands and their replies, independent of any protocol. `shell/http` renders them.
 
 mod catalog;
 mod clients;
@@ -49,18 +49,18 @@ use packhorse_queue::{Discards, Limit};
 use packhorse_store::StoreStatus;
 use packhorse_txn::state::State;
 
-/// A command. Those for one queue may be given to any shard; those marked "per shard" answer for one shard only and are
-/// to be given to each, the answers merged.
+/// An operator's command. Any shard accepts a command about one queue. A command marked "per shard"
+/// covers only the shard that gets it, so the caller sends it to each shard and merges the replies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Runs a queue command with the permissions and limits of a user. Answered as `command` is.
     As {
-        /// Who asks.
+        /// The user whose permissions and limits apply.
         user: Principal,
         /// One of the `Queue…` commands.
         command: Box<Command>,
     },
-    /// Figures of this shard (per shard). Answered by [`Reply::Shard`].
+    /// Reports the shard's statistics (per shard). Answered by [`Reply::Shard`].
     Status,
     /// Lists blocked producers (per shard). Answered by [`Reply::Blocked`].
     Blocked,
@@ -68,120 +68,127 @@ pub enum Command {
     Survey(SurveyQuery),
     /// Takes the recorded spans (per shard). Answered by [`Reply::Spans`].
     TakeSpans,
-    /// Sends a message of up to 1 MiB as a producer would. Answered by [`MessageReply::Done`] in place of the confirm.
+    /// Sends a message of up to 1 MiB as a producer would. Answered by [`MessageReply::Done`] in
+    /// place of the confirm.
     Publish {
         /// The address of a queue, a topic or an exchange.
         to: String,
-        /// Its deliveries and its history are ignored.
+        /// The message. Its delivery count and dead-letter history are ignored.
         message: Box<packhorse_content::NewMessage>,
     },
-    /// This shard's queues in the order of names (per shard). Answered by [`Reply::Queues`].
+    /// Lists the shard's queues in name order (per shard). Answered by [`Reply::Queues`].
     QueueList {
         /// Only names after this one.
         after: Option<String>,
-        /// At most so many.
+        /// Maximum number of queues.
         limit: usize,
     },
-    /// One queue. Answered by [`Reply::Queue`].
+    /// Reports on one queue. Answered by [`Reply::Queue`].
     QueueGet {
-        /// Its name.
+        /// The queue's name.
         name: String,
     },
-    /// Creates a queue, or does nothing if it exists with these settings. Answered by [`Reply::Created`] when durable.
+    /// Creates a queue, or does nothing if it exists with these settings. Answered by
+    /// [`Reply::Created`] when durable.
     QueuePut {
-        /// Its name.
+        /// The queue's name.
         name: String,
         /// What to set; the rest has defaults.
         patch: QueuePatch,
     },
     /// Deletes a queue. Answered by [`Reply::Deleted`] when durable.
     QueueDelete {
-        /// Its name.
+        /// The queue's name.
         name: String,
-        /// Even when it holds messages or has consumers.
+        /// Deletes the queue even if it has messages or consumers.
         force: bool,
-        /// Who forces it, and why: needed if branches in doubt have work in it, for that is rolled back.
+        /// Who forces the deletion, and why. Required if in-doubt branches have work in the queue,
+        /// because that work is rolled back.
         by: Option<By>,
     },
-    /// Removes all messages that nobody holds and that are there when the command is carried out. Answered by
-    /// [`Reply::Purged`] when durable.
+    /// Removes the messages that are in the queue when the command runs, except those that are in
+    /// use. Answered by [`Reply::Purged`] when durable.
     QueuePurge {
-        /// Its name.
+        /// The queue's name.
         name: String,
-        /// Who forces it, and why, if branches in doubt have work in it: that is rolled back.
+        /// Who forces the purge, and why. Required if in-doubt branches have work in the queue,
+        /// because that work is rolled back.
         by: Option<By>,
     },
-    /// Moves ready messages, oldest first, to the end of another queue, which is created if an attach would create it.
-    /// Answered by [`Reply::Moved`] when the last of them is durable.
+    /// Moves ready messages, oldest first, to the end of another queue, which is created if an
+    /// attach would create it. Answered by [`Reply::Moved`] when the last of them is durable.
     QueueMove {
-        /// Where they are.
+        /// The source queue.
         from: String,
-        /// Where they go.
+        /// The target queue.
         to: String,
-        /// At most so many.
+        /// Maximum number of messages.
         limit: u64,
     },
-    /// Sets other limits. Answered by [`Reply::Changed`] when durable.
+    /// Replaces a queue's limits. Answered by [`Reply::Changed`] when durable.
     QueueChange {
-        /// Its name.
+        /// The queue's name.
         name: String,
-        /// Its limits from now on.
+        /// The new limits.
         limits: QueueLimits,
     },
     /// A command about address rules or the settings of a queue.
     Settings(SettingsCommand),
     /// Reads or changes the messages of a queue. Answered by [`Reply::Messages`].
     Messages {
-        /// Its name.
+        /// The queue's name.
         queue: String,
         /// What to do.
         command: MessageCommand,
     },
     /// Asks which of these queues are paused (per shard). Answered by [`Reply::Paused`].
     QueuesPaused(Vec<QueueId>),
-    /// Lists the dead-letter and expiry queues that have messages (per shard). Answered by [`Reply::Queues`].
+    /// Lists the dead-letter and expiry queues that have messages (per shard). Answered by
+    /// [`Reply::Queues`].
     DeadLetterQueues,
     /// Lists or closes connections, sessions or links (per shard). Answered by [`Reply::Clients`].
     Clients(ClientCommand),
     /// Looks for a transaction or branch (per shard). Answered by [`Reply::Transactions`].
     TxFind(TxnId),
-    /// Branches in the order of their xids; to shard 0, their home. Answered by [`Reply::Transactions`].
+    /// Lists XA branches in xid order. Runs on shard 0, their home. Answered by
+    /// [`Reply::Transactions`].
     TxList {
-        /// Only those after this one.
+        /// Only xids after this one.
         after: Option<Xid>,
-        /// Only those in one of these states; none given: all.
+        /// Only branches in one of these states. Empty means all.
         states: Vec<State>,
-        /// At most so many.
+        /// Maximum number of branches.
         limit: usize,
     },
-    /// Open local transactions of this shard (per shard). Answered by [`Reply::Transactions`]; there are more than the
-    /// answer has if it has `limit` of them.
+    /// Lists the shard's open local transactions (per shard). Answered by [`Reply::Transactions`].
+    /// A reply with `limit` transactions may be incomplete.
     TxLocals {
-        /// At most so many.
+        /// Maximum number of transactions.
         limit: usize,
     },
-    /// One branch; to shard 0. Answered by [`Reply::Transaction`].
+    /// Reports on one XA branch. Runs on shard 0. Answered by [`Reply::Transaction`].
     TxShow {
-        /// Its name.
+        /// The branch.
         xid: Xid,
     },
-    /// What a transaction adds to a queue and removes from it, message by message. Answered by [`Reply::TxContents`].
+    /// Lists the messages that a transaction adds to a queue or removes from it. Answered by
+    /// [`Reply::TxContents`].
     TxPart {
         /// The transaction.
         txn: TxnId,
         /// The queue.
         queue: QueueId,
-        /// Which message of the part is the first one wanted, from 0: what it adds comes first.
+        /// The index of the first message to list, from 0. Added messages come before removed ones.
         from: u64,
-        /// At most so many messages.
+        /// Maximum number of messages.
         limit: usize,
     },
-    /// An operator decides a branch in doubt, or has what was decided forgotten; to shard 0. Answered by [`Reply::Decided`] when
-    /// durable.
+    /// Decides an in-doubt branch heuristically, or forgets such a decision. Runs on shard 0.
+    /// Answered by [`Reply::Decided`] when durable.
     TxDecide {
         /// The branch.
         xid: Xid,
-        /// What.
+        /// The decision.
         act: TxAct,
         /// Who and why; a reason may be empty only with [`TxAct::Forget`].
         by: By,
@@ -192,7 +199,7 @@ pub enum Command {
     Network(NetworkCommand),
 }
 
-/// Settings of a queue as an operator gives them; `None` = default.
+/// The settings that an operator gives a queue. `None` means the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QueuePatch {
     /// See [`QueueSettings::default_durable`].
@@ -205,10 +212,10 @@ pub struct QueuePatch {
     pub limits: Option<QueueLimits>,
 }
 
-/// The one answer to a command.
+/// The reply to a [`Command`]. Each command gets exactly one.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// Figures of one shard.
+    /// The statistics of one shard.
     Shard(Box<ShardReport>),
     /// The reply to [`Command::Blocked`].
     Blocked(Vec<Blocked>),
@@ -224,22 +231,23 @@ pub enum Reply {
     Created {
         /// The queue as it is now.
         queue: Box<QueueReport>,
-        /// False: it was there already.
+        /// Whether the command created the queue.
         new: bool,
     },
-    /// The queue is gone.
+    /// The queue was deleted.
     Deleted {
-        /// Messages that went with it.
+        /// The number of messages that were deleted with it.
         messages: u64,
     },
-    /// All that nobody held is gone.
+    /// The queue was purged.
     Purged {
-        /// How many messages that were.
+        /// The number of messages that were removed.
         messages: u64,
     },
-    /// Messages are in the other queue.
+    /// The move has ended.
     Moved {
-        /// How many. Fewer than were asked for and ready: the other queue was full, or deleted, in between.
+        /// The number of messages that were moved. A move ends early if its target becomes full or
+        /// is deleted.
         messages: u64,
     },
     /// The queue has the settings that were asked for.
@@ -265,21 +273,21 @@ pub enum Reply {
     TxContents(TxContents),
     /// A branch is decided, or forgotten.
     Decided {
-        /// The branch as it is now; `None`: it is forgotten.
+        /// The branch as it is now, or `None` if it was forgotten.
         branch: Option<Box<TxReport>>,
     },
     /// The reply to [`Command::Topics`].
     Topics(TopicReply),
     /// The reply to [`Command::Network`].
     Network(NetworkReply),
-    /// It was not done.
+    /// The command was refused.
     Refused(Refusal),
 }
 
 /// A page of queues.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ListPage {
-    /// In the order of names.
+    /// The queues, in name order.
     pub queues: Vec<QueueReport>,
     /// Whether this shard has more after the last one.
     pub more: bool,
@@ -288,9 +296,9 @@ pub struct ListPage {
 /// Kinds of refusals, each with a stable code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefusalKind {
-    /// No such thing.
+    /// The subject of the command does not exist.
     NotFound,
-    /// It exists with other settings, or is in use.
+    /// The subject exists with other settings, or is in use.
     Conflict,
     /// The name or a value breaks a rule.
     Invalid,
@@ -300,14 +308,14 @@ pub enum RefusalKind {
     Forbidden,
 }
 
-/// Why a command was not done.
+/// Why a command was refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
     /// The kind.
     pub kind: RefusalKind,
     /// Stable code, e.g. `queue-not-found`.
     pub code: &'static str,
-    /// One sentence: the thing, the limit, the value, what to do.
+    /// One sentence that states what failed, the value, the limit and the next step.
     pub detail: String,
 }
 
@@ -366,52 +374,47 @@ pub struct Counters {
 impl Counters {
     /// Adds another queue's counts.
     pub fn add(&mut self, other: &Counters) {
-        let sums = [
-            (&mut self.ready, other.ready),
-            (&mut self.scheduled, other.scheduled),
-            (&mut self.acquired, other.acquired),
-            (&mut self.removing, other.removing),
-            (&mut self.moving, other.moving),
-            (&mut self.damaged, other.damaged),
-            (&mut self.staged, other.staged),
-            (&mut self.prepared_in, other.prepared_in),
-            (&mut self.prepared_out, other.prepared_out),
-            (&mut self.depth, other.depth),
-            (&mut self.bytes, other.bytes),
-            (&mut self.consumers, other.consumers),
-            (&mut self.credit, other.credit),
-            (&mut self.blocked_producers, other.blocked_producers),
-            (&mut self.enqueued_total, other.enqueued_total),
-            (&mut self.acknowledged_total, other.acknowledged_total),
-            (&mut self.redelivered_total, other.redelivered_total),
-            (&mut self.duplicates_total, other.duplicates_total),
-            (&mut self.expired_total, other.expired_total),
-            (&mut self.dead_lettered_total, other.dead_lettered_total),
-            (&mut self.purged_total, other.purged_total),
-            (&mut self.moved_total, other.moved_total),
-        ];
-        for (sum, part) in sums {
-            *sum += part;
-        }
+        self.ready += other.ready;
+        self.scheduled += other.scheduled;
+        self.acquired += other.acquired;
+        self.removing += other.removing;
+        self.moving += other.moving;
+        self.damaged += other.damaged;
+        self.staged += other.staged;
+        self.prepared_in += other.prepared_in;
+        self.prepared_out += other.prepared_out;
+        self.depth += other.depth;
+        self.bytes += other.bytes;
+        self.consumers += other.consumers;
+        self.credit += other.credit;
+        self.blocked_producers += other.blocked_producers;
+        self.enqueued_total += other.enqueued_total;
+        self.acknowledged_total += other.acknowledged_total;
+        self.redelivered_total += other.redelivered_total;
+        self.duplicates_total += other.duplicates_total;
+        self.expired_total += other.expired_total;
+        self.dead_lettered_total += other.dead_lettered_total;
+        self.purged_total += other.purged_total;
+        self.moved_total += other.moved_total;
     }
 }
 
 /// One queue as operators see it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct QueueReport {
-    /// Its id.
+    /// The queue's id.
     pub id: QueueId,
-    /// Its name.
+    /// The queue's name.
     pub name: String,
-    /// Its settings.
+    /// The queue's settings.
     pub settings: QueueSettings,
     /// The shard that owns it.
     pub shard: u16,
-    /// Its counts.
+    /// The queue's counts.
     pub counters: Counters,
-    /// Age of the oldest entry, ms; `None` = empty.
+    /// The age of the oldest entry in milliseconds, or `None` if the queue is empty.
     pub oldest_age_ms: Option<u64>,
-    /// The limit that it has reached; `None` = it is not full.
+    /// The limit that the queue has reached, if any.
     pub full: Option<Limit>,
 }
 
@@ -420,11 +423,11 @@ pub struct QueueReport {
 pub struct Alarm {
     /// Stable code.
     pub code: &'static str,
-    /// One sentence.
+    /// The problem, in one sentence.
     pub text: String,
 }
 
-/// One shard's figures; sums over shards are the node's.
+/// The statistics of one shard. Their sums over all shards describe the node.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ShardReport {
     /// Open connections.
@@ -433,19 +436,19 @@ pub struct ShardReport {
     pub sessions: u64,
     /// Open links.
     pub links: u64,
-    /// Queues owned.
+    /// The number of queues that the shard owns.
     pub queues: u64,
-    /// Sum over its queues.
+    /// The sums over the shard's queues.
     pub totals: Counters,
     /// Messages discarded since the start, also from queues that no longer exist.
     pub discards: Discards,
     /// Bytes of bodies in memory.
     pub memory_bytes: u64,
-    /// The store's figures; the store is shared, so these are the node's already.
+    /// The store's statistics. All shards share the store, so these must not be summed.
     pub store: StoreStatus,
-    /// Transactions at home here.
+    /// Statistics of the transactions whose home is this shard.
     pub transactions: TxFigures,
-    /// Queues with work of branches in doubt, those with most first; [`QUEUES_IN_DOUBT`] at most.
+    /// Up to [`QUEUES_IN_DOUBT`] queues with in-doubt messages, those with the most first.
     pub in_doubt: Vec<QueueInDoubt>,
     /// Producers that wait for a full destination or disk.
     pub blocked: Vec<Blocked>,
@@ -453,26 +456,29 @@ pub struct ShardReport {
     pub alarms: Vec<Alarm>,
 }
 
-/// How many queues are named for being in doubt, of a shard and of the node.
+/// Maximum number of queues with in-doubt messages in the report of a shard or a node.
 pub const QUEUES_IN_DOUBT: usize = 100;
 
-/// What branches in doubt have in a queue.
+/// The work of in-doubt branches in one queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QueueInDoubt {
-    /// Its name.
+    /// The queue's name.
     pub name: String,
-    /// Messages that they add.
+    /// Messages that the branches add.
     pub prepared_in: u64,
-    /// Messages that they remove.
+    /// Messages that the branches remove.
     pub prepared_out: u64,
 }
 
 impl QueueInDoubt {
-    /// Keeps the queues with most, in the order of how much, then of names.
+    /// Sorts queues by their in-doubt messages, most first and then by name, and keeps the first
+    /// [`QUEUES_IN_DOUBT`].
     pub fn keep_most(queues: &mut Vec<QueueInDoubt>) {
         sort_by(queues, |a, b| {
-            let most = |queue: &QueueInDoubt| queue.prepared_in + queue.prepared_out;
-            most(b).cmp(&most(a)).then_with(|| a.name.cmp(&b.name))
+            let in_doubt = |queue: &QueueInDoubt| queue.prepared_in + queue.prepared_out;
+            in_doubt(b)
+                .cmp(&in_doubt(a))
+                .then_with(|| a.name.cmp(&b.name))
         });
         queues.truncate(QUEUES_IN_DOUBT);
     }

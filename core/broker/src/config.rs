@@ -1,4 +1,5 @@
-//! The broker's settings, as values. Files, flags and environment are `shell/runtime`'s.
+//! The broker's settings as plain data. `shell/runtime` reads them from files, flags and the
+//! environment.
 
 use packhorse_model::{BrokerId, QueueName, ShardId};
 use packhorse_queue::IdBounds;
@@ -8,39 +9,42 @@ use std::ops::RangeInclusive;
 /// The version that clients of AMQP 0-9-1 are told, because they choose features by it.
 pub const RABBITMQ_VERSION: &str = "4.2.0";
 
-/// Limits and defaults of a node (`docs/reference/configuration.md`). All sizes in bytes, times in ms.
+const DAY_MS: u64 = 86_400_000;
+
+/// Limits and defaults of a node (`docs/reference/configuration.md`). All sizes in bytes, times in
+/// ms.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// The container-id in our `open`, also the broker's name in reports.
+    /// The broker's name in reports, and its container id in AMQP 1.0.
     pub broker_name: String,
     /// Number of shards, 1 to 64.
     pub shards: u16,
     /// Largest message accepted.
     pub max_message_bytes: u64,
-    /// Our max-frame-size, 512 B to 16 MiB.
+    /// The largest frame that the broker accepts, 512 B to 16 MiB.
     pub max_frame_bytes: u32,
     /// Largest frame before and including `open`.
     pub max_frame_before_open_bytes: u32,
-    /// Links per connection.
+    /// Maximum links per connection.
     pub max_links: u32,
-    /// Sessions per connection.
+    /// Maximum sessions per connection.
     pub max_sessions: u16,
-    /// Most credit granted to one producer link.
+    /// Maximum credit of one producer link.
     pub link_credit_max: u32,
-    /// Bytes that a producer link's credit may stand for: credit × mean size.
+    /// Limit on a producer link's credit multiplied by its mean message size.
     pub link_credit_bytes: u64,
     /// Memory for cached bodies, queues and connections, all shards together.
     pub memory_bytes: u64,
-    /// Output held per connection before its links get no dispatch.
+    /// Buffered output at which a connection gets no further deliveries.
     pub max_output_bytes: usize,
-    /// Idle time-out that we ask of peers; 0 = none.
+    /// The idle timeout that the broker announces to peers. 0 disables it.
     pub idle_timeout_ms: u32,
     /// Deadline for the first byte of a connection.
     pub first_byte_timeout_ms: u32,
     /// Deadline for the login, from the first byte.
     pub sasl_timeout_ms: u32,
-    /// Deadline for `open`, from the login; 0 = none, because Qpid JMS sends `open` only on first use. A peer that
-    /// skips the login then has `sasl_timeout_ms`.
+    /// Deadline for `open`, from the login; 0 = none, because Qpid JMS sends `open` only on first
+    /// use. A peer that skips the login then has `sasl_timeout_ms`.
     pub open_timeout_ms: u32,
     /// Delivery limit of queues created on first use; 0 = none.
     pub delivery_limit: u32,
@@ -50,29 +54,31 @@ pub struct Config {
     pub auto_create: bool,
     /// How many duplicate ids of messages each queue remembers, and for how long.
     pub duplicate_ids: IdBounds,
-    /// How many all queues of a shard remember together; no setting. The store keeps as many of all shards.
+    /// Maximum duplicate ids that all queues of a shard remember together. The store applies the
+    /// same limit to all shards together. Configuration files cannot set it.
     pub all_duplicate_ids: u32,
-    /// Of transactions.
+    /// The limits and timeouts of transactions.
     pub transactions: TransactionConfig,
 }
 
-/// How much transactions may take, and how long.
+/// The limits and timeouts of transactions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TransactionConfig {
-    /// Bytes staged in one transaction.
+    /// Maximum bytes staged in one transaction.
     pub max_staged_bytes: u64,
-    /// Memory for the bodies that wait in all transactions together, a share of it for the queues of each shard. They are there until they
-    /// are written or the transaction ends, and those of messages that are not persistent are never written.
+    /// Memory for the bodies of all open transactions, divided evenly among the shards. A body
+    /// stays in memory until it is written or its transaction ends. Non-persistent bodies are never
+    /// written.
     pub max_memory_bytes: u64,
-    /// Open transactions per connection, local ones and branches.
+    /// Maximum open transactions per connection, including XA branches.
     pub max_open_per_connection: u32,
-    /// Branches in all, those in doubt too.
+    /// Maximum XA branches, including those in doubt.
     pub max_branches: u32,
     /// Timeout of a local transaction; 0 = none.
     pub local_timeout_ms: u64,
     /// Timeout of a branch that asks for none, until it is prepared; 0 = none.
     pub branch_timeout_ms: u64,
-    /// The longest timeout that a branch may ask for; 0 = as asked.
+    /// The longest timeout that a branch may ask for. 0 means no limit.
     pub max_branch_timeout_ms: u64,
     /// How long the outcome of a completed branch is remembered.
     pub remember_ms: u64,
@@ -100,7 +106,7 @@ impl Default for TransactionConfig {
 }
 
 impl TransactionConfig {
-    /// As the home of a shard's transactions has them.
+    /// Returns the configuration for the home of a shard's transactions.
     #[must_use]
     pub fn home(&self, shard: ShardId, run: u64, broker: BrokerId) -> packhorse_txn::Config {
         packhorse_txn::Config {
@@ -188,6 +194,12 @@ impl Config {
     /// Checks every bound.
     pub fn check(&self) -> Result<(), ConfigError> {
         check_range("broker.shards", u64::from(self.shards), 1..=64)?;
+        self.check_limits()?;
+        self.check_queues()?;
+        self.check_transactions()
+    }
+
+    fn check_limits(&self) -> Result<(), ConfigError> {
         check_range(
             "limits.max_message_bytes",
             self.max_message_bytes,
@@ -244,20 +256,27 @@ impl Config {
             "limits.open_timeout_ms",
             u64::from(self.open_timeout_ms),
             0..=3_600_000,
-        )?;
+        )
+    }
+
+    fn check_queues(&self) -> Result<(), ConfigError> {
         QueueName::new(&self.dead_letter_queue)
             .map_err(|why| invalid("queues.dead_letter", &self.dead_letter_queue, why))?;
-        let tx = &self.transactions;
-        let day_ms = 86_400_000;
+
         let IdBounds { max, keep_ms } = self.duplicate_ids;
         check_range("queues.duplicate_ids", u64::from(max), 0..=500_000)?;
-        // The store keeps none for longer.
-        check_range("queues.duplicate_ids_keep_ms", keep_ms, 1_000..=day_ms)?;
+        // The store keeps no duplicate id for longer than a day.
+        check_range("queues.duplicate_ids_keep_ms", keep_ms, 1_000..=DAY_MS)
+    }
+
+    fn check_transactions(&self) -> Result<(), ConfigError> {
+        let tx = &self.transactions;
         check_range(
             "transactions.max_staged_bytes",
             tx.max_staged_bytes,
             64 << 10..=1 << 40,
         )?;
+
         // The largest message that is not a file must fit, wherever its queue is.
         let least = u64::from(self.shards) << 20;
         check_range(
@@ -265,6 +284,7 @@ impl Config {
             tx.max_memory_bytes,
             least..=1 << 40,
         )?;
+
         check_range(
             "transactions.max_open_per_connection",
             u64::from(tx.max_open_per_connection),
@@ -278,22 +298,22 @@ impl Config {
         check_range(
             "transactions.local_timeout_ms",
             tx.local_timeout_ms,
-            0..=365 * day_ms,
+            0..=365 * DAY_MS,
         )?;
         check_range(
             "transactions.branch_timeout_ms",
             tx.branch_timeout_ms,
-            0..=365 * day_ms,
+            0..=365 * DAY_MS,
         )?;
         check_range(
             "transactions.max_branch_timeout_ms",
             tx.max_branch_timeout_ms,
-            0..=365 * day_ms,
+            0..=365 * DAY_MS,
         )?;
         check_range(
             "transactions.remember_ms",
             tx.remember_ms,
-            1_000..=7 * day_ms,
+            1_000..=7 * DAY_MS,
         )?;
         check_range(
             "transactions.max_remembered",
@@ -303,7 +323,7 @@ impl Config {
         check_range(
             "transactions.in_doubt_alarm_ms",
             tx.in_doubt_alarm_ms,
-            0..=365 * day_ms,
+            0..=365 * DAY_MS,
         )?;
         Ok(())
     }

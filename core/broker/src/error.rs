@@ -97,28 +97,24 @@ impl Error {
 impl From<AddressError> for Error {
     fn from(error: AddressError) -> Error {
         let unsupported = matches!(error, AddressError::Unsupported { .. });
-        Error::new(
-            if unsupported {
-                ErrorKind::NotImplemented
-            } else {
-                ErrorKind::Invalid
-            },
-            format!("address: {error}"),
-        )
+        let kind = if unsupported {
+            ErrorKind::NotImplemented
+        } else {
+            ErrorKind::Invalid
+        };
+        Error::new(kind, format!("address: {error}"))
     }
 }
 
 impl From<packhorse_access::Error> for Error {
     fn from(error: packhorse_access::Error) -> Error {
         let is_limit = error.kind == packhorse_access::ErrorKind::Limit;
-        Error::new(
-            if is_limit {
-                ErrorKind::Limit
-            } else {
-                ErrorKind::Unauthorized
-            },
-            error.text,
-        )
+        let kind = if is_limit {
+            ErrorKind::Limit
+        } else {
+            ErrorKind::Unauthorized
+        };
+        Error::new(kind, error.text)
     }
 }
 

@@ -1,8 +1,10 @@
-//! Finds the queues and connections that have become idle, so that they can free their spare memory.
+//! Finds the queues and connections that have become idle, so that they can free their spare
+//! memory.
 
 /// A slot is idle when it has not been used between two sweeps.
 const SWEEP_INTERVAL_US: u64 = 500_000;
-/// A sweep comes early once this many idle slots have been used, which bounds the spare memory of a very wide load.
+/// A sweep comes early once this many idle slots have been used, which bounds the spare memory of a
+/// very wide load.
 const MAX_WOKEN: usize = 8_192;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,18 +49,18 @@ impl IdleSlots {
         if self.sweep_at_us.is_none_or(|at_us| now_us < at_us) {
             return;
         }
+
         self.active.retain(|&slot| {
             let was_used = self.states[slot] == State::Used;
-            self.states[slot] = if was_used {
-                State::UnusedSinceSweep
+            if was_used {
+                self.states[slot] = State::UnusedSinceSweep;
             } else {
-                State::Idle
-            };
-            if !was_used {
+                self.states[slot] = State::Idle;
                 on_idle(slot);
             }
             was_used
         });
+
         self.kept = self.active.len();
         self.sweep_at_us = (!self.active.is_empty()).then_some(now_us + SWEEP_INTERVAL_US);
     }

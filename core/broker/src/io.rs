@@ -54,7 +54,8 @@ impl Protocol {
 pub struct Security {
     /// The connection uses TLS.
     pub encrypted: bool,
-    /// The name in the verified client certificate: its common name, or else its first alternative name.
+    /// The name in the verified client certificate: its common name, or else its first alternative
+    /// name.
     pub identity: Option<String>,
     /// The connection uses WebSocket.
     pub websocket: bool,
@@ -78,41 +79,43 @@ impl Security {
 pub enum Lost {
     /// The peer closed its direction.
     Eof,
-    /// The socket failed: the system's words.
+    /// The socket failed, with the operating system's description.
     Error(String),
 }
 
-/// All that can happen to a shard.
+/// An event that the shell gives to a shard.
 #[derive(Debug)]
 pub enum Input<'a> {
     /// A socket was accepted and belongs to this shard from now on.
     Accepted {
         /// A fresh id.
         connection: ConnectionId,
-        /// Its ends.
+        /// The addresses of both ends.
         endpoint: Endpoint,
     },
-    /// Replaces [`Input::Accepted`] for another protocol than AMQP, and for a transport that has completed a handshake.
+    /// Replaces [`Input::Accepted`] for another protocol than AMQP, and for a transport that has
+    /// completed a handshake.
     Established {
         /// A fresh id.
         connection: ConnectionId,
-        /// Its ends.
+        /// The addresses of both ends.
         endpoint: Endpoint,
         /// The result of the handshake.
         security: Security,
     },
-    /// The socket of an [`Effect::Connect`] is ready, after any TLS handshake. It belongs to this shard from now on.
+    /// The socket of an [`Effect::Connect`] is ready, after any TLS handshake. It belongs to this
+    /// shard from now on.
     Connected {
-        /// As in the request.
+        /// The token of the [`Effect::Connect`].
         token: u64,
         /// A fresh id.
         connection: ConnectionId,
-        /// Its ends.
+        /// The addresses of both ends.
         endpoint: Endpoint,
     },
     /// An [`Effect::Connect`] has failed.
     ConnectFailed {
-        /// As in the request.
+        /// The token of the [`Effect::Connect`].
         token: u64,
         /// What failed, for operators.
         error: String,
@@ -124,28 +127,30 @@ pub enum Input<'a> {
         /// The bytes.
         bytes: &'a [u8],
     },
-    /// The peer is gone. What it sent before has been handed in.
+    /// The connection has ended. All of its bytes were passed as [`Input::Received`] before.
     Lost {
         /// The connection.
         connection: ConnectionId,
-        /// How.
+        /// How the connection ended.
         how: Lost,
     },
-    /// A command of an operator. Answered exactly once by [`Effect::AdminReply`], perhaps by another shard.
+    /// A command of an operator. Answered exactly once by [`Effect::AdminReply`], perhaps by
+    /// another shard.
     Admin {
-        /// Unique in the process; echoed.
+        /// Identifies the command in its reply. Must be unique in the process.
         id: u64,
         /// The command.
         command: Command,
     },
     /// From another shard, in the order it was sent.
     Mail(Box<Mail>),
-    /// Stop in order: refuse new connections, close links and connections with `amqp:connection:forced`, flush.
-    /// [`Effect::Stopped`] follows.
+    /// Begins a graceful shutdown: the shard refuses new connections, closes links and connections
+    /// with `amqp:connection:forced`, and flushes. [`Effect::Stopped`] follows.
     Stop,
 }
 
-/// What a shard sends to another. Opaque to the shell: it moves these between shards, in order per pair.
+/// What a shard sends to another. Opaque to the shell: it moves these between shards, in order per
+/// pair.
 #[derive(Debug)]
 pub struct Mail(pub(crate) Body);
 
@@ -159,7 +164,8 @@ impl Mail {
         Box::new(Mail(ClusterMail::Stored(node, definitions).into()))
     }
 
-    /// Returns mail that replaces a shard's users. Every shard must get the same snapshots in the same order.
+    /// Returns mail that replaces a shard's users. Every shard must get the same snapshots in the
+    /// same order.
     pub fn set_access(access: Arc<Access>) -> Box<Mail> {
         Box::new(Mail(Body::Access(access)))
     }
@@ -183,20 +189,21 @@ impl LoginCheck {
     }
 }
 
-/// How much a log line matters.
+/// The severity of a log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// Worth knowing only when looking for something.
+    /// Details for troubleshooting.
     Debug,
-    /// Normal events of the broker's life.
+    /// Normal operation.
     Info,
     /// Something was refused or went wrong for one peer.
     Warn,
-    /// The broker itself is in trouble.
+    /// A failure of the broker itself.
     Error,
 }
 
-/// All that a shard asks of the outside. Bytes to write are pulled, see [`crate::Shard::output`].
+/// A request from a shard to the shell. The shell fetches the bytes to write with
+/// [`crate::Shard::output`].
 #[derive(Debug)]
 pub enum Effect {
     /// The connection has bytes to write.
@@ -204,20 +211,21 @@ pub enum Effect {
         /// The connection.
         connection: ConnectionId,
     },
-    /// Write what is left (give up after a while), then close the socket. The id is not used again; no [`Input::Lost`] is expected.
+    /// Write the remaining output within a timeout, then close the socket. The id is not used
+    /// again, and the shard expects no [`Input::Lost`].
     Close {
         /// The connection.
         connection: ConnectionId,
     },
-    /// Stop or go on reading this socket (back-pressure of a large message or of the store).
+    /// Pause or resume reading this socket, for back-pressure.
     Reading {
         /// The connection.
         connection: ConnectionId,
-        /// True: read no more until told.
+        /// Whether reading stops until the next such effect.
         paused: bool,
     },
-    /// Resolve the host and dial it. Answered once, to this shard and within a bounded time, by [`Input::Connected`] or
-    /// [`Input::ConnectFailed`].
+    /// Resolve the host and dial it. Answered once, to this shard and within a bounded time, by
+    /// [`Input::Connected`] or [`Input::ConnectFailed`].
     Connect {
         /// Echoed in the answer.
         token: u64,
@@ -242,7 +250,7 @@ pub enum Effect {
     },
     /// A line for the log.
     Log {
-        /// How much it matters.
+        /// The severity.
         level: Level,
         /// The connection it is about.
         connection: Option<ConnectionId>,
@@ -253,11 +261,12 @@ pub enum Effect {
     CheckLogin(LoginCheck),
     /// Ask other nodes. This occurs only with [`crate::NetworkOptions::shares_database`].
     Forward(Box<Forward>),
-    /// The orderly stop is done; everything is flushed.
+    /// The graceful shutdown is complete, and everything is flushed.
     Stopped,
-    /// The store has failed: no more confirms. End the process with exit code 70 and these words.
+    /// The store has failed, so nothing more is confirmed. Report the failure, and end the process
+    /// with exit code 70.
     StoreFailed {
-        /// One sentence.
+        /// The failure, in one sentence.
         what: String,
     },
 }

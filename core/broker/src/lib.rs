@@ -1,7 +1,18 @@
-//! The broker without an outside: shards that own queues and connections, routing, front ends, confirms, administration.
+//! The broker's logic: shards that own connections and queues, and connect the protocols to
+//! routing, transactions and the store.
 //!
-//! Inputs and bytes in, effects and bytes out; no clock, no I/O, no threads. `shell/runtime` drives it in production,
-//! `testing/sim` under a seed; both call the same functions in the same order (`ARCHITECTURE.md`, "The parts").
+//! The crate uses no clock, I/O or threads. `shell/runtime` drives it in production and
+//! `testing/sim` in simulation, through the same calls.
+//!
+//! - A [`Shard`] takes each [`Input`] together with the time, and produces [`Effect`]s for its
+//!   caller to carry out. Shards talk to each other by [`Mail`].
+//! - A [`Node`] runs all shards on one thread, for tests and simulation.
+//! - [`Config`] and [`Options`] hold the settings.
+//! - A [`Command`] is an operator's request, and gets one [`Reply`].
+//!
+//! Start reading at [`Shard::handle`] and [`Shard::end_turn`], then follow a message through
+//! `queues/publish.rs`. The crate's `README.md` lists what each module owns, and the functions on
+//! each path.
 
 mod admin;
 mod catalog;

@@ -1,6 +1,7 @@
 //! Messages between the owners of broker state, as plain data.
 //!
-//! The same message serves as mail to another shard and as an event for a higher module of the same shard.
+//! The same message serves as mail to another shard and as an event for a higher module of the same
+//! shard.
 
 mod agent;
 mod client_id;
@@ -121,12 +122,14 @@ pub(crate) struct QueueDefinition {
 }
 
 impl QueueDefinition {
-    /// Returns the name that permissions and address settings apply to. For a subscription, that is its topic.
+    /// Returns the name that permissions and address settings apply to. For a subscription, that is
+    /// its topic.
     pub(crate) fn address(&self) -> &str {
         let name = self.name.as_str();
-        name.rsplit_once("::")
-            .filter(|_| self.id.kind() == QueueKind::Subscription)
-            .map_or(name, |(topic, _)| topic)
+        match name.rsplit_once("::") {
+            Some((topic, _)) if self.id.kind() == QueueKind::Subscription => topic,
+            _ => name,
+        }
     }
 }
 
@@ -283,11 +286,12 @@ pub(crate) enum LinksMail {
         connection: ConnectionId,
         event: PeerEvent,
     },
-    /// To the registry.
+    /// To the registry: a connection claims or releases this client id.
     ClientIds(Arc<str>, ClientIdMail),
-    /// To the registry.
+    /// To the registry: an XA request that may concern another node.
     Xa(Box<XaMail>),
-    /// On the registry: this node has said that it is stopping, so it has closed its clients' connections.
+    /// On the registry: this node has said that it is stopping, so it has closed its clients'
+    /// connections.
     NodeStopped(packhorse_model::BrokerId),
     ClientId {
         connection: ConnectionId,
@@ -298,10 +302,11 @@ pub(crate) enum LinksMail {
     /// Stop reading this link's connection.
     Pause(LinkRef, Pause),
     Resume(LinkRef, Pause),
-    /// To another shard: answer with [`LinksMail::Resume`], which shows that all earlier mail was handled.
+    /// To another shard: answer with [`LinksMail::Resume`], which shows that all earlier mail was
+    /// handled.
     CatchUp(LinkRef),
     QueueCreated(QueueId),
-    /// To all shards, with the name that the client chose.
+    /// To all shards: a temporary destination exists, with the name that its client chose.
     TemporaryCreated(QueueId, Option<Arc<str>>),
     /// To all shards: answer when everything so far is durable.
     Barrier(Receipt),
@@ -346,7 +351,7 @@ pub(crate) enum CommandStep {
     Report(QueueId, ReportAs),
     /// The queue that the command waits for exists, or cannot be created.
     QueueCreated(Result<QueueDefinition, Error>),
-    /// So many messages were removed.
+    /// The purge has ended, and has removed this many messages.
     Purged(u64),
     Moved,
     /// Bodies that the command asked the store for.
@@ -400,6 +405,6 @@ pub(crate) enum FrontendMail {
     },
 }
 
-/// Who chose a queue's dead-letter or expiry queue, by setting. The name is empty for the broker itself.
-/// Without an entry, it was the creator of the queue.
+/// Who chose a queue's dead-letter or expiry queue, by setting. The name is empty for the broker
+/// itself. Without an entry, it was the creator of the queue.
 pub(crate) type Choosers = SortedMap<&'static str, Arc<str>>;

@@ -1,7 +1,7 @@
 //! All shards of a node on one thread, and the mail between them.
 //!
-//! The order of events depends only on the inputs, so simulations and tests run the code of production. There, each
-//! shard has a thread and the shell moves the mail.
+//! The order of events depends only on the inputs, so simulations and tests can run the production
+//! code deterministically. In production, each shard has a thread and the shell moves the mail.
 
 use crate::config::Config;
 use crate::io::{Effect, Input, Mail};
@@ -22,13 +22,14 @@ pub struct Node<S> {
     postman: Option<Postman>,
     /// Delayed mail, by sender and receiver.
     waiting: Vec<VecDeque<Box<Mail>>>,
-    /// Whether each shard has had mail since its turn ended. On a thread of its own, that would begin another turn.
+    /// Whether each shard has had mail since its turn ended. On a thread of its own, that would
+    /// begin another turn.
     mailed: Vec<bool>,
     scratch: Vec<Effect>,
 }
 
 impl<S: Store> Node<S> {
-    /// A node with one shard per handle, recovered.
+    /// Creates a node with one shard per store handle, and completes their recovery.
     pub fn new(
         config: Config,
         seed: Seed,
@@ -50,6 +51,7 @@ impl<S: Store> Node<S> {
             usize::from(config.shards),
             "one handle per shard"
         );
+
         let waiting = (0..shards.len() * shards.len())
             .map(|_| VecDeque::new())
             .collect();
@@ -73,27 +75,30 @@ impl<S: Store> Node<S> {
         self
     }
 
-    /// Delays mail between shards, as threads do. At the start of each turn, `postman` gets the number of messages that
-    /// wait between each pair of shards, and returns how many to deliver, in order. It must not return 0 forever.
+    /// Delays mail between shards, as threads do. At the start of each turn, `postman` gets the
+    /// number of messages that wait between each pair of shards, and returns how many to deliver,
+    /// in order. It must not return 0 forever.
     pub fn delay_mail(&mut self, postman: impl FnMut(usize) -> usize + 'static) {
         self.postman = Some(Box::new(postman));
     }
 
-    /// Gives each input to its shard, and ends the turn of every shard. Mail is delivered until none is left, unless it
-    /// is delayed ([`Node::delay_mail`]).
+    /// Gives each input to its shard, and ends the turn of every shard. Mail is delivered until
+    /// none is left, unless it is delayed ([`Node::delay_mail`]).
     pub fn turn<'a>(
         &mut self,
         inputs: impl IntoIterator<Item = (ShardId, Input<'a>)>,
         now: Now,
         out: &mut Vec<(ShardId, Effect)>,
     ) {
-        self.hand_over(now, out);
+        self.deliver_delayed(now, out);
+
         for (shard, input) in inputs {
             let mut effects = std::mem::take(&mut self.scratch);
             self.shards[usize::from(shard.0)].handle(input, now, &mut effects);
             self.route(shard, &mut effects, now, out);
             self.scratch = effects;
         }
+
         for index in 0..self.shards.len() {
             let mut effects = std::mem::take(&mut self.scratch);
             self.mailed[index] = false;
@@ -104,23 +109,24 @@ impl<S: Store> Node<S> {
     }
 
     /// Delivers the delayed mail that is due.
-    fn hand_over(&mut self, now: Now, out: &mut Vec<(ShardId, Effect)>) {
+    fn deliver_delayed(&mut self, now: Now, out: &mut Vec<(ShardId, Effect)>) {
         let Some(postman) = &mut self.postman else {
             return;
         };
-        let mut come = Vec::new();
-        for (pair, waiting) in self
-            .waiting
-            .iter_mut()
-            .enumerate()
-            .filter(|(_, waiting)| !waiting.is_empty())
-        {
+
+        let mut due = Vec::new();
+        for (pair, waiting) in self.waiting.iter_mut().enumerate() {
+            if waiting.is_empty() {
+                continue;
+            }
             let to = ShardId((pair % self.shards.len()) as u16);
-            let many = postman(waiting.len()).min(waiting.len());
-            come.extend(waiting.drain(..many).map(|mail| (to, mail)));
+            let count = postman(waiting.len()).min(waiting.len());
+            due.extend(waiting.drain(..count).map(|mail| (to, mail)));
         }
-        come.into_iter()
-            .for_each(|(to, mail)| self.deliver(to, mail, now, out));
+
+        for (to, mail) in due {
+            self.deliver(to, mail, now, out);
+        }
     }
 
     /// Delivers or delays the mail among `effects`, and any mail that this causes.
@@ -138,6 +144,7 @@ impl<S: Store> Node<S> {
                 other => out.push((from, other)),
             }
         }
+
         for (to, mail) in mailed {
             if self.postman.is_some() {
                 let pair = usize::from(from.0) * self.shards.len() + usize::from(to.0);
@@ -161,7 +168,8 @@ impl<S: Store> Node<S> {
         self.route(to, &mut effects, now, out);
     }
 
-    /// Returns the monotonic time in microseconds at which a turn is due even without input. 0 means at once.
+    /// Returns the monotonic time in microseconds at which a turn is due even without input. 0
+    /// means at once.
     pub fn next_deadline(&self) -> Option<u64> {
         if self.mailed.contains(&true) || self.waiting.iter().any(|mail| !mail.is_empty()) {
             return Some(0);
@@ -169,17 +177,17 @@ impl<S: Store> Node<S> {
         self.shards.iter().filter_map(Shard::next_deadline).min()
     }
 
-    /// A shard.
+    /// Returns a shard.
     pub fn shard(&self, id: ShardId) -> &Shard<S> {
         &self.shards[usize::from(id.0)]
     }
 
-    /// A shard, to write its output.
+    /// Returns a shard mutably, for example to take its output.
     pub fn shard_mut(&mut self, id: ShardId) -> &mut Shard<S> {
         &mut self.shards[usize::from(id.0)]
     }
 
-    /// The shards, each for a thread of its own.
+    /// Returns the shards, so that each can run on its own thread.
     pub fn into_shards(self) -> Vec<Shard<S>> {
         self.shards
     }
@@ -268,7 +276,8 @@ mod tests {
         let mut node = Node::new(config, Seed::fixed(1), handles, now);
         let mut effects = Vec::new();
         let mut due = Vec::new();
-        // The second shard learns at the end of its turn that its queues are durable, and tells the first.
+        // The second shard learns at the end of its turn that its queues are durable, and tells the
+        // first.
         for (id, name) in (1..=8).map(|n| (n, format!("q{n}"))) {
             let command = Command::QueuePut {
                 name,

@@ -1,4 +1,5 @@
-//! Settings beside [`crate::Config`]. Callers construct `Config` field by field, so new settings go here.
+//! Settings beside [`crate::Config`]. Callers construct `Config` field by field, so new settings go
+//! here.
 
 mod network;
 
@@ -16,11 +17,14 @@ use packhorse_model::{AddressRule, QueueId, QueueName};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Options {
-    /// Maximum number of queues. Existing queues always load, and a dead-letter queue can always be created.
+    /// Maximum number of queues. Existing queues always load, and a dead-letter queue can always be
+    /// created.
     pub max_queues: u32,
-    /// How much of one queue may stay in memory if the store is paged. `None` derives it from the memory budget.
+    /// How much of one queue may stay in memory if the store is paged. `None` derives it from the
+    /// memory budget.
     pub window: Option<Window>,
-    /// How long a message from a producer without an address waits for a full queue before it is rejected.
+    /// How long a message from a producer without an address waits for a full queue before it is
+    /// rejected.
     pub block_timeout_ms: u64,
     /// How much a full queue stores above its limits for producers without credit.
     pub overflow_bytes: u64,
@@ -38,8 +42,8 @@ pub struct Options {
     pub discard_expired: bool,
     /// Settings by address pattern.
     pub addresses: Vec<AddressRule>,
-    /// The queue that the previous run was delivering from when it crashed, if that is known. Recovery then
-    /// dead-letters no suspect of any other queue.
+    /// The queue that the previous run was delivering from when it crashed, if that is known.
+    /// Recovery then dead-letters no suspect of any other queue.
     pub crashed_queue: Option<QueueId>,
 }
 

@@ -4,9 +4,9 @@
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CatalogReport {
-    /// Their number, without deleted ones.
+    /// The number of definitions, without deleted ones.
     pub definitions: u64,
-    /// A hash of them, which is the same on nodes that have caught up with each other.
+    /// A hash of the definitions, which is the same on nodes that have caught up with each other.
     pub digest: u64,
     /// Records sent to other nodes since the start.
     pub sent_total: u64,
@@ -22,7 +22,7 @@ pub struct CatalogReport {
 pub struct CatalogConflict {
     /// What it defines, such as `queue` or `user`.
     pub kind: &'static str,
-    /// Its name.
+    /// The definition's name.
     pub name: String,
     /// The names of the nodes, grouped by the version that they have.
     pub nodes: Vec<Vec<String>>,

@@ -1,4 +1,5 @@
-//! Commands that list and close connections, sessions and links. Each shard answers for its own connections.
+//! Commands that list and close connections, sessions and links. Each shard answers for its own
+//! connections.
 
 use std::fmt;
 
@@ -105,7 +106,7 @@ pub struct ConnectionReport {
     pub user: String,
     /// The name that the client gave itself.
     pub container: String,
-    /// Only AMQP 0-9-1 has another one than `/`.
+    /// The virtual host, which is `/` for all protocols but AMQP 0-9-1.
     pub virtual_host: String,
     /// What the client says about itself, such as its product.
     pub properties: Vec<(String, String)>,
@@ -127,7 +128,7 @@ pub struct ConnectionReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LinkReport {
-    /// Its session.
+    /// The link's session.
     pub session: ClientId,
     /// The name that the client gave it.
     pub name: String,

@@ -1,4 +1,5 @@
-//! Commands that carry management requests between the nodes of a cluster. The broker does not read the payloads.
+//! Commands that carry management requests between the nodes of a cluster. The broker does not read
+//! the payloads.
 
 use bytes::Bytes;
 
@@ -20,7 +21,8 @@ pub enum ManagementCommand {
         /// The request.
         payload: Bytes,
     },
-    /// Waits for a request of another node, in place of any earlier `Accept`. Answered by [`ManagementReply::Request`].
+    /// Waits for a request of another node, in place of any earlier `Accept`. Answered by
+    /// [`ManagementReply::Request`].
     Accept,
     /// Responds to the request with this number. Answered by [`ManagementReply::Sent`].
     Respond(u64, Bytes),
@@ -32,7 +34,7 @@ pub enum ManagementCommand {
 pub enum ManagementReply {
     /// The other nodes, including those that are down.
     Nodes {
-        /// In order. A node without a unique name is given by its broker id.
+        /// The nodes' names, sorted. A node without a unique name is given by its broker id.
         names: Vec<String>,
         /// This node has yet to learn of the others.
         is_joining: bool,
@@ -48,14 +50,15 @@ pub enum ManagementReply {
 /// Why a node has not responded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoResponse {
-    /// There is no connection to it.
+    /// There is no connection to the node.
     Unreachable,
-    /// Its version takes no requests.
+    /// The node runs a version that takes no requests.
     Legacy,
-    /// It has too many requests.
+    /// The node has too many open requests.
     Busy,
     /// The request exceeds [`MAX_MANAGEMENT_BYTES`].
     TooLarge,
-    /// The time ran out or the connection failed. Only in this case may the request have been carried out.
+    /// The time ran out or the connection failed. Only in this case may the request have been
+    /// carried out.
     Unanswered,
 }

@@ -1,4 +1,5 @@
-//! Commands on the messages of one queue. Each does a bounded amount of work; a long operation is a series of them.
+//! Commands on the messages of one queue. Each does a bounded amount of work; a long operation is a
+//! series of them.
 
 use super::{ClientId, QueueReport, Refusal};
 use crate::content::{NewMessage, StoredMessage};
@@ -14,19 +15,22 @@ use std::borrow::Cow;
 pub enum MessageCommand {
     /// Reads the next messages and changes nothing. Answered by [`MessageReply::Slice`].
     Scan(Scan),
-    /// Finds out what one message, or else the whole queue, waits for. Answered by [`MessageReply::Diagnosis`].
+    /// Finds out what one message, or else the whole queue, waits for. Answered by
+    /// [`MessageReply::Diagnosis`].
     Explain(Option<Sequence>),
-    /// Takes messages out of the queue, except those that are in use. Answered by [`MessageReply::Done`] when durable.
+    /// Takes messages out of the queue, except those that are in use. Answered by
+    /// [`MessageReply::Done`] when durable.
     Remove {
-        /// The queue that the sequence numbers were read from, since a name can pass to a new queue.
+        /// The queue that the sequence numbers were read from, since a name can pass to a new
+        /// queue.
         queue: QueueId,
         /// The messages.
         sequences: Vec<Sequence>,
         /// What becomes of them.
         removal: Removal,
     },
-    /// Appends messages without duplicate detection, and creates the queue if an attach would. Answered by
-    /// [`MessageReply::Done`] when durable.
+    /// Appends messages without duplicate detection, and creates the queue if an attach would.
+    /// Answered by [`MessageReply::Done`] when durable.
     Insert(Vec<NewMessage>),
     /// Pauses (`true`) or resumes delivery. Answered by [`MessageReply::Done`] when durable.
     Pause(bool),
@@ -39,15 +43,18 @@ pub enum MessageCommand {
     },
 }
 
-/// What becomes of removed messages. After a crash, a moved or retried message is in exactly one of the two queues.
+/// What becomes of removed messages. After a crash, a moved or retried message is in exactly one of
+/// the two queues.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Removal {
-    /// They are discarded.
+    /// The messages are discarded.
     Delete,
-    /// They go to the end of the named queue, which is created if an attach would create it.
+    /// The messages go to the end of the named queue, which is created if an attach would create
+    /// it.
     Move(String),
-    /// They go to the end of an existing queue, without their dead-letter record and delivery count.
+    /// The messages go to the end of an existing queue, without their dead-letter record and
+    /// delivery count.
     Retry {
         /// The queue.
         to: String,
@@ -129,21 +136,22 @@ pub struct Slice {
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct MessageReport {
-    /// Its sequence number.
+    /// The message's sequence number.
     pub sequence: Sequence,
-    /// Its state.
+    /// The message's state.
     pub state: State,
-    /// Its head.
+    /// The message's head.
     pub head: Head,
     /// The length of its content.
     pub bytes: u64,
-    /// Its content, or the start of it. `None` if that was not asked for or cannot be read.
+    /// The message's content, or the start of it. `None` if that was not asked for or cannot be
+    /// read.
     pub content: Option<Bytes>,
     /// Earlier deliveries.
     pub deliveries: u32,
     /// Deliveries that count toward the delivery limit.
     pub attempts: u32,
-    /// Its dead-letter record, and annotations that consumers added.
+    /// The message's dead-letter record, and annotations that consumers added.
     pub overlay: Overlay,
     /// The consumer that has not settled it.
     pub holder: Option<Holder>,
@@ -262,24 +270,24 @@ pub struct Rates {
 pub enum Cause {
     /// The queue has no messages.
     Empty,
-    /// Nothing but its turn, or a flush.
+    /// The message waits only for its turn or for a flush.
     Delivering,
     /// An operator has paused the queue.
     Paused,
     /// The queue has no consumer.
     NoConsumer,
-    /// No consumer that may get it has credit.
+    /// No consumer that may get the message has credit.
     NoCredit {
         /// One such consumer.
         link: ClientId,
         /// The queue's oldest unsettled delivery.
         oldest: Option<Holder>,
     },
-    /// It matches no consumer's selector. These are some of them.
+    /// The message matches no consumer's selector. Lists some of the selectors.
     NoMatchingSelector(Vec<String>),
-    /// Every consumer that may get it has refused it as undeliverable, such as this one.
+    /// Every consumer that may get the message has refused it as undeliverable, such as this one.
     Refused(ClientId),
-    /// Its group belongs to a consumer that cannot take it.
+    /// The message's group belongs to a consumer that cannot take it.
     GroupOwner {
         /// The group's id.
         group: String,
@@ -288,21 +296,22 @@ pub enum Cause {
     },
     /// The group with this id belongs to a consumer at another broker.
     GroupAtPeer(String),
-    /// The queue's home, which has this name, has not released it to this node's consumers. `None`: there is no home yet.
+    /// The queue's home, which has this name, has not released the message to this node's
+    /// consumers. `None`: there is no home yet.
     Home(Option<String>),
-    /// The queue's exclusive consumer cannot take it.
+    /// The queue's exclusive consumer cannot take the message.
     ExclusiveConsumer(ClientId),
-    /// A consumer has not settled it.
+    /// A consumer has not settled the message.
     Held(Holder),
-    /// It becomes ready in this many milliseconds.
+    /// The message becomes ready in this many milliseconds.
     Scheduled(u64),
-    /// It is part of an open transaction.
+    /// The message is part of an open transaction.
     InTransaction(TxnId),
-    /// It is part of a prepared XA branch.
+    /// The message is part of a prepared XA branch.
     InDoubt(TxnId),
-    /// The peer at the other end of the lane with this id has not confirmed it.
+    /// The peer at the other end of the lane with this id has not confirmed the message.
     Moving(String),
-    /// The dead-letter or expiry queue cannot take it.
+    /// The dead-letter or expiry queue cannot take the message.
     TargetFull {
         /// That queue's name.
         target: String,

@@ -11,24 +11,27 @@ pub enum NetworkCommand {
     Configure(Box<NetworkOptions>),
     /// Runs the text of a [`crate::ForwardedRequest`]. Answered by [`NetworkReply::Forwarded`].
     Forwarded(String),
-    /// Answered by [`NetworkReply::Done`] if clients should connect here, and otherwise refused with the reason.
+    /// Answered by [`NetworkReply::Done`] if clients should connect here, and otherwise refused
+    /// with the reason.
     CheckReady,
     /// Lists the bridges of this node by name. Answered by [`NetworkReply::Bridges`].
     BridgeList,
     /// Shows the named bridge. Answered by [`NetworkReply::Bridge`].
     BridgeGet(String),
-    /// Creates or replaces a bridge that the configuration does not define. Answered by [`NetworkReply::Bridge`] when
-    /// durable.
+    /// Creates or replaces a bridge that the configuration does not define. Answered by
+    /// [`NetworkReply::Bridge`] when durable.
     BridgePut(Box<Bridge>),
-    /// Removes the named bridge, unless the configuration defines it or topic messages wait for it. Answered by
-    /// [`NetworkReply::Done`] when durable.
+    /// Removes the named bridge, unless the configuration defines it or topic messages wait for it.
+    /// Answered by [`NetworkReply::Done`] when durable.
     BridgeRemove(String),
-    /// As `BridgeRemove`, but discards waiting topic messages. Answered by [`NetworkReply::Discarded`] when durable.
+    /// As `BridgeRemove`, but discards waiting topic messages. Answered by
+    /// [`NetworkReply::Discarded`] when durable.
     BridgeForceRemove(String),
     /// Discards the topic messages for brokers that no bridge or known node leads to. Answered by
     /// [`NetworkReply::Discarded`] when durable.
     DiscardStranded,
-    /// Starts or stops any bridge, also for later runs. Answered by [`NetworkReply::Bridge`] when durable.
+    /// Starts or stops any bridge, also for later runs. Answered by [`NetworkReply::Bridge`] when
+    /// durable.
     BridgeEnable {
         /// The bridge.
         name: String,
@@ -43,25 +46,29 @@ pub enum NetworkCommand {
     Management(super::ManagementCommand),
     /// Answered by [`NetworkReply::Catalog`].
     Catalog,
-    /// Gives all nodes one node's version of the definitions that differ. Answered by [`NetworkReply::Catalog`].
+    /// Gives all nodes one node's version of the definitions that differ. Answered by
+    /// [`NetworkReply::Catalog`].
     ResolveConflicts {
         /// The node's name or broker id.
         from: String,
         /// Only the definitions of this name.
         name: Option<String>,
     },
-    /// Begins (`true`) or cancels moving all messages to other nodes, until the node stops. Answered at once by
-    /// [`NetworkReply::Cluster`]; poll for [`ClusterReport::drained`].
+    /// Begins (`true`) or cancels moving all messages to other nodes, until the node stops.
+    /// Answered at once by [`NetworkReply::Cluster`]; poll for [`ClusterReport::drained`].
     ClusterDrain(bool),
-    /// Forgets a disconnected peer, given by node name, bridge name or broker id. Messages in doubt become available
-    /// here, flagged as redelivered. Answered by [`NetworkReply::Abandoned`] when durable.
+    /// Forgets a disconnected peer, given by node name, bridge name or broker id. Messages in doubt
+    /// become available here, flagged as redelivered. Answered by [`NetworkReply::Abandoned`] when
+    /// durable.
     AbandonPeer(String),
-    /// Begins or continues to remove the node with this name or broker id. Answered by [`NetworkReply::Removal`].
+    /// Begins or continues to remove the node with this name or broker id. Answered by
+    /// [`NetworkReply::Removal`].
     RemoveNode(String),
-    /// Answered by [`NetworkReply::Done`] when the other nodes have had their chance to refuse this one as a copy,
-    /// which takes at most 7 seconds. Listeners should open only then.
+    /// Answered by [`NetworkReply::Done`] when the other nodes have had their chance to refuse this
+    /// one as a copy, which takes at most 7 seconds. Listeners should open only then.
     AwaitVerification {
-        /// Whether the store had messages at the start. A node without messages and peers does not wait.
+        /// Whether the store had messages at the start. A node without messages and peers does not
+        /// wait.
         has_messages: bool,
     },
     /// As `BridgeList`, with the bridges that only other nodes run.
@@ -94,20 +101,20 @@ pub enum NetworkReply {
     Done,
     /// The text for [`crate::ForwardedRequest::answer`].
     Forwarded(String),
-    /// The command has taken effect, and has discarded so many messages.
+    /// The command has taken effect, and has discarded this many messages.
     Discarded(u64),
     /// All bridges.
     Bridges(Vec<BridgeReport>),
     /// One bridge.
     Bridge {
-        /// Its current state.
+        /// The bridge's current state.
         bridge: Box<BridgeReport>,
         /// Whether the command created it.
         new: bool,
     },
     /// A page of lanes.
     Lanes {
-        /// Those of older queues first.
+        /// The lanes, those of older queues first.
         lanes: Vec<LaneReport>,
         /// Whether more follow.
         more: bool,
@@ -123,7 +130,8 @@ pub enum NetworkReply {
         /// What it waits for. `None` when the node is removed.
         obstacle: Option<String>,
     },
-    /// Sent unasked with id 0, when a node that shares a database begins to drain because of its removal.
+    /// Sent unasked with id 0, when a node that shares a database begins to drain because of its
+    /// removal.
     Leaving,
     /// The users to store and to put in force.
     Users(Box<super::StoredUsers>),
@@ -178,7 +186,8 @@ impl Stall {
     /// How the text begins when the peer has given the reason.
     pub(crate) const BY_PEER: &str = "closed by the peer: ";
 
-    /// Codes with which one broker refuses another's connection, as opposed to a failure of the network.
+    /// Codes with which one broker refuses another's connection, as opposed to a failure of the
+    /// network.
     pub(crate) const REFUSALS: [&str; 10] = [
         "definition-conflict",
         "node-removed",
@@ -226,6 +235,7 @@ impl Stall {
                 "the peer is this broker itself; name another broker",
             );
         }
+
         let text = "two running brokers have the same broker id, so one data directory is a copy of the other; stop \
                     the copy, or start it on an empty data directory";
         Stall::new("duplicate-broker", text)
@@ -310,7 +320,7 @@ pub struct BridgeReport {
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct LaneReport {
-    /// Letters, digits and hyphens.
+    /// The lane's id, which consists of letters, digits and hyphens.
     pub id: String,
     /// The name of the local queue.
     pub queue: String,
@@ -320,7 +330,7 @@ pub struct LaneReport {
     pub peer: String,
     /// The name of the bridge, which the peer may have defined. `None` in a cluster.
     pub bridge: Option<String>,
-    /// Its state.
+    /// The lane's state.
     pub state: LinkState,
     /// Why messages do not move.
     pub stall: Option<Stall>,
@@ -328,7 +338,7 @@ pub struct LaneReport {
     pub epoch: u64,
     /// Messages that the source may still send.
     pub credit: u64,
-    /// Its statistics.
+    /// The lane's statistics.
     pub traffic: Traffic,
 }
 
@@ -360,7 +370,7 @@ pub struct ClusterReport {
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct PeerReport {
-    /// Its name. A seed that has not answered has none.
+    /// The node's name. A seed that has not answered has none.
     pub node: Option<String>,
     /// The identity of its store.
     pub broker: Option<BrokerId>,

@@ -50,11 +50,12 @@ pub struct VirtualHost {
 pub struct QueueDeclaration {
     /// Only compared between declarations, because every queue is stored.
     pub durable: bool,
-    /// It ends with its last consumer.
+    /// The queue is deleted when its last consumer leaves.
     pub auto_delete: bool,
-    /// It belongs to a connection. Only reports have this.
+    /// The queue belongs to one connection. This is set only in reports.
     pub exclusive: bool,
-    /// A name without `x-` is that of a policy: it has the same effect, but clients do not repeat it.
+    /// A name without `x-` is that of a policy: it has the same effect, but clients do not repeat
+    /// it.
     pub arguments: Arguments,
 }
 
@@ -66,11 +67,11 @@ pub struct ExchangeDefinition {
     pub name: String,
     /// `direct`, `fanout`, `topic` or `headers`.
     pub kind: String,
-    /// It honors the header `x-delay`.
+    /// The exchange honors the header `x-delay`.
     pub delayed: bool,
     /// What clients must declare, although every exchange is stored.
     pub durable: bool,
-    /// It ends with its last binding.
+    /// The exchange is deleted with its last binding.
     pub auto_delete: bool,
     /// Clients cannot publish to it.
     pub internal: bool,
@@ -94,8 +95,10 @@ pub struct BindingDefinition {
     pub arguments: Arguments,
 }
 
-/// Only the commands about queues are open to other users than administrators.
-/// Changes are answered when they are durable, and in force on the reachable nodes.
+/// A command about forwarding rules, virtual hosts, exchanges or queue declarations.
+///
+/// Only `QueueDeclare`, `QueuePurge` and `QueueDelete` are open to users who are not
+/// administrators. Changes are answered when they are durable, and in force on the reachable nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RoutingCommand {
@@ -105,11 +108,13 @@ pub enum RoutingCommand {
     RulePut(ForwardingRule),
     /// Answered by [`RoutingReply::Rule`].
     RuleDelete(String),
-    /// Lists up to so many exchanges whose names follow the given one. Answered by [`RoutingReply::Exchanges`].
+    /// Lists the exchanges after the given name, up to the given number. Answered by
+    /// [`RoutingReply::Exchanges`].
     ExchangeList(String, usize),
     /// Answered by [`RoutingReply::Exchange`].
     ExchangeGet(String),
-    /// Creates an exchange, unless it exists with the same properties. Answered by [`RoutingReply::Exchange`].
+    /// Creates an exchange, unless it exists with the same properties. Answered by
+    /// [`RoutingReply::Exchange`].
     ExchangePut(ExchangeDefinition),
     /// Deletes an exchange with its bindings. Answered by [`RoutingReply::Exchange`].
     ExchangeDelete(String),
@@ -119,15 +124,18 @@ pub enum RoutingCommand {
     Bind(BindingDefinition),
     /// Takes a binding as it is listed. Answered by [`RoutingReply::Bindings`].
     Unbind(BindingDefinition),
-    /// Lists the bindings to a queue, or with `true` to an exchange. Answered by [`RoutingReply::Bindings`].
+    /// Lists the bindings to a queue, or with `true` to an exchange. Answered by
+    /// [`RoutingReply::Bindings`].
     BindingsTo(String, bool),
-    /// Asks where an exchange would send a message with this key and these headers. Answered by [`RoutingReply::Queues`].
+    /// Asks where an exchange would send a message with this key and these headers. Answered by
+    /// [`RoutingReply::Queues`].
     Route(String, String, Arguments),
     /// Answered by [`RoutingReply::Hosts`].
     HostList,
     /// Creates a virtual host, or replaces its limits. Answered by [`RoutingReply::Host`].
     HostPut(VirtualHost),
-    /// Deletes a virtual host without queues, and closes its connections. Answered by [`RoutingReply::Host`].
+    /// Deletes a virtual host without queues, and closes its connections. Answered by
+    /// [`RoutingReply::Host`].
     HostDelete(String),
     /// Looks up these queues. Answered by [`RoutingReply::Declarations`].
     Declarations(Vec<String>),

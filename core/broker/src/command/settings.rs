@@ -2,7 +2,7 @@
 
 use packhorse_model::{AddressRule, Policy, PolicyPatch};
 
-/// See [`crate::Command::Settings`].
+/// A command about address rules or the settings of a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SettingsCommand {
@@ -22,14 +22,16 @@ pub enum SettingsCommand {
         /// Settings that follow the address rules and defaults again.
         unset: Vec<String>,
     },
-    /// Reports the settings of an address, which need not exist. Answered by [`crate::Reply::Settings`].
+    /// Reports the settings of an address, which need not exist. Answered by
+    /// [`crate::Reply::Settings`].
     Show {
         /// The address.
         name: String,
     },
     /// Lists the address rules. Answered by [`crate::Reply::Rules`].
     Rules,
-    /// Replaces the address rules until the next start (per shard). Answered by [`crate::Reply::Rules`].
+    /// Replaces the address rules until the next start (per shard). Answered by
+    /// [`crate::Reply::Rules`].
     SetRules(Vec<AddressRule>),
 }
 

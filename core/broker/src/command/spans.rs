@@ -27,9 +27,9 @@ pub struct Span {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SpanEvent {
-    /// The queue took it, possibly as part of a transaction.
+    /// The queue took the message, possibly as part of a transaction.
     Enqueue,
-    /// The queue gave it to a consumer.
+    /// The queue gave the message to a consumer.
     Deliver {
         /// The message's number in the queue.
         sequence: Sequence,

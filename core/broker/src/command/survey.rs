@@ -1,4 +1,5 @@
-//! A ranking of all queues, for metrics and the console. Each shard ranks its own, so the answer stays small.
+//! A ranking of all queues, for metrics and the console. Each shard ranks its own, so the answer
+//! stays small.
 
 use super::Counters;
 use packhorse_model::{QueueId, SortedMap, sort_by};
@@ -21,7 +22,8 @@ pub struct SurveyQuery {
     pub limit: usize,
     /// Leaves out temporary destinations and their subscriptions.
     pub hides_temporary: bool,
-    /// With [`QueueFilter::Named`]: visits no other queue, so the sums in the answer are incomplete.
+    /// With [`QueueFilter::Named`]: visits no other queue, so the sums in the answer are
+    /// incomplete.
     pub skips_others: bool,
 }
 
@@ -41,13 +43,12 @@ impl SurveyQuery {
     /// Sorts items by rank and name, and keeps the first `limit`.
     pub(crate) fn keep_first<T>(&self, items: &mut Vec<T>, key: impl Fn(&T) -> (Rank, &str)) {
         let compare = |a: &T, b: &T| {
-            let (a, b) = if self.reverse {
-                (key(b), key(a))
-            } else {
-                (key(a), key(b))
-            };
-            b.0.cmp(&a.0).then_with(|| a.1.cmp(b.1))
+            let (rank_a, name_a) = key(a);
+            let (rank_b, name_b) = key(b);
+            let order = rank_b.cmp(&rank_a).then_with(|| name_a.cmp(name_b));
+            if self.reverse { order.reverse() } else { order }
         };
+
         if items.len() > self.limit {
             items.select_nth_unstable_by(self.limit, compare);
             items.truncate(self.limit);
@@ -80,7 +81,8 @@ pub enum QueueOrder {
     Name,
     /// Queues with blocked producers, then the rest, each by name.
     BlockedFirst,
-    /// Queues with blocked producers, then those with dead letters, then stuck queues by age, then the rest by the messages that they have received.
+    /// Queues with blocked producers, then those with dead letters, then stuck queues by age, then
+    /// the rest by the messages that they have received.
     Attention,
     /// By depth.
     Depth,
@@ -144,7 +146,8 @@ pub struct QueueFigures {
 }
 
 impl QueueFigures {
-    /// Names what suggests that the queue is stuck. This reads no message, so it cannot tell the cause.
+    /// Names what suggests that the queue is stuck. This reads no message, so it cannot tell the
+    /// cause.
     pub fn symptom(&self) -> Option<&'static str> {
         let Counters {
             damaged,
@@ -157,28 +160,27 @@ impl QueueFigures {
             ..
         } = self.counters;
         let should_move = !self.dead_letters;
-        let symptoms = [
-            (self.counters.blocked_producers > 0, "producers blocked"),
-            (damaged > 0, "damaged"),
-            (self.paused, "paused"),
-            (self.full, "full"),
-            (prepared_in + prepared_out > 0, "in doubt"),
-            (
-                should_move && ready > 0 && consumers + moving == 0,
-                "no consumer",
-            ),
-            (
-                self.oldest_unacknowledged_ms >= WAITING_MS,
-                "unacknowledged",
-            ),
-            (
-                should_move && ready + moving + removing > 0 && self.oldest_age_ms >= WAITING_MS,
-                "backlog",
-            ),
-        ];
-        symptoms
-            .into_iter()
-            .find_map(|(applies, symptom)| applies.then_some(symptom))
+        let has_old_backlog = ready + moving + removing > 0 && self.oldest_age_ms >= WAITING_MS;
+
+        if self.counters.blocked_producers > 0 {
+            Some("producers blocked")
+        } else if damaged > 0 {
+            Some("damaged")
+        } else if self.paused {
+            Some("paused")
+        } else if self.full {
+            Some("full")
+        } else if prepared_in + prepared_out > 0 {
+            Some("in doubt")
+        } else if should_move && ready > 0 && consumers + moving == 0 {
+            Some("no consumer")
+        } else if self.oldest_unacknowledged_ms >= WAITING_MS {
+            Some("unacknowledged")
+        } else if should_move && has_old_backlog {
+            Some("backlog")
+        } else {
+            None
+        }
     }
 
     pub(crate) fn add(&mut self, other: &QueueFigures) {
@@ -229,7 +231,8 @@ pub struct Survey {
 }
 
 impl Survey {
-    /// Adds the statistics of another node's queues to those of the same names. A queue that only it has gets the id 0.
+    /// Adds the statistics of another node's queues to those of the same names. A queue that only
+    /// it has gets the id 0.
     pub fn add_node(&mut self, mut queues: SortedMap<String, QueueFigures>) {
         for SurveyedQueue { name, figures, .. } in &mut self.queues {
             let Some(other) = queues.remove(name) else {
@@ -241,6 +244,7 @@ impl Survey {
             figures.paused |= other.paused;
             figures.dead_letters |= other.dead_letters;
         }
+
         for (name, figures) in queues {
             self.queues.push(SurveyedQueue {
                 id: QueueId(0),

@@ -24,7 +24,8 @@ pub enum TopicCommand {
         /// Even if it has subscriptions or messages.
         force: bool,
     },
-    /// Lists subscriptions in the order of their queues' names. Answered by [`TopicReply::Subscriptions`].
+    /// Lists subscriptions in the order of their queues' names. Answered by
+    /// [`TopicReply::Subscriptions`].
     SubscriptionList {
         /// Only those that get the messages of this topic.
         topic: Option<String>,
@@ -35,7 +36,8 @@ pub enum TopicCommand {
     },
     /// Answered by [`TopicReply::Subscription`].
     SubscriptionGet(String),
-    /// Creates a durable subscription and its topic, unless they exist. Answered by [`TopicReply::Subscription`].
+    /// Creates a durable subscription and its topic, unless they exist. Answered by
+    /// [`TopicReply::Subscription`].
     SubscriptionPut(SubscriptionDefinition),
     /// Answered by [`TopicReply::Deleted`].
     SubscriptionDelete {
@@ -74,13 +76,13 @@ pub enum TopicReply {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TopicReport {
-    /// Its name.
+    /// The topic's name.
     pub name: String,
     /// Local subscriptions that match it.
     pub subscriptions: u64,
     /// Messages published on this broker.
     pub published_total: u64,
-    /// Those among them that no subscription took.
+    /// Published messages that no subscription took.
     pub unrouted_total: u64,
     /// Messages in undecided transactions, or on their way to the subscriptions.
     pub pending: u64,
@@ -104,9 +106,11 @@ pub struct SubscriptionDefinition {
     pub selector: Option<String>,
     /// Whether its own client's messages are left out.
     pub no_local: bool,
-    /// Whether it belongs to a client, which can then replace or remove it with only the right to receive.
+    /// Whether it belongs to a client, which can then replace or remove it with only the right to
+    /// receive.
     pub is_client_defined: bool,
-    /// The selector and `no_local` as a Core client has spelled them, if there are several spellings.
+    /// The selector and `no_local` as a Core client has spelled them, if there are several
+    /// spellings.
     pub core_filter: Option<String>,
 }
 
@@ -116,7 +120,7 @@ pub struct SubscriptionDefinition {
 pub struct SubscriptionReport {
     /// The name of its queue, for queue commands.
     pub queue: String,
-    /// Its definition.
+    /// The subscription's definition.
     pub definition: SubscriptionDefinition,
     /// Whether it outlasts its consumers and restarts.
     pub durable: bool,

@@ -1,14 +1,14 @@
-//! Transactions as operators see them. The words are XA's.
+//! Reports on transactions for operators, in the terms of XA.
 
 use packhorse_model::{QueueId, Sequence};
 use packhorse_txn::{Audit, Part, Stats, View};
 
-/// Who wants something done, and why: for the record, and for the log.
+/// The author and the reason of a forced action. Both are stored and logged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct By {
-    /// Who.
+    /// The operator's name.
     pub who: String,
-    /// Why.
+    /// The reason that the operator gave.
     pub reason: String,
 }
 
@@ -26,16 +26,17 @@ pub enum TxAct {
 /// A page of transactions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TxPage {
-    /// In their order.
+    /// The transactions of this page, in order.
     pub transactions: Vec<TxReport>,
-    /// Where the next page begins, after this one; `None`: there is none. Of branches only.
+    /// The xid after which the next page begins. `None` on the last page, and for local
+    /// transactions.
     pub next: Option<packhorse_model::Xid>,
 }
 
 /// One transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TxReport {
-    /// As its home sees it.
+    /// The transaction's state, as its home reports it.
     pub view: View,
     /// Its parts, by queue.
     pub parts: Vec<TxPart>,
@@ -44,7 +45,7 @@ pub struct TxReport {
 }
 
 impl TxReport {
-    /// An operator's last decision on it.
+    /// Returns an operator's last decision on the transaction.
     pub fn decided(&self) -> Option<&Audit> {
         self.view.decided.as_ref()
     }
@@ -55,9 +56,9 @@ impl TxReport {
 pub struct TxPart {
     /// The queue.
     pub queue: QueueId,
-    /// Its name; `None`: it is gone.
+    /// The queue's name, or `None` if the queue was deleted.
     pub name: Option<String>,
-    /// In figures.
+    /// The statistics of the transaction's work in the queue.
     pub part: Part,
 }
 
@@ -66,42 +67,43 @@ pub struct TxPart {
 pub struct TxLost {
     /// The queue.
     pub queue: QueueId,
-    /// Its name; `None`: it is gone.
+    /// The queue's name, or `None` if the queue was deleted.
     pub name: Option<String>,
-    /// Who and why.
+    /// Who forced the rollback, and why.
     pub by: By,
-    /// Wall clock, ms.
+    /// The time of the rollback, in milliseconds since the Unix epoch.
     pub wall_ms: i64,
 }
 
 /// A page of what a transaction has in a queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TxContents {
-    /// What it adds, in order, then what it removes.
+    /// The messages that the transaction adds, in order, followed by those that it removes.
     pub messages: Vec<TxMessage>,
-    /// There is more after the last of these.
+    /// Whether more messages follow.
     pub more: bool,
 }
 
 /// A message that a transaction adds or removes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TxMessage {
-    /// Of one that it removes: its number in the queue. What is added has none yet.
+    /// The sequence number of a message that is removed. `None` for an added message, which has
+    /// none yet.
     pub removes: Option<Sequence>,
-    /// Its length, bytes.
+    /// The message's length, in bytes.
     pub length: u64,
-    /// Its priority, 0 to 9.
+    /// The message's priority, 0 to 9.
     pub priority: u8,
-    /// It survives a crash.
+    /// Whether the message survives a crash.
     pub persistent: bool,
 }
 
-/// Transactions in figures; sums over shards are the node's.
+/// The transaction statistics of a shard, or of a node once all shards are added.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TxFigures(pub Stats);
 
 impl TxFigures {
-    /// Adds another shard's.
+    /// Adds another shard's statistics.
     pub fn add(&mut self, other: &TxFigures) {
         let sum = &mut self.0;
         let other = &other.0;

@@ -6,12 +6,13 @@ use packhorse_access::Users;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum UserCommand {
-    /// Enters the edits of the stored users in the catalog. `None` means that none are stored. Answered by
-    /// [`crate::NetworkReply::Users`], or by `Done` if there is nothing to share.
+    /// Enters the edits of the stored users in the catalog. `None` means that none are stored.
+    /// Answered by [`crate::NetworkReply::Users`], or by `Done` if there is nothing to share.
     Exchange(Option<Box<StoredUsers>>),
     /// As `Exchange`, while the stored users are unreadable. The result must not be stored.
     Read,
-    /// Says that the last result is in force. Answered by `Done` when another exchange is due, or `Watch` is repeated.
+    /// Says that the last result is in force. Answered by `Done` when another exchange is due, or
+    /// `Watch` is repeated.
     Watch,
     /// Answered by `Done` when the catalog is in force on all reachable nodes.
     AwaitReplication,

@@ -39,7 +39,8 @@ pub enum TxnOwner {
 #[derive(Debug)]
 pub struct ForwardedRequest {
     pub(crate) to: ReplyTo,
-    /// A node that did not answer a call may have the branch unprepared, which the database does not show.
+    /// A node that did not answer a call may have the branch unprepared, which the database does
+    /// not show.
     pub(crate) may_be_unprepared: bool,
     /// Where it goes.
     pub owner: TxnOwner,
@@ -48,13 +49,11 @@ pub struct ForwardedRequest {
 }
 
 impl ForwardedRequest {
-    /// Returns the mail for the asking shard. `None` means that the owner or the database did not answer.
+    /// Returns the mail for the asking shard. `None` means that the owner or the database did not
+    /// answer.
     pub fn answer(self, text: Option<&str>) -> Box<Mail> {
-        mail(decode_answer(
-            self.to,
-            matches!(self.owner, TxnOwner::Broker(_)),
-            text,
-        ))
+        let is_status = matches!(self.owner, TxnOwner::Broker(_));
+        mail(decode_answer(self.to, is_status, text))
     }
 
     /// Returns the mail for the asking shard if no node owns the transaction.
@@ -78,7 +77,8 @@ pub struct BranchScan {
 }
 
 impl BranchScan {
-    /// Takes the lowest `max + 1` xids, or `None` if the database did not answer. Returns the mail for the asking shard.
+    /// Takes the lowest `max + 1` xids, or `None` if the database did not answer. Returns the mail
+    /// for the asking shard.
     pub fn answer(self, xids: Option<Vec<Xid>>) -> Box<Mail> {
         let BranchScan {
             to,
@@ -86,10 +86,13 @@ impl BranchScan {
             max,
             ..
         } = self;
-        let reply = xids.map_or(Reply::Code(Code::ResourceFailure), |xids| {
-            merge_page(&mut page, xids, max);
-            Reply::Xids(Box::new(page))
-        });
+        let reply = match xids {
+            Some(xids) => {
+                merge_page(&mut page, xids, max);
+                Reply::Xids(Box::new(page))
+            }
+            None => Reply::Code(Code::ResourceFailure),
+        };
         mail(TxnAnswer::Reply { to, reply })
     }
 }
@@ -139,10 +142,10 @@ pub(crate) fn encode_answer(answer: &TxnAnswer) -> Option<(ReplyTo, String)> {
     Some(match answer {
         TxnAnswer::Reply { to, reply } => (*to, reply.code().name().into()),
         TxnAnswer::Denied { to, error } => (*to, format!("{DENIED}{}", error.text)),
-        TxnAnswer::Status { to, status } => (
-            *to,
-            STATUSES.iter().find(|(_, known)| known == status)?.0.into(),
-        ),
+        TxnAnswer::Status { to, status } => {
+            let &(name, _) = STATUSES.iter().find(|(_, known)| known == status)?;
+            (*to, name.into())
+        }
         TxnAnswer::Refused { .. } | TxnAnswer::Decided { .. } => return None,
     })
 }

@@ -1,4 +1,5 @@
-//! Messages for the agent, which runs schedules, answers requests and distributes advisories on the registry.
+//! Messages for the agent, which runs schedules, answers requests and distributes advisories on the
+//! registry.
 
 use super::{Body, Caller, Census, Declaration, LinkRef, Principal};
 use crate::command::Reply;
@@ -27,7 +28,7 @@ pub(crate) enum AgentMail {
     Manage(u64, Principal, QueueName, super::QueueAction),
     /// An operator's command with this id, and the address of its message.
     Publish(u64, Principal, String, Box<packhorse_content::NewMessage>),
-    /// With the prefix of the virtual host.
+    /// The virtual host with this prefix was deleted.
     HostDeleted(String),
     /// The catalog has a new [`super::DeclaredQueue`] of this name, or has lost it.
     Redeclared(QueueName),
@@ -35,7 +36,8 @@ pub(crate) enum AgentMail {
     Count(Caller, QueueId, Census),
     /// A queue's last consumer on this node has left, and was one of AMQP 0-9-1.
     Unused(QueueId),
-    /// For a task of the declarations: visits a connection's shard, then `next`, and returns to the registry.
+    /// For a task of the declarations: visits a connection's shard, then `next`, and returns to the
+    /// registry.
     Trail {
         task: u64,
         next: Option<ShardId>,
@@ -43,31 +45,39 @@ pub(crate) enum AgentMail {
     LetterProbe(LetterProbe),
     /// A producer waits for `LinksMail::Served`.
     Request(LinkRef, ServiceRequest),
-    /// It visits each shard in turn, and then the registry again.
+    /// Collects data for a request from each shard in turn, and then returns to the registry.
     Inventory(Inventory),
     CommandReply(u64, Reply),
-    /// A connection's consumers want these advisory topics. The third field has those of a new consumer.
+    /// A connection's consumers want these advisory topics. The third field has those of a new
+    /// consumer.
     Watch(LinkRef, Watcher, Option<(ConsumerKey, Vec<Pattern>)>),
     /// To every shard: what to report from now on.
     Interest(Interest),
-    /// What a shard reports in the given period of interest. With `true`, all of its connections and links.
+    /// What a shard reports in the given period of interest. With `true`, all of its connections
+    /// and links.
     Events(u64, Vec<Advisory>, bool),
-    /// An advisory whose message is not in memory, and the queue and sequence number under which it can be read.
+    /// An advisory whose message is not in memory, and the queue and sequence number under which it
+    /// can be read.
     Unread(Advisory, QueueId, u64),
 }
 
-/// Follows the dead letters of this node on their way to their exchanges, for the removal of a route with this id.
+/// Follows the dead letters of this node on their way to their exchanges, for the removal of a
+/// route with this id.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum LetterProbe {
     /// To the shard of the client's connection, which sends the next probe to each shard.
     Connection(u64),
-    /// It arrives behind the client's rejections.
+    /// To a shard whose queues may have dead letters. The probe arrives after the client's
+    /// rejections.
     Source(u64),
-    /// To the shard of the queue in which letters wait for their exchanges. It arrives behind a shard's letters.
+    /// To the shard of the queue in which letters wait for their exchanges. It arrives behind a
+    /// shard's letters.
     Waiting(u64, QueueId),
-    /// To the registry: some letters are not in that queue yet.
+    /// To the registry: some letters have not reached the queue in which they wait for their
+    /// exchanges.
     Early(u64),
-    /// To the registry, with that queue's next sequence number and the lowest one that waits for its first attempt.
+    /// To the registry, with that queue's next sequence number and the lowest one that waits for
+    /// its first attempt.
     Measured {
         id: u64,
         next: Sequence,
@@ -82,7 +92,8 @@ impl From<AgentMail> for Body {
 }
 
 wire_enum! {
-    /// Times are inclusive ranges of milliseconds since 1970.
+    /// A request to the scheduler or the statistics service. Times are inclusive ranges of
+    /// milliseconds since 1970.
     pub(crate) enum Query {
         1 => BrowseJobs { due: (u64, u64) },
         2 => RemoveJobs { due: (u64, u64), id: Option<String> },
@@ -176,8 +187,8 @@ impl AdvisoryKind {
         let is_named = |word| {
             topics
                 .iter()
-                .filter_map(|it| it.as_str().split('.').nth(2))
-                .any(|it| [word, "*", "#"].contains(&it))
+                .filter_map(|topic| topic.as_str().split('.').nth(2))
+                .any(|segment| [word, "*", "#"].contains(&segment))
         };
         AdvisoryKind::ALL
             .iter()
@@ -214,18 +225,21 @@ wire_struct! {
 impl Advisory {
     /// Returns the destination as an OpenWire client names it.
     pub(crate) fn shown_destination(&self) -> String {
-        self.alias.clone().unwrap_or_else(|| {
-            self.destination
-                .strip_suffix('#')
-                .map_or(self.destination.clone(), |start| format!("{start}>"))
-        })
+        if let Some(alias) = &self.alias {
+            return alias.clone();
+        }
+        match self.destination.strip_suffix('#') {
+            Some(start) => format!("{start}>"),
+            None => self.destination.clone(),
+        }
     }
 
     pub(crate) fn topic(&self) -> String {
-        let word = AdvisoryKind::ALL[self.kind as usize].1;
+        let (_, word) = AdvisoryKind::ALL[self.kind as usize];
         if self.kind == AdvisoryKind::Connection {
             return format!("ActiveMQ.Advisory.{word}");
         }
+
         let temporary = if self.kind == AdvisoryKind::DeadLetter && self.alias.is_some() {
             "Temp"
         } else {
@@ -247,6 +261,6 @@ pub(crate) struct Advice {
     pub(crate) node: packhorse_model::BrokerId,
     /// The producers or consumers that the destination has now.
     pub(crate) count: u32,
-    /// It is only for this consumer, which has just subscribed.
+    /// Set if the advisory is only for this consumer, which has just subscribed.
     pub(crate) only: Option<ConsumerKey>,
 }

@@ -27,9 +27,11 @@ pub(crate) enum ClientIdMail {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ClientIdEvent {
     Granted,
-    /// Another connection has the id. The claim is still granted if that ends before the claim is released.
+    /// Another connection has the id. The claim is still granted if that ends before the claim is
+    /// released.
     InUse,
-    /// Another connection wants this one's id. Writing to the socket reveals whether the peer has restarted.
+    /// Another connection wants this one's id. Writing to the socket reveals whether the peer has
+    /// restarted.
     Contested,
     /// This connection must close, because a newer one takes its id.
     Evicted,

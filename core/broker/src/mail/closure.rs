@@ -26,6 +26,7 @@ impl Closure {
                  one, or see `packhorse cluster status`",
             ),
         };
+
         Refusal {
             kind: RefusalKind::Unavailable,
             code,

@@ -14,20 +14,18 @@ pub(crate) const MAX_CALL_BYTES: usize = 4 << 20;
 pub(crate) struct Members {
     /// Includes the nodes that are down, until they are removed or abandoned.
     pub(crate) others: SortedMap<BrokerId, Member>,
-    /// This node has joined, and has caught up since its start. Before that, `others` and the catalog may be incomplete.
+    /// This node has joined, and has caught up since its start. Before that, `others` and the
+    /// catalog may be incomplete.
     pub(crate) is_complete: bool,
 }
 
 impl Members {
     /// Returns whether a session leads to a node that has exchanged its catalog with this one.
     pub(crate) fn is_synchronized(&self, node: BrokerId, session: SessionRef) -> bool {
-        let member = self
-            .others
-            .get(&node)
-            .filter(|member| !member.is_synchronizing);
-        member
-            .and_then(|member| member.path)
-            .is_some_and(|path| path.session == session)
+        let Some(member) = self.others.get(&node) else {
+            return false;
+        };
+        !member.is_synchronizing && member.path.is_some_and(|path| path.session == session)
     }
 
     /// Returns the nodes that calls reach through a relay, and to which a circuit is about to open.
@@ -45,9 +43,9 @@ pub(crate) struct Member {
     pub(crate) name: String,
     /// `None` while the node is unreachable. After any change of it, calls may have been lost.
     pub(crate) path: Option<Path>,
-    /// Its version has neither calls nor a catalog.
+    /// The node runs a version that has neither calls nor a catalog.
     pub(crate) is_legacy: bool,
-    /// It has connected, and the two nodes do not have each other's definitions in force yet.
+    /// The node has connected, and the two nodes do not have each other's definitions in force yet.
     pub(crate) is_synchronizing: bool,
 }
 
@@ -136,7 +134,8 @@ impl Kind {
         all.into_iter().find(|kind| *kind as u8 == number)
     }
 
-    /// Returns whether every shard needs the definition to route messages. A single broker keeps these in its catalog too.
+    /// Returns whether every shard needs the definition to route messages. A single broker keeps
+    /// these in its catalog too.
     pub(crate) fn is_routing(self) -> bool {
         matches!(
             self,
@@ -183,15 +182,17 @@ impl Kind {
 
 #[derive(Debug)]
 pub(crate) enum ServiceEvent {
-    /// On the registry, once per run, when the node is in a cluster: the time to import what the catalog lacks.
+    /// On the registry, once per run, when the node is in a cluster: the time to import what the
+    /// catalog lacks.
     Started,
-    /// On the registry: another node has changed this definition. After `Started`, it comes for every stored one.
+    /// On the registry: another node has changed this definition. After `Started`, it comes for
+    /// every stored one.
     Defined(Kind, String),
-    /// On every shard: the members have changed, and were these before.
+    /// On every shard: the members have changed. Carries the previous members.
     MembersChanged(Arc<Members>),
-    /// On the registry. Any shard may respond.
+    /// On the registry: a node has called the service. Any shard may respond.
     Request(Caller, Bytes),
-    /// On the calling shard, exactly once per call.
+    /// On the calling shard: the result of a call. Each call gets exactly one.
     Response {
         token: u64,
         from: BrokerId,
@@ -268,7 +269,7 @@ pub(crate) enum ClusterMail {
     Report(u64),
     /// Raises or clears the alarm with this code.
     Alarm(&'static str, Option<String>),
-    /// To every shard.
+    /// To every shard: the current members.
     Members(Arc<Members>),
     /// To the same shard: sets or cancels a service's timer with this token.
     Timer(Service, u64, Option<u64>),

@@ -32,13 +32,13 @@ wire_struct! {
     #[derive(Default)]
     pub(crate) struct Exchange {
         pub(crate) kind: ExchangeKind,
-        /// It honors the header `x-delay`.
+        /// The exchange honors the header `x-delay`.
         pub(crate) delays: bool,
         /// Only compared between declarations, because every exchange is stored.
         pub(crate) durable: bool,
-        /// It ends with its last binding.
+        /// The exchange is deleted with its last binding.
         pub(crate) auto_delete: bool,
-        /// Only other exchanges and dead letters reach it.
+        /// Clients cannot publish to the exchange. Only other exchanges and dead letters reach it.
         pub(crate) internal: bool,
         pub(crate) alternate: Option<String>,
         pub(crate) creator: Option<String>,
@@ -62,11 +62,12 @@ wire_struct! {
     #[derive(Default)]
     pub(crate) struct DeclaredQueue {
         pub(crate) durable: bool,
-        /// It ends with its last consumer.
+        /// The queue is deleted when its last consumer leaves.
         pub(crate) auto_delete: bool,
         /// For an exclusive queue: the node, its run and the connection.
         pub(crate) owner: Option<(BrokerId, (u64, u64))>,
-        /// The arguments that have an effect, as text. Those without `x-` are from a policy, and clients do not repeat them.
+        /// The arguments that have an effect, as text. Those without `x-` are from a policy, and
+        /// clients do not repeat them.
         pub(crate) arguments: Vec<(String, String)>,
         /// See [`super::Principal::for_other_node`].
         pub(crate) creator: Option<String>,
@@ -77,7 +78,7 @@ wire_struct! {
     /// The limits of a virtual host.
     #[derive(Copy, Default)]
     pub(crate) struct HostLimits {
-        /// On each node.
+        /// Maximum connections on each node.
         pub(crate) connections: Option<u32>,
         pub(crate) queues: Option<u32>,
     }
@@ -134,7 +135,8 @@ pub(crate) enum QueueAction {
         if_unused: bool,
         if_empty: bool,
     },
-    /// Deletes the queue if it is exclusive to this connection, or without one, to an earlier run of this node.
+    /// Deletes the queue if it is exclusive to this connection, or without one, to an earlier run
+    /// of this node.
     Release(Option<u64>),
     /// Deletes an auto-delete queue that has no consumers.
     Collect,
@@ -147,11 +149,13 @@ pub(crate) enum QueueAction {
 pub(crate) enum Declaration {
     Exchange(ExchangeChange),
     Queue(QueueName, QueueAction),
-    /// Deletes the exclusive queues of the asking connection. Later requests wait for that, but the answer does not.
+    /// Deletes the exclusive queues of the asking connection. Later requests wait for that, but the
+    /// answer does not.
     Release,
-    /// Admits the connection to the virtual host with this prefix. It gets `Answer::Ended` if that is deleted.
+    /// Admits the connection to the virtual host with this prefix. It gets `Answer::Ended` if that
+    /// is deleted.
     Enter(String),
-    /// Has no answer.
+    /// Removes the connection from the virtual host with this prefix. There is no answer.
     Leave(String),
 }
 
@@ -171,21 +175,23 @@ wire_struct! {
         pub(crate) depth: u64,
         pub(crate) consumers: u64,
         pub(crate) has_sole_consumer: bool,
-        /// Its `x-expires` has not passed since its last use.
+        /// The queue was used within its `x-expires`.
         pub(crate) is_recent: bool,
-        /// Its `x-consumer-timeout`, which only the asking node fills in.
+        /// The queue's `x-consumer-timeout`. Only the asking node fills this in.
         pub(crate) timeout_ms: Option<u64>,
-        /// It was declared as a classic queue, whose redeliveries have no `x-delivery-count`. As `timeout_ms`.
+        /// The queue was declared as a classic queue, whose redeliveries have no
+        /// `x-delivery-count`. Only the asking node fills this in.
         pub(crate) is_classic: bool,
         /// The part of `depth` that consumers hold.
         pub(crate) unacknowledged: u64,
-        /// A prepared transaction has work in it, so it cannot be deleted.
+        /// A prepared transaction has work in the queue, so the queue cannot be deleted.
         pub(crate) is_in_doubt: bool,
     }
 }
 
 impl Census {
-    /// Decodes a node's response. That of an older release ends before `unacknowledged`, and the rest counts as zero.
+    /// Decodes a node's response. That of an older release ends before `unacknowledged`, and the
+    /// rest counts as zero.
     pub(crate) fn from_response(payload: &[u8]) -> Option<Census> {
         use packhorse_lane::wire::Wire;
 
@@ -208,9 +214,9 @@ impl Census {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ConsumerRole {
     Shared,
-    /// It admits no other.
+    /// The consumer excludes all others.
     Sole,
-    /// It does not count, and only serves `basic.get` or holds unacknowledged messages.
+    /// The consumer is not counted. It only serves `basic.get` or holds unacknowledged messages.
     Passive(packhorse_queue::Passive),
 }
 

@@ -1,4 +1,5 @@
-//! The steps by which the registry puts the catalog's queues, topics and subscriptions in force on their shards.
+//! The steps by which the registry puts the catalog's queues, topics and subscriptions in force on
+//! their shards.
 
 use super::{Body, Choosers};
 use packhorse_model::{PolicyPatch, QueueId};
@@ -13,14 +14,14 @@ pub(crate) enum DefinitionsMail {
     Idle(QueueId),
     /// To the queue's shard. Answered by `Done`.
     SetSettings(QueueId, PolicyPatch, Choosers),
-    /// To each shard in turn, which looks for producers, and then to the queue's. Answered by `Done`, or by `Settled`
-    /// if the queue is deleted.
+    /// To each shard in turn, which looks for producers, and then to the queue's. Answered by
+    /// `Done`, or by `Settled` if the queue is deleted.
     CheckUse {
         id: QueueId,
         check: UseCheck,
         visited: u16,
     },
-    /// To the registry.
+    /// To the registry: the answer to `SetSettings` or `CheckUse`.
     Done { id: QueueId, is_used: bool },
     /// To the shard of a subscription that is about to end: moves its messages to another queue.
     Salvage { id: QueueId, to: QueueId },
@@ -30,9 +31,10 @@ pub(crate) enum DefinitionsMail {
 pub(crate) enum UseCheck {
     /// Deletes the queue unless it has messages, clients or transactions.
     DeleteUnused,
-    /// Asks whether it has been unused for its `auto_delete_delay`.
+    /// Asks whether the queue has been unused for its `auto_delete_delay`.
     Idle { deletes: bool },
-    /// Asks whether it has a message that has arrived since this time, in milliseconds since 1970.
+    /// Asks whether the queue has a message that has arrived since this time, in milliseconds since
+    /// 1970.
     ArrivedSince(u64),
 }
 

@@ -33,14 +33,11 @@ impl LinkRef {
             link: 0,
             generation: 0,
         };
-        (key, first)
-            ..=(
-                key,
-                LinkRef {
-                    shard: ShardId(u16::MAX),
-                    ..first
-                },
-            )
+        let last = LinkRef {
+            shard: ShardId(u16::MAX),
+            ..first
+        };
+        (key, first)..=(key, last)
     }
 
     /// Returns the id under which operators know this link.
@@ -68,7 +65,8 @@ pub(crate) enum LinkRole {
     Consumer,
 }
 
-/// The unique name of a link. It includes the user, so that nobody can take over another user's link.
+/// The unique name of a link. It includes the user, so that nobody can take over another user's
+/// link.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LinkName {
     pub(crate) name: Arc<str>,
@@ -77,7 +75,8 @@ pub(crate) struct LinkName {
     pub(crate) user: Principal,
 }
 
-/// A connection's association with a transaction. Handles ascend, and rejoining a branch gives a new one.
+/// A connection's association with a transaction. Handles ascend, and rejoining a branch gives a
+/// new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TxnHandle(pub(crate) u64);
 
@@ -160,7 +159,8 @@ pub(crate) enum ProducerSignal {
     Backlogged,
     /// The destination of the first backlogged message has been created, unless there is an error.
     DestinationCreated(Option<Box<Error>>),
-    /// The broker's own transaction for the link has committed, or its request is done, unless there is an error.
+    /// The broker's own transaction for the link has committed, or its request is done, unless
+    /// there is an error.
     Committed(Option<Box<Error>>),
 }
 

@@ -1,4 +1,5 @@
-//! Messages about other brokers: between the front end of a connection, the lanes of each shard, and the registry.
+//! Messages about other brokers: between the front end of a connection, the lanes of each shard,
+//! and the registry.
 
 use super::{Body, ClusterMail, Due, LinkRef, LinkRole, LinksMail, Principal, REGISTRY};
 use crate::command::{
@@ -18,7 +19,8 @@ pub(crate) const HEARTBEAT_MS: u64 = 2_500;
 /// Circuits take their connection ids from here on. No socket gets that far.
 const FIRST_CIRCUIT: u64 = 1 << 63;
 
-/// Identifies a connection to another broker. Of two sockets or two circuits, the newer compares higher.
+/// Identifies a connection to another broker. Of two sockets or two circuits, the newer compares
+/// higher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SessionRef {
     pub(crate) connection: ConnectionId,
@@ -86,7 +88,8 @@ impl Session {
         self.label.peer
     }
 
-    /// Returns whether messages move without demand, given whether their source is draining into their destination.
+    /// Returns whether messages move without demand, given whether their source is draining into
+    /// their destination.
     pub(crate) fn is_pushed(&self, evacuates: bool) -> bool {
         !self.terms.on_demand || evacuates && self.is_cluster()
     }
@@ -97,11 +100,10 @@ impl Session {
 
     /// Returns the terms without their patterns, for a queue that these do not apply to.
     pub(crate) fn bare_terms(&self) -> Terms {
-        let (include, exclude) = Default::default();
         Terms {
             bridge: self.terms.bridge.clone(),
-            include,
-            exclude,
+            include: Patterns::default(),
+            exclude: Patterns::default(),
             ..self.terms
         }
     }
@@ -169,14 +171,15 @@ pub(crate) enum PeerEvent {
     },
 }
 
-/// What happens to a message for a topic, given what this node knows about the subscriptions on other nodes.
+/// What happens to a message for a topic, given what this node knows about the subscriptions on
+/// other nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Routing {
     #[default]
     Open,
-    /// It waits, unconfirmed, for the other nodes to answer.
+    /// The message waits, unconfirmed, for the other nodes to answer.
     Deferred,
-    /// It is refused, because this node has not been able to join its cluster.
+    /// The message is refused, because this node has not been able to join its cluster.
     Refused,
 }
 
@@ -186,7 +189,8 @@ pub(crate) enum LanesMail {
     Joining(Routing, Standing),
     /// Registry only: whether a node of the cluster may be about to connect.
     Connecting(bool),
-    /// Registry only: sends the acknowledgement once the connected nodes have stored its subscription.
+    /// Registry only: sends the acknowledgement once the connected nodes have stored its
+    /// subscription.
     Propagate(Box<Acknowledgement>),
     /// Registry only: a consumer has closed before it was acknowledged.
     OpenCancelled(LinkRef),
@@ -214,7 +218,8 @@ pub(crate) enum LanesMail {
     Retaining(Arc<[Terms]>),
     /// Registry only: the database has subscriptions that a row of the outbox would miss.
     Missed(Vec<OtherNode>),
-    /// Registry only: topics that match the pattern, or their local subscriptions, have come or gone.
+    /// Registry only: topics that match the pattern, or their local subscriptions, have come or
+    /// gone.
     TopicsChanged(Pattern),
     /// These subscriptions may now pair with other nodes than before.
     PairingsChanged(Vec<QueueId>),
@@ -227,7 +232,7 @@ pub(crate) enum LanesMail {
     },
     /// Registry only. Answered by [`PeersMail::BridgeReleased`], or by a refusal of the command.
     RemoveBridge(Box<BridgeRemoval>),
-    /// Registry only.
+    /// Registry only: the current bridges and known nodes.
     Defined(Arc<Defined>),
     /// Registry only: runs the command with this id.
     DiscardStranded(u64),
@@ -273,7 +278,8 @@ pub(crate) struct BridgeRemoval {
     pub(crate) peers: Vec<BrokerId>,
 }
 
-/// The bridges that this broker defines, and the nodes of its cluster that it has met or shares a database with.
+/// The bridges that this broker defines, and the nodes of its cluster that it has met or shares a
+/// database with.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Defined {
     pub(crate) bridges: SortedSet<String>,
@@ -321,7 +327,7 @@ pub(crate) enum PeersMail {
     },
     /// The logs of a lane to or from this peer contradict each other.
     Conflict(BrokerId),
-    /// No message waits for the bridge any more, after so many were discarded.
+    /// No message waits for the bridge any more. Carries the number of discarded messages.
     BridgeReleased(Box<BridgeRemoval>, u64),
     /// Answers a command once everything so far is durable.
     Reply(u64, Box<NetworkReply>),

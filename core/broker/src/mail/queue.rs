@@ -32,7 +32,8 @@ pub(crate) enum Request {
     AwaitCapacity(Receipt),
     /// As `AwaitCapacity`, but answered by `Rejected` if the queue is full and rejects messages.
     AwaitCredit(Receipt),
-    /// Pauses the link's connection if the overflow allowance is used up. A staged message does not name its link.
+    /// Pauses the link's connection if the overflow allowance is used up. A staged message does not
+    /// name its link.
     PauseIfExhausted(LinkRef),
     /// Answered by `Subscribed` or `Ended`.
     Subscribe {
@@ -46,11 +47,13 @@ pub(crate) enum Request {
         consumer: ConsumerId,
         answer_to: LinkRef,
     },
-    /// `limit` counts all deliveries since the consumer subscribed. A drain is answered by `Drained`.
+    /// `limit` counts all deliveries since the consumer subscribed. A drain is answered by
+    /// `Drained`.
     Credit {
         consumer: ConsumerId,
         limit: u64,
-        /// The peer's credit beyond `limit`, which counts as demand for messages from other brokers.
+        /// The peer's credit beyond `limit`, which counts as demand for messages from other
+        /// brokers.
         further: u32,
         drain: bool,
     },
@@ -151,15 +154,17 @@ pub(crate) enum OnDuplicate {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pacing {
     Credit,
-    /// It has no credit, but learns of a refusal from the answer or from the commit.
+    /// The sender has no credit, but learns of a refusal from the answer or from the commit.
     Refusable,
-    /// It has no credit and does not wait, so the last resort is to stop reading its connection.
+    /// The sender has no credit and does not wait, so the last resort is to stop reading its
+    /// connection.
     Unrefusable,
-    /// As `Unrefusable`, for another broker that has one window for all queues. Withheld confirms would use that up, so
-    /// they begin only at half of the overflow allowance.
+    /// As `Unrefusable`, for another broker that has one window for all queues. Withheld confirms
+    /// would use that up, so they begin only at half of the overflow allowance.
     Bridged,
-    /// As `Refusable`, for a client that waits for [`Request::AwaitCredit`] and times out on a withheld answer. Its confirms are
-    /// withheld only from half of the overflow allowance, and its commits never.
+    /// As `Refusable`, for a client that waits for [`Request::AwaitCredit`] and times out on a
+    /// withheld answer. Its confirms are withheld only from half of the overflow allowance, and its
+    /// commits never.
     Windowed,
 }
 
@@ -270,11 +275,13 @@ impl Receipt {
     }
 }
 
-/// Why a link closes. Unless the close is clean, unsettled deliveries return flagged as redelivered.
+/// Why a link closes. Unless the close is clean, unsettled deliveries return flagged as
+/// redelivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CloseReason {
     Clean,
-    /// The broker is stopping. What the peer has not settled is flagged, and uses no delivery attempt.
+    /// The broker is stopping. What the peer has not settled is flagged, and uses no delivery
+    /// attempt.
     Shutdown,
     /// The peer closed the link with an error.
     PeerError,

@@ -1,4 +1,5 @@
-//! What the registry sends to the shards of subscriptions and virtual-topic queues, and what they report back.
+//! What the registry sends to the shards of subscriptions and virtual-topic queues, and what they
+//! report back.
 
 use super::{Body, Join, QueueDefinition, QueuesMail};
 use bytes::Bytes;
@@ -7,11 +8,13 @@ use packhorse_queue::DiscardReason;
 
 #[derive(Debug)]
 pub(crate) enum TargetMail {
-    /// Creates a queue, and writes the record of a durable subscription's. That one stays hidden until `Announce`.
+    /// Creates a queue. For a durable subscription, the receiver also writes the queue's record,
+    /// and hides the queue until `Announce`.
     Create(QueueDefinition),
     /// The definition of the subscription is durable.
     Announce(QueueDefinition),
-    /// The subscription has a name, and may exchange messages with its namesakes on all nodes but these.
+    /// The subscription has a name, and may exchange messages with its namesakes on all nodes but
+    /// these.
     Pair(QueueId, Vec<BrokerId>),
     /// These subscriptions differ from their namesakes on a node. `None` if its list is unknown.
     NodeList(BrokerId, Option<SortedSet<QueueId>>),
@@ -23,7 +26,7 @@ pub(crate) enum TargetMail {
     Release,
     /// Answers [`super::TopicsMail::Poll`].
     Polled(QueueId),
-    /// So many producers of `source` wait because `target` is full.
+    /// Reports how many producers of `source` wait because `target` is full.
     Blocked {
         target: QueueId,
         source: QueueId,
@@ -100,7 +103,8 @@ pub(crate) struct Position {
 /// How full a queue is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Fill {
-    /// Its messages and bytes, less all copies that it has received, modulo 2^64. Copies in transit do not change this.
+    /// The queue's messages and bytes, minus those of all copies that it has received, modulo 2^64.
+    /// The publishing shard adds the copies that it has sent, which also counts those in transit.
     pub(crate) offset: (u64, u64),
     pub(crate) drops_oldest: bool,
 }

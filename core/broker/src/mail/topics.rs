@@ -1,4 +1,5 @@
-//! The definition of a subscription, and requests to the registry, which owns all topics and decides on subscriptions.
+//! The definition of a subscription, and requests to the registry, which owns all topics and
+//! decides on subscriptions.
 
 use super::{Body, LinkRef, Principal, QueueDefinition, QueuesMail, Receipt, Report, Subscription};
 use packhorse_lane::wire::{Malformed, Wire};
@@ -27,7 +28,8 @@ impl ClientKey {
 }
 
 wire_struct! {
-    /// The identity of a durable or shared subscription. Durable and non-durable ones have separate namespaces.
+    /// The identity of a durable or shared subscription. Durable and non-durable ones have separate
+    /// namespaces.
     #[derive(PartialOrd, Ord)]
     pub(crate) struct SubscriptionKey {
         /// `None` if every client may use the name.
@@ -41,7 +43,8 @@ wire_struct! {
 pub(crate) const MAX_MEMBERS: usize = 256;
 
 impl SubscriptionKey {
-    /// Returns the key of one topic of a durable composite. A control character keeps it apart from users' names.
+    /// Returns the key of one topic of a durable composite. A control character keeps it apart from
+    /// users' names.
     pub(crate) fn of_member(client_id: Option<&str>, name: &str, index: usize) -> SubscriptionKey {
         let name = if index == 0 {
             name.into()
@@ -71,9 +74,10 @@ impl SubscriptionKey {
 impl std::fmt::Display for SubscriptionKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "subscription {:?}", self.name)?;
-        self.client_id
-            .iter()
-            .try_for_each(|client_id| write!(f, " of client {client_id:?}"))
+        if let Some(client_id) = &self.client_id {
+            write!(f, " of client {client_id:?}")?;
+        }
+        Ok(())
     }
 }
 
@@ -103,8 +107,8 @@ wire_enum! {
 }
 
 wire_struct! {
-    /// How a subscription came about. This does not affect which messages it takes, and so is no part of the encoding
-    /// of a [`Binding`], by which nodes identify the subscription.
+    /// How a subscription came about. This does not affect which messages it takes, and so is no
+    /// part of the encoding of a [`Binding`], by which nodes identify the subscription.
     #[derive(Default)]
     pub(crate) struct Origin {
         pub(crate) definer: Definer,
@@ -157,7 +161,8 @@ impl Binding {
         })
     }
 
-    /// Returns the selector without what a protocol has added and without surrounding blanks. It is empty for none.
+    /// Returns the selector without what a protocol has added and without surrounding blanks. It is
+    /// empty for none.
     pub(crate) fn written_selector(&self) -> &str {
         self.selector
             .as_deref()
@@ -173,22 +178,22 @@ impl Binding {
         self.selector.as_deref().map(Selector::text)
     }
 
-    /// Identifies a named subscription in a cluster. One name with different filters makes different subscriptions.
+    /// Identifies a named subscription in a cluster. One name with different filters makes
+    /// different subscriptions.
     pub(crate) fn digest(&self) -> Option<u64> {
         self.key.is_some().then(|| {
-            stable_hash(
-                &Binding {
-                    shared: false,
-                    ..self.clone()
-                }
-                .encode(),
-            )
+            let unshared = Binding {
+                shared: false,
+                ..self.clone()
+            };
+            stable_hash(&unshared.encode())
         })
     }
 
     pub(crate) fn takes_same_messages(&self, other: &Binding) -> bool {
-        (&self.topic, &self.selector, self.no_local)
-            == (&other.topic, &other.selector, other.no_local)
+        self.topic == other.topic
+            && self.selector == other.selector
+            && self.no_local == other.no_local
     }
 }
 
@@ -224,13 +229,15 @@ pub(crate) struct Join {
     pub(crate) from: LinkRef,
     pub(crate) user: Principal,
     pub(crate) binding: Binding,
-    /// The link has looked the subscription up, usually to remove it. It must exist and have no other consumer.
+    /// The link has looked the subscription up, usually to remove it. It must exist and have no
+    /// other consumer.
     pub(crate) is_lookup: bool,
     /// An existing subscription keeps its filters, even if a client has defined it.
     pub(crate) keeps_existing: bool,
     /// A new subscription begins with the messages that its topics have retained.
     pub(crate) is_retroactive: bool,
-    /// The earlier members of a composite destination. The subscription leaves their topics to them.
+    /// The earlier members of a composite destination. The subscription leaves their topics to
+    /// them.
     pub(crate) preceding: Vec<Pattern>,
     pub(crate) subscription: Subscription,
     pub(crate) options: ConsumerOptions,
@@ -240,14 +247,16 @@ pub(crate) struct Join {
 pub(crate) enum TopicsMail {
     /// Answered by `Subscribed` or `Ended`.
     Join(Box<Join>),
-    /// Ends a durable subscription whose link a client has closed, unless it has other consumers. Answered by
-    /// `Unsubscribed` when that is durable, or by `Rejected` if the user may not remove it.
+    /// Ends a durable subscription whose link a client has closed, unless it has other consumers.
+    /// Answered by `Unsubscribed` when that is durable, or by `Rejected` if the user may not remove
+    /// it.
     EndUnused(QueueId, Principal, Receipt),
     /// Ends a subscription, whether or not it has consumers.
     End(QueueId, DiscardReason),
     /// Ends a durable subscription for a client, and fails if it has a consumer.
     Remove(Box<SubscriptionKey>, Principal, Receipt),
-    /// One of the above, about this subscription, after it has passed through the shards that had news of that.
+    /// A `Join`, `EndUnused` or `Remove` for this subscription that has passed through the shards
+    /// of its consumers, and so follows any `Left` from them.
     Synchronized(Box<(SubscriptionKey, TopicsMail)>),
     /// The record of a new queue of a virtual topic is durable.
     CreateVirtual(QueueDefinition),
@@ -255,7 +264,8 @@ pub(crate) enum TopicsMail {
     Left(QueueId),
     /// The shard of a subscription or a virtual-topic queue has deleted it.
     Deleted(QueueId),
-    /// Answered by `Polled`, behind the copies of all messages that have been accepted for this queue.
+    /// Answered by `Polled`, behind the copies of all messages that have been accepted for this
+    /// queue.
     Poll(QueueId),
     Report(Box<Report>),
 }

@@ -14,11 +14,13 @@ const DAY_MS: u64 = 86_400_000;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RestoreOptions {
-    /// The id of the backup that the data directory began as. One that the store has not seen means a restore.
+    /// The id of the backup that the data directory began as. One that the store has not seen means
+    /// a restore.
     pub backup: Option<String>,
     /// Identifies the database that holds the store. A change means a restore.
     pub database: Option<String>,
-    /// The machine and the addresses of this node. At the site where it last ran, a restored node rejoins by itself.
+    /// The machine and the addresses of this node. At the site where it last ran, a restored node
+    /// rejoins by itself.
     pub site: Option<String>,
     /// The id of the restore after which an operator lets the node rejoin at another site.
     pub rejoin: String,
@@ -148,7 +150,7 @@ keywords!(BridgeProtocol { Auto = "auto", Lanes = "lanes", Amqp = "amqp" });
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Bridge {
-    /// Unique on this broker.
+    /// The bridge's name, which is unique on this broker.
     pub name: String,
     /// The peer's AMQP listener. The host is resolved for each attempt.
     pub peer: HostPort,
@@ -172,11 +174,14 @@ pub struct Bridge {
     pub max_hops: u8,
     /// Maximum unconfirmed messages per queue.
     pub window: u32,
-    /// On demand only: whether a queue keeps its messages until its own consumers have lagged for 100 ms.
+    /// On demand only: whether a queue keeps its messages until its own consumers have lagged for
+    /// 100 ms.
     pub prefer_local: bool,
-    /// Plain AMQP only: what precedes a queue's name in the peer's addresses. `None` chooses by the peer's product.
+    /// Plain AMQP only: what precedes a queue's name in the peer's addresses. `None` chooses by the
+    /// peer's product.
     pub address_prefix: Option<String>,
-    /// The `hostname` in the `open` frame, by which some brokers select a virtual host. `None` means the peer's host.
+    /// The `hostname` in the `open` frame, by which some brokers select a virtual host. `None`
+    /// means the peer's host.
     pub hostname: Option<String>,
     /// A disabled bridge is kept but does not connect.
     pub enabled: bool,
@@ -220,37 +225,9 @@ impl Bridge {
     pub fn check(&self) -> Result<(), ConfigError> {
         check_name("bridge.name", &self.name)?;
         check_address("bridge.peer", &self.peer)?;
-        for (setting, patterns, least) in [
-            ("bridge.include", &self.include, 1),
-            ("bridge.exclude", &self.exclude, 0),
-        ] {
-            if !(least..=MAX_PATTERNS).contains(&(patterns.len() as u64)) {
-                let rule = format!(
-                    "must have {least} to {MAX_PATTERNS} patterns; \"#\" matches every queue"
-                );
-                return Err(invalid(
-                    setting,
-                    format!("{} patterns", patterns.len()),
-                    rule,
-                ));
-            }
-            let wildcards = patterns
-                .iter()
-                .filter(|pattern| pattern.contains(['*', '#']))
-                .count();
-            if wildcards > Patterns::MAX_WILDCARDS {
-                let rule = format!("must have at most {} of them", Patterns::MAX_WILDCARDS);
-                return Err(invalid(
-                    setting,
-                    format!("{wildcards} patterns with wildcards"),
-                    rule,
-                ));
-            }
-            for pattern in patterns {
-                Pattern::new(pattern)
-                    .map_err(|why| invalid(setting, format!("{pattern:?}"), why))?;
-            }
-        }
+        check_patterns("bridge.include", &self.include, 1)?;
+        check_patterns("bridge.exclude", &self.exclude, 0)?;
+
         if self.password.is_some() && self.user.is_none() {
             return Err(invalid(
                 "bridge.user",
@@ -275,16 +252,18 @@ impl Bridge {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Cluster {
-    /// The same on all nodes.
+    /// The cluster's name, which must be the same on all nodes.
     pub name: String,
-    /// The same on all nodes. It is never sent.
+    /// The shared secret, which must be the same on all nodes. It is never sent.
     pub secret: Secret,
-    /// Nodes to join through. The list may include this node, which starts the cluster alone only if it is the first.
+    /// Nodes to join through. The list may include this node, which starts the cluster alone only
+    /// if it is the first.
     pub seeds: Vec<HostPort>,
-    /// Further nodes to dial, which share this node's database. Unlike seeds, they are not needed to join.
+    /// Further nodes to dial, which share this node's database. Unlike seeds, they are not needed
+    /// to join.
     pub discovered: Vec<HostPort>,
-    /// Where other nodes reach this one. With an empty host they use the address that they see. With `None` they wait
-    /// for this node to dial.
+    /// Where other nodes reach this one. With an empty host they use the address that they see.
+    /// With `None` they wait for this node to dial.
     pub advertise: Option<HostPort>,
     /// `None` means plain TCP.
     pub tls: Option<DialTls>,
@@ -318,9 +297,9 @@ impl Cluster {
                 "must be set, to the same value on every node",
             ));
         }
-        self.seeds
-            .iter()
-            .try_for_each(|seed| check_address("cluster.join", seed))?;
+        for seed in &self.seeds {
+            check_address("cluster.join", seed)?;
+        }
         check_range(
             "cluster.redistribution_delay_ms",
             self.redistribution_delay_ms,
@@ -333,12 +312,13 @@ impl Cluster {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LaneOptions {
-    /// How long a queue must be without active consumers before messages return to a broker that they came from.
+    /// How long a queue must be without active consumers before messages return to a broker that
+    /// they came from.
     pub return_delay_ms: u64,
     /// Transfers after which a message moves only to demand that has been stable for a while.
     pub max_bounces: u8,
-    /// How long messages stay in doubt while their peer is away before they are delivered here, possibly a second
-    /// time. 0 means until an operator abandons the peer.
+    /// How long messages stay in doubt while their peer is away before they are delivered here,
+    /// possibly a second time. 0 means until an operator abandons the peer.
     pub reclaim_after_ms: u64,
 }
 
@@ -356,19 +336,22 @@ impl Default for LaneOptions {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NetworkOptions {
-    /// Bridges of the configuration file. They take precedence over stored bridges of the same name.
+    /// Bridges of the configuration file. They take precedence over stored bridges of the same
+    /// name.
     pub bridges: Vec<Bridge>,
-    /// The node's name in the cluster is [`crate::Config::broker_name`].
+    /// The cluster that this node belongs to. Its name there is [`crate::Config::broker_name`].
     pub cluster: Option<Cluster>,
     /// Settings of all lanes.
     pub lanes: LaneOptions,
     /// Where clients can connect when this broker is lost, best first.
     pub failover_servers: Vec<FailoverServer>,
-    /// Whether a transaction that this node does not know may belong to another node; see [`crate::Forward`].
+    /// Whether a transaction that this node does not know may belong to another node; see
+    /// [`crate::Forward`].
     pub shares_database: bool,
     /// Whether the shell follows the users in the catalog; see [`crate::UserCommand`].
     pub shares_users: bool,
-    /// The other nodes of that database. Messages are kept for their subscriptions, also if they have never connected.
+    /// The other nodes of that database. Messages are kept for their subscriptions, also if they
+    /// have never connected.
     pub other_nodes: Vec<OtherNode>,
     /// What lets the broker notice that its store was restored from a backup.
     pub restore: RestoreOptions,
@@ -402,6 +385,7 @@ impl NetworkOptions {
                 ));
             }
         }
+
         check_range(
             "lanes.return_delay_ms",
             self.lanes.return_delay_ms,
@@ -415,6 +399,34 @@ impl NetworkOptions {
         )?;
         self.cluster.as_ref().map_or(Ok(()), Cluster::check)
     }
+}
+
+fn check_patterns(
+    setting: &'static str,
+    patterns: &[String],
+    least: u64,
+) -> Result<(), ConfigError> {
+    let count = patterns.len() as u64;
+    if !(least..=MAX_PATTERNS).contains(&count) {
+        let rule =
+            format!("must have {least} to {MAX_PATTERNS} patterns; \"#\" matches every queue");
+        return Err(invalid(setting, format!("{count} patterns"), rule));
+    }
+
+    let wildcards = patterns
+        .iter()
+        .filter(|pattern| pattern.contains(['*', '#']))
+        .count();
+    if wildcards > Patterns::MAX_WILDCARDS {
+        let value = format!("{wildcards} patterns with wildcards");
+        let rule = format!("must have at most {} of them", Patterns::MAX_WILDCARDS);
+        return Err(invalid(setting, value, rule));
+    }
+
+    for pattern in patterns {
+        Pattern::new(pattern).map_err(|why| invalid(setting, format!("{pattern:?}"), why))?;
+    }
+    Ok(())
 }
 
 fn check_name(setting: &'static str, name: &str) -> Result<(), ConfigError> {
