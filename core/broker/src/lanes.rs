@@ -10,7 +10,7 @@ mod credit;
 mod custody;
 mod fairness;
 mod forwarders;
-mod hearsay;
+mod gossip;
 mod homes;
 mod incoming;
 mod inlet;
@@ -344,7 +344,7 @@ impl Lanes {
             self.topics
                 .interests
                 .forget(host.cx, &|neighbor| neighbor.peer == abandonment.peer);
-            self.topics.hearsay.abandon(abandonment.peer);
+            self.topics.gossip.abandon(abandonment.peer);
         }
 
         self.review();

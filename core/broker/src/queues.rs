@@ -9,9 +9,9 @@ mod backpressure;
 mod capacity;
 mod clock;
 mod contents;
+mod deletions;
 mod driver;
 mod duplicates;
-mod endings;
 mod limits;
 mod memory;
 mod operator;
@@ -48,9 +48,9 @@ use crate::topology::{FIRST_RESERVE, Topology};
 use auto_delete::AutoDelete;
 use backpressure::Backpressure;
 use clock::ClockWatch;
+use deletions::PostponedDeletions;
 use driver::{Action, Driver};
 use duplicates::IdBudget;
-use endings::Endings;
 use memory::Memory;
 use operator::Operator;
 use packhorse_model::{OnFull, QueueId, QueueKind, Seed, Sequence, TxnId};
@@ -93,7 +93,7 @@ pub(crate) struct QueueSet {
     topics: Topics,
     watches: Watches,
     auto_delete: AutoDelete,
-    endings: Endings,
+    deletions: PostponedDeletions,
     /// The queues that belong to one connection of AMQP 0-9-1 or STOMP.
     exclusive: packhorse_model::SortedSet<QueueId>,
     reserved_ids: ReservedIds,
@@ -486,7 +486,7 @@ impl QueueSet {
         self.memory.remove_queue(cx, slot);
         self.meters.remove_queue(slot);
         self.auto_delete.remove_queue(slot);
-        self.endings.remove_queue(id);
+        self.deletions.remove_queue(id);
         self.exclusive.remove(&id);
         self.watches.remove_queue(slot, id);
         self.backpressure.capacity.remove_queue(slot);
@@ -1072,18 +1072,18 @@ impl QueueSet {
     /// Returns whether the deletion of a queue must wait. If so, call it again when
     /// [`QueueSet::awaits_dead_letters`] has become false.
     pub(crate) fn must_postpone_deletion(&mut self, id: QueueId) -> bool {
-        self.endings.must_postpone(&self.driver.slots, id)
+        self.deletions.must_postpone(&self.driver.slots, id)
     }
 
     /// Returns whether a postponed deletion still has to wait.
     pub(crate) fn awaits_dead_letters(&self, id: QueueId) -> bool {
-        self.endings.is_waiting(&self.driver.slots, id)
+        self.deletions.is_waiting(&self.driver.slots, id)
     }
 
     /// Deletes a queue once its dead letters have left, and logs `why` if it has other messages.
     pub(crate) fn delete_temporary(&mut self, cx: &mut Context, id: QueueId, why: &str) {
         if self.must_postpone_deletion(id) {
-            self.endings.add_temporary(id, why);
+            self.deletions.add_temporary(id, why);
         } else {
             self.delete_explained(cx, id, DiscardReason::TemporaryEnded, why);
         }
@@ -1091,14 +1091,14 @@ impl QueueSet {
 
     /// Ends a temporary destination's wait for its dead letters, because its name is needed.
     fn complete_temporary_deletion(&mut self, cx: &mut Context, id: QueueId) {
-        if let Some(why) = self.endings.take_temporary(id) {
+        if let Some(why) = self.deletions.take_temporary(id) {
             self.delete_explained(cx, id, DiscardReason::TemporaryEnded, &why);
         }
     }
 
     #[inline]
     fn resume_temporary_deletions(&mut self, cx: &mut Context) {
-        for id in self.endings.finished_temporaries(&self.driver.slots) {
+        for id in self.deletions.finished_temporaries(&self.driver.slots) {
             self.complete_temporary_deletion(cx, id);
         }
     }

@@ -213,7 +213,7 @@ impl Storage {
             ticket: self.ticket,
             batch: &mut self.batch,
             oldest_resident: self.ring.oldest(),
-            short: self.ring.pins_much(),
+            short: self.ring.has_pin_pressure(),
         };
         (turn, &self.ring)
     }

@@ -264,7 +264,7 @@ impl Topology {
         declared: Option<(PolicyPatch, Choosers)>,
     ) -> QueueId {
         let name = address.name();
-        let mut id = self.draw_id(address.kind());
+        let mut id = self.allocate_id(address.kind());
         // A dead-letter queue that is named after its source must not get the topic's messages as
         // well.
         if id.kind() == QueueKind::Queue
@@ -349,7 +349,7 @@ impl Topology {
         self.directory.count_in_host(prefix) + creating.count()
     }
 
-    fn draw_id(&mut self, kind: QueueKind) -> QueueId {
+    fn allocate_id(&mut self, kind: QueueKind) -> QueueId {
         let id = self.next_id;
         self.next_id = QueueId(id.0 + 1);
         id.with_kind(kind)
@@ -470,7 +470,7 @@ impl Topology {
             _ => Address::Queue(queue.name.clone()),
         };
         self.creating.remove(&address);
-        Topology::settle(cx, queue.id);
+        Topology::notify_reconciler(cx, queue.id);
         cx.outbox
             .post(Body::Links(LinksMail::QueueCreated(queue.id)));
 
@@ -503,7 +503,7 @@ impl Topology {
         if has_bindings {
             ExchangeEditor { cx, topology: self }.forget_queue(queue.name.as_str());
         }
-        Topology::settle(cx, id);
+        Topology::notify_reconciler(cx, id);
 
         if id.is_transient() {
             // Its shard tells all others directly.
@@ -530,7 +530,7 @@ impl Topology {
             .post(Body::Links(LinksMail::QueueDeleted(id, queue.name)));
     }
 
-    fn settle(cx: &mut Context, id: QueueId) {
+    fn notify_reconciler(cx: &mut Context, id: QueueId) {
         if cx.shard() == REGISTRY && cx.has_catalog() {
             cx.outbox.post(DefinitionsMail::Settled(id).into());
         }

@@ -5,12 +5,12 @@ use std::collections::VecDeque;
 
 /// A FIFO in which each queue is at most once.
 #[derive(Debug, Default)]
-pub(super) struct Line {
+pub(super) struct UniqueFifo {
     order: VecDeque<QueueId>,
     members: SortedSet<QueueId>,
 }
 
-impl Line {
+impl UniqueFifo {
     pub(super) fn push(&mut self, id: QueueId) {
         if self.order.back() != Some(&id) && self.members.insert(id) {
             self.order.push_back(id);
@@ -31,7 +31,7 @@ impl Line {
 /// Times are monotonic milliseconds. A queue has one timer, which each visit sets anew.
 #[derive(Debug, Default)]
 pub(super) struct Agenda {
-    due: Line,
+    due: UniqueFifo,
     timers: SortedSet<(u64, QueueId)>,
     timer_of: SortedMap<QueueId, u64>,
 }

@@ -80,7 +80,7 @@ impl Station {
                 Some(pairing) => pairing.refusal(env),
                 None if lane.session.is_some()
                     || lane
-                        .way_back(env)
+                        .session_to_source(env)
                         .is_some_and(|id| env.shared.outlets.is_ending(id)) =>
                 {
                     Some(LaneRefusal::Closing)
@@ -155,7 +155,7 @@ impl Station {
             let demand = if is_pushed {
                 u64::MAX
             } else {
-                self.want(env, pairing).saturating_sub(supplied)
+                self.wanted_messages(env, pairing).saturating_sub(supplied)
             };
             let demand = demand.max(self.fair_credit(env, pairing));
 
@@ -203,10 +203,10 @@ impl Station {
 
     /// Returns how many messages the consumers here, or else those downstream, would take from
     /// `upstream`.
-    pub(super) fn want(&self, env: &mut Env<'_>, upstream: &Pairing) -> u64 {
+    pub(super) fn wanted_messages(&self, env: &mut Env<'_>, upstream: &Pairing) -> u64 {
         let demand = &self.activity.demand;
-        let prefetches_one =
-            self.lingers(env, upstream) && !env.has_reached(demand.polled_ms + POLL_WAIT_MS);
+        let prefetches_one = self.prefetches_for_poll(env, upstream)
+            && !env.has_reached(demand.polled_ms + POLL_WAIT_MS);
         let relayed = self
             .downstream(upstream)
             .map_or(0, |downstream| self.credit_to(downstream));
@@ -215,7 +215,7 @@ impl Station {
 
     /// Returns whether to fetch one message for the next poll. A poll does not wait for messages
     /// that are several bridges away.
-    pub(super) fn lingers(&self, env: &Env<'_>, upstream: &Pairing) -> bool {
+    pub(super) fn prefetches_for_poll(&self, env: &Env<'_>, upstream: &Pairing) -> bool {
         !upstream.session.is_cluster() && upstream.remote.supply == 0 && self.is_polled(env)
     }
 

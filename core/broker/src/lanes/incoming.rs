@@ -117,7 +117,7 @@ impl Incoming {
     }
 
     /// Returns a session to the source, even if the lane is not attached.
-    pub(super) fn way_back(&self, env: &Env<'_>) -> Option<SessionRef> {
+    pub(super) fn session_to_source(&self, env: &Env<'_>) -> Option<SessionRef> {
         self.session
             .or_else(|| env.shared.outlets.newest_to(self.id.peer))
     }
@@ -517,7 +517,7 @@ impl Incoming {
 
         let epoch = self.target.epoch();
         if self.target.is_open()
-            && let Some(session) = self.way_back(env)
+            && let Some(session) = self.session_to_source(env)
             && self.released != Some((session, epoch))
         {
             self.released = Some((session, epoch));

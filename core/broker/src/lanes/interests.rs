@@ -4,7 +4,7 @@
 //! peer that is down.
 
 use super::topics::has_catalog;
-use super::untracked::{Informant, Untracked};
+use super::untracked::{GossipSource, Untracked};
 use crate::context::Context;
 use crate::mail::{Binding, Session, SessionRef, cluster_terms, stable_hash};
 use crate::queues::QueueSet;
@@ -22,11 +22,11 @@ pub(super) const GRACE_MS: u64 = 60_000;
 /// A longer list of interests is replaced by a less exact one.
 pub(super) const MAX_LIST_BYTES: usize = 1 << 20;
 
-/// Hearsay adds no further neighbor beyond this many.
+/// Gossip adds no further neighbor beyond this many.
 const MAX_NEIGHBORS: usize = 4096;
-/// Limit on the list that hearsay builds up for one node. It must fit into the frame that passes it
+/// Limit on the list that gossip builds up for one node. It must fit into the frame that passes it
 /// on.
-const MAX_HEARSAY_BYTES: usize = MAX_FRAME_BYTES - 1024;
+const MAX_GOSSIP_BYTES: usize = MAX_FRAME_BYTES - 1024;
 
 wire_struct! {
     /// A bridge or cluster connection, across all its sessions.
@@ -251,7 +251,7 @@ impl Interests {
         cx: &mut Context,
         node: BrokerId,
         mut interests: Vec<Interest>,
-        from: Informant,
+        from: GossipSource,
     ) -> bool {
         let neighbor = Neighbor {
             peer: node,
@@ -282,11 +282,11 @@ impl Interests {
         }
         let interests = condense(interests);
         if table.is_none() && self.tables.len() >= MAX_NEIGHBORS
-            || interests.encode().len() > MAX_HEARSAY_BYTES
+            || interests.encode().len() > MAX_GOSSIP_BYTES
         {
             let text = format!(
                 "topic messages are refused, because the subscriptions of a node that is not connected do not fit: the \
-                 limits are {MAX_NEIGHBORS} brokers and {MAX_HEARSAY_BYTES} bytes of subscriptions per node; start \
+                 limits are {MAX_NEIGHBORS} brokers and {MAX_GOSSIP_BYTES} bytes of subscriptions per node; start \
                  that node, or run `packhorse cluster abandon-peer` for nodes that are gone and restart this one"
             );
             let is_new = self.untracked.insert(node, from);

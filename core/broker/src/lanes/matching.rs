@@ -67,7 +67,7 @@ impl Station {
     fn collect_selectors(&self, env: &Env<'_>, upstream: &Pairing) -> Selectors {
         let local = env
             .queue()
-            .and_then(|queue| queue.selector_demand(self.lingers(env, upstream)));
+            .and_then(|queue| queue.selector_demand(self.prefetches_for_poll(env, upstream)));
         let wants_all = local.is_none() && self.activity.demand.consumers > 0;
         let mut demand = local.unwrap_or_default();
         if wants_all {

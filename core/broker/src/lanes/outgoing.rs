@@ -376,7 +376,7 @@ impl Outgoing {
             }
         }
 
-        self.land(env);
+        self.release_in_flight(env);
     }
 
     fn frame<'a>(&self, body: ToTarget<'a>) -> Frame<'a> {

@@ -4,7 +4,7 @@
 //! its orderings: a handover is durable before the message is sent, an arrival before its confirm,
 //! and a fence before its answer. Only flow control may go at once, if it overtakes nothing.
 
-use super::agenda::Line;
+use super::agenda::UniqueFifo;
 use crate::context::Context;
 use crate::mail::{Body, PeerEvent, PeersMail, REGISTRY, Session, SessionRef};
 use packhorse_lane::wire::{Frame, LaneRefusal, ToSource, TopicFrame};
@@ -27,7 +27,7 @@ pub(super) struct Outlet {
     pub(super) has_transfers: bool,
     pub(super) in_flight_bytes: u64,
     /// Queues that wait for `in_flight_bytes` to fall.
-    waiting: Line,
+    waiting: UniqueFifo,
     ending: bool,
     /// While the session ends: the queues that may still have an open lane on it.
     unfinished: Option<SortedSet<QueueId>>,
@@ -59,7 +59,7 @@ impl Outlets {
             held_until: Ticket(0),
             has_transfers: false,
             in_flight_bytes: 0,
-            waiting: Line::default(),
+            waiting: UniqueFifo::default(),
             ending: false,
             unfinished: None,
         };

@@ -305,7 +305,8 @@ impl Pairing {
             self.exchange.asked_ms.get_or_insert(env.now_ms());
         }
 
-        if asks || self.exchange.owes_answer || self.remote_exists && self.is_news(env, &state) {
+        if asks || self.exchange.owes_answer || self.remote_exists && self.needs_advert(env, &state)
+        {
             let state = QueueState {
                 selectors: self.selectors.clone(),
                 ..state
@@ -341,7 +342,7 @@ impl Pairing {
         }
     }
 
-    fn is_news(&self, env: &mut Env<'_>, state: &QueueState) -> bool {
+    fn needs_advert(&self, env: &mut Env<'_>, state: &QueueState) -> bool {
         let Some((sent, sent_ms)) = &self.exchange.sent else {
             return true;
         };
@@ -384,9 +385,9 @@ impl Pairing {
     }
 
     /// Ends the pairing, because the queue was deleted or the session is gone.
-    pub(super) fn dissolve(mut self, env: &mut Env<'_>, name: &QueueName) {
+    pub(super) fn close(mut self, env: &mut Env<'_>, name: &QueueName) {
         if let Some(plain) = &mut self.plain {
-            plain.dissolve(env, &self.session, name);
+            plain.close(env, &self.session, name);
         } else if self.exchange.sent.is_some()
             || self.exchange.question > 0
             || self.exchange.owes_answer

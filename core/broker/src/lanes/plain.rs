@@ -60,7 +60,7 @@ impl PlainLinks {
         }
     }
 
-    pub(super) fn dissolve(&mut self, env: &mut Env<'_>, session: &Session, name: &QueueName) {
+    pub(super) fn close(&mut self, env: &mut Env<'_>, session: &Session, name: &QueueName) {
         self.set_windows(env, session, name, 0, 0);
         self.push.meter.retire(env);
         self.pull.meter.retire(env);
@@ -92,7 +92,7 @@ impl Station {
             0
         } else if is_duplex || terms.on_demand {
             let supplied = stats.ready.saturating_sub(demand.unwanted) + stats.staged;
-            self.want(env, pairing)
+            self.wanted_messages(env, pairing)
                 .saturating_sub(supplied)
                 .min(terms.window.into()) as u32
         } else {

@@ -169,11 +169,11 @@ impl Station {
 
         if env.queue().is_some() {
             for session in outlets.sessions() {
-                let carrier = match self.reply_path {
+                let usable = match self.reply_path {
                     Some(_) => reply_session(env.cx, session, name),
-                    None => env.carrier(session, name),
+                    None => env.usable_session(session, name),
                 };
-                let Some(session) = carrier else { continue };
+                let Some(session) = usable else { continue };
                 match self
                     .pairings
                     .iter_mut()
@@ -190,7 +190,7 @@ impl Station {
         }
 
         for pairing in over {
-            pairing.dissolve(env, name);
+            pairing.close(env, name);
         }
         for pairing in &mut self.pairings {
             pairing.authorize(env, name);

@@ -191,7 +191,7 @@ impl Lanes {
             .forget(cx, &|neighbor| obsolete.contains(neighbor));
         for neighbor in obsolete.iter() {
             if neighbor.bridge.is_none() {
-                self.topics.hearsay.abandon(neighbor.peer);
+                self.topics.gossip.abandon(neighbor.peer);
             }
         }
 

@@ -1,7 +1,7 @@
 //! Keeps interests and forwarders up to date with subscriptions, sessions and the frames of peers.
 //! Registry only.
 
-use super::hearsay::Hearsay;
+use super::gossip::Gossip;
 use super::interests::{Interests, MAX_LIST_BYTES, Neighbor};
 use super::outlet::Outlets;
 use super::propagation::Propagation;
@@ -31,7 +31,7 @@ const INTERESTS_PER_MS: usize = 100;
 #[derive(Debug, Default)]
 pub(super) struct TopicExchange {
     pub(super) interests: Interests,
-    pub(super) hearsay: Hearsay,
+    pub(super) gossip: Gossip,
     pub(super) propagation: Propagation,
     /// The bridges and nodes that this broker knows. `None` until the registry has reported them.
     pub(super) defined: Option<Arc<Defined>>,
@@ -77,7 +77,11 @@ impl TopicExchange {
 
 impl Env<'_> {
     /// Returns the session as the queue uses it, unless the queue has no part in it.
-    pub(super) fn carrier(&self, session: &Arc<Session>, name: &QueueName) -> Option<Arc<Session>> {
+    pub(super) fn usable_session(
+        &self,
+        session: &Arc<Session>,
+        name: &QueueName,
+    ) -> Option<Arc<Session>> {
         match self.id.kind() {
             _ if !session.terms.covers(name) => None,
             QueueKind::Queue => Some(session.clone()),
@@ -158,7 +162,7 @@ impl Lanes {
             let is_up = |session| self.shared.outlets.session(session).is_some();
             topics.interests.expire(now_ms, is_up);
             topics
-                .hearsay
+                .gossip
                 .end_sessions(host.cx, &mut topics.interests, is_up);
             topics.propagation.end_sessions(is_up);
             topics.sent.retain(|session, _| is_up(*session));
@@ -247,7 +251,7 @@ impl Lanes {
 
             if session.reports_standing {
                 topics
-                    .hearsay
+                    .gossip
                     .send(outlets, &session, &topics.interests, queues);
                 if sent.standing != Some(topics.standing) {
                     sent.standing = Some(topics.standing);
@@ -303,26 +307,26 @@ impl Lanes {
             TopicFrame::Hearsay { node, interests }
                 if from.is_cluster() && node != host.cx.storage.broker_id() =>
             {
-                let informant = Some((from.peer(), from.id));
-                if self.topics.hearsay.learn(
+                let source = Some((from.peer(), from.id));
+                if self.topics.gossip.learn(
                     host.cx,
                     &mut self.topics.interests,
                     node,
                     interests,
-                    informant,
+                    source,
                 ) {
                     self.route_topics(host, &Pattern::any());
                 }
             }
             TopicFrame::VirtualQueues(names) if from.is_cluster() => {
-                self.topics.hearsay.on_virtual_queues(host, from, names)
+                self.topics.gossip.on_virtual_queues(host, from, names)
             }
             TopicFrame::Sync { relay } if from.is_cluster() => {
                 self.topics.propagation.on_sync(host.cx, from.id, relay)
             }
             TopicFrame::Synced { relay } => self.topics.propagation.on_synced(from.id, relay),
             TopicFrame::Standing(standing) if from.is_cluster() => {
-                // The standing follows all hearsay that a session begins with.
+                // The standing follows all gossip that a session begins with.
                 let untracked = &mut self.topics.interests.untracked;
                 if untracked.remove_outdated(from.peer(), from.id) {
                     self.route_topics(host, &Pattern::any());
@@ -375,7 +379,7 @@ impl Lanes {
         }
 
         if from.is_cluster() {
-            self.topics.hearsay.on_own_list(from);
+            self.topics.gossip.on_own_list(from);
             if !from.reports_standing {
                 host.cx
                     .outbox

@@ -67,7 +67,7 @@ pub(super) struct Relocations {
     in_flight: SortedMap<EntryKey, InFlight>,
     /// For each source, the entry whose body is being loaded, and the later ones that must not
     /// overtake it.
-    lines: SortedMap<QueueId, VecDeque<Sequence>>,
+    awaiting_body: SortedMap<QueueId, VecDeque<Sequence>>,
     /// Settlements that are complete when their entry has left the queue.
     receipts: SortedMap<EntryKey, Receipt>,
     /// Running moves, by command id.
@@ -143,7 +143,7 @@ impl Relocations {
     }
 
     pub(super) fn remove_queue(&mut self, cx: &mut Context, queue: QueueId) {
-        self.lines.remove(&queue);
+        self.awaiting_body.remove(&queue);
         self.in_flight
             .extract_if(entries_of(queue), |_, _| true)
             .for_each(drop);
@@ -239,25 +239,29 @@ impl Driver {
         from: EntryKey,
     ) {
         let EntryKey { queue, sequence } = from;
-        if let Some(line) = self.relocations.lines.get_mut(&queue)
-            && line.front() != Some(&sequence)
+        if let Some(waiting) = self.relocations.awaiting_body.get_mut(&queue)
+            && waiting.front() != Some(&sequence)
         {
-            return line.push_back(sequence);
+            return waiting.push_back(sequence);
         }
 
-        let mut line = self.relocations.lines.remove(&queue).unwrap_or_default();
-        line.pop_front();
+        let mut waiting = self
+            .relocations
+            .awaiting_body
+            .remove(&queue)
+            .unwrap_or_default();
+        waiting.pop_front();
 
         let mut next = Some(sequence);
         while let Some(sequence) = next {
             let from = EntryKey { queue, sequence };
             self.offer_relocation(cx, topology, from);
             if self.relocations.is_loading(from) {
-                line.push_front(sequence);
-                self.relocations.lines.insert(queue, line);
+                waiting.push_front(sequence);
+                self.relocations.awaiting_body.insert(queue, waiting);
                 return;
             }
-            next = line.pop_front();
+            next = waiting.pop_front();
         }
     }
 

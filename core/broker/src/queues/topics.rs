@@ -26,7 +26,7 @@ use crate::context::Context;
 use crate::mail::{Binding, Body, ClientKey, LanesMail, REGISTRY, SubscriptionKey, TopicsMail};
 use crate::publish::{RemoteQueue, Rounds};
 use crate::topology::{Topology, virtual_topic_of};
-use cluster::Elsewhere;
+use cluster::RemoteSubscriptions;
 use deferred::Deferred;
 use hosted::Hosted;
 use limits::LimitedSources;
@@ -60,7 +60,7 @@ pub(super) struct Topics {
     stand_ins: SortedMap<QueueId, u64>,
     /// The slots of all forwarders, by their topics.
     forwarders: Names<usize>,
-    elsewhere: Elsewhere,
+    elsewhere: RemoteSubscriptions,
     deferred: Deferred,
     /// Sources that have messages to pass on.
     backlogged: SortedSet<usize>,

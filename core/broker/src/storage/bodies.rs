@@ -121,7 +121,7 @@ impl Storage {
             Content::Body(place) if place.buffer == self.volatile.number => {
                 self.volatile.entries.push((level, key))
             }
-            Content::Body(place) => self.ring.also_in(place.buffer, (level, key)),
+            Content::Body(place) => self.ring.add_volatile_entry(place.buffer, (level, key)),
             Content::Large { .. } => {}
         }
     }

@@ -69,7 +69,7 @@ pub(crate) struct Ring {
     /// Memory of the bodies that open transactions hold outside the cache. It cannot be evicted.
     pinned: u64,
     /// The number of buffers whose bodies were already in the store when they were cached.
-    read: u64,
+    loaded_buffers: u64,
     /// The number of [`Slot::Volatile`] buffers.
     volatile: u64,
     /// No volatile buffer has a lower number, so the search for the oldest starts here.
@@ -91,9 +91,9 @@ const SPARE_FROM_BYTES: usize = 16 << 10;
 /// Estimated size of the result of a load.
 const LOAD_BYTES: u64 = 320 << 10;
 /// Maximum size of a preallocated or reused buffer.
-const LARGEST_BYTES: usize = 1 << 20;
+const MAX_SPARE_BYTES: usize = 1 << 20;
 /// The cache size that other memory cannot displace. It covers the batches and loads in flight.
-const LEAST_BYTES: u64 = 8 << 20;
+const MIN_CACHE_BYTES: u64 = 8 << 20;
 /// What the cache may hold beyond twice the claims.
 const UNCLAIMED_BYTES: u64 = 4 << 20;
 
@@ -125,7 +125,7 @@ impl Ring {
     }
 
     /// Returns whether transactions pin more than half of their limit.
-    pub(crate) fn pins_much(&self) -> bool {
+    pub(crate) fn has_pin_pressure(&self) -> bool {
         self.pinned > self.pinned_max / 2
     }
 
@@ -158,11 +158,11 @@ impl Ring {
 
     /// Reserves `bytes`, but at most half of the budget, and another quarter for the store and the
     /// allocator. What exceeds three quarters displaces the rest of the cache, down to
-    /// [`LEAST_BYTES`].
+    /// [`MIN_CACHE_BYTES`].
     pub(super) fn reserve(&mut self, bytes: u64) {
         let excess = bytes
             .saturating_sub(self.budget / 4 * 3)
-            .min((self.budget / 4).saturating_sub(LEAST_BYTES));
+            .min((self.budget / 4).saturating_sub(MIN_CACHE_BYTES));
         self.reserved = self.budget / 4 + bytes.min(self.budget / 2) + excess;
     }
 
@@ -191,7 +191,7 @@ impl Ring {
         let fits = |spare: &Vec<u8>| spare.capacity() >= bytes && spare.capacity() / 4 <= bytes;
         match self.spare.iter().position(fits) {
             Some(at) => self.spare.swap_remove(at),
-            None => Vec::with_capacity(bytes.min(LARGEST_BYTES).next_power_of_two()),
+            None => Vec::with_capacity(bytes.min(MAX_SPARE_BYTES).next_power_of_two()),
         }
     }
 
@@ -207,7 +207,7 @@ impl Ring {
     /// earlier load.
     pub(crate) fn has_room_for_load(&self, in_flight: u64) -> bool {
         let fits = self.bytes() + (in_flight + 1) * LOAD_BYTES <= self.limit();
-        fits || (in_flight == 0 && (!self.is_short() || self.read == 0))
+        fits || (in_flight == 0 && (!self.is_short() || self.loaded_buffers == 0))
     }
 
     /// Fills an open buffer with bodies that the store has once `after` is durable. `Ticket(0)`
@@ -239,7 +239,7 @@ impl Ring {
     }
 
     /// Adds an entry to those whose bodies are in a volatile buffer.
-    pub(crate) fn also_in(&mut self, buffer: u64, entry: (u8, EntryKey)) {
+    pub(crate) fn add_volatile_entry(&mut self, buffer: u64, entry: (u8, EntryKey)) {
         let slot = buffer
             .checked_sub(self.oldest)
             .and_then(|index| self.slots.get_mut(index as usize));
@@ -326,7 +326,7 @@ impl Ring {
         } = spill;
         if entries.is_empty() {
             self.set(buffer, Slot::Empty);
-            self.keep(bytes);
+            self.recycle(bytes);
         } else {
             self.fill_volatile(buffer, bytes, held, entries);
         }
@@ -334,12 +334,12 @@ impl Ring {
 
     fn evict_oldest(&mut self) {
         if let Some(Slot::Stored { bytes, held, after }) = self.slots.pop_front() {
-            self.read -= u64::from(after == Ticket(0));
+            self.loaded_buffers -= u64::from(after == Ticket(0));
             if planted(Planted::LeakMemory) {
                 std::mem::forget(bytes);
             } else {
                 self.bytes -= held as u64;
-                self.keep(bytes);
+                self.recycle(bytes);
             }
         }
 
@@ -383,9 +383,9 @@ impl Ring {
     }
 
     /// Keeps the allocation of an evicted buffer for reuse, unless it is still shared.
-    fn keep(&mut self, bytes: Bytes) {
+    fn recycle(&mut self, bytes: Bytes) {
         if self.spare.len() < SPARES
-            && (SPARE_FROM_BYTES..=LARGEST_BYTES).contains(&bytes.len())
+            && (SPARE_FROM_BYTES..=MAX_SPARE_BYTES).contains(&bytes.len())
             && let Ok(buffer) = bytes.try_into_mut()
         {
             let mut buffer = Vec::from(buffer);
@@ -412,7 +412,7 @@ impl Ring {
         match &slot {
             Slot::Stored { held, after, .. } => {
                 self.bytes += *held as u64;
-                self.read += u64::from(*after == Ticket(0));
+                self.loaded_buffers += u64::from(*after == Ticket(0));
             }
             Slot::Volatile { held, .. } => {
                 self.bytes += *held as u64;

@@ -281,7 +281,8 @@ mod tests {
             b"\0\0\0\x09queue://a\0\0\0\x01\0\0\0\x09topic://b\x01\0\0\0\x03x=1\x01",
         )
         .unwrap();
-        let (from, to) = ("queue://a".into(), vec!["topic://b".into()]);
+        let from = "queue://a".into();
+        let to = vec!["topic://b".into()];
         assert_eq!(
             rule.definition("r"),
             ForwardingRule {

@@ -165,7 +165,7 @@ impl Topology {
             if is_limited && replaced.is_none() {
                 self.check_creation(cx, creator, QueueKind::Subscription, &name)?;
             }
-            let id = self.draw_id(QueueKind::Subscription);
+            let id = self.allocate_id(QueueKind::Subscription);
             if let Some(user) = creator {
                 self.creators.record(cx, id, user.clone());
             }
@@ -230,7 +230,7 @@ impl Topology {
             return None;
         }
 
-        let id = self.draw_id(QueueKind::Forwarder);
+        let id = self.allocate_id(QueueKind::Forwarder);
         let name = topic.clone();
         let settings = default_settings(&cx.config);
         let queue = QueueDefinition {

@@ -347,7 +347,7 @@ impl Outgoing {
     }
 
     /// Releases what was held for messages that are no longer in flight.
-    pub(super) fn land(&mut self, env: &mut Env<'_>) {
+    pub(super) fn release_in_flight(&mut self, env: &mut Env<'_>) {
         let is_active = self.source.phase() == Phase::Active;
         let moving = self.source.moving();
         if moving.is_empty() {

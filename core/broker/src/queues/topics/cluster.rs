@@ -16,7 +16,7 @@ use std::cell::LazyCell;
 
 /// The latest list of named subscriptions from each other node.
 #[derive(Debug, Default)]
-pub(super) struct Elsewhere(SortedMap<BrokerId, Names>);
+pub(super) struct RemoteSubscriptions(SortedMap<BrokerId, Names>);
 
 #[derive(Debug, Default)]
 struct Names {
@@ -27,7 +27,7 @@ struct Names {
     no_local: SortedMap<u64, ClientKey>,
 }
 
-impl Elsewhere {
+impl RemoteSubscriptions {
     pub(super) fn no_local(&self, definition: u64) -> Option<ClientKey> {
         self.0
             .values()

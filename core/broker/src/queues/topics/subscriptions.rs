@@ -285,11 +285,10 @@ impl Subscriptions<'_> {
             .subscriptions()
             .iter()
             .filter_map(|(id, _)| directory.by_id(id));
-        for &QueueDefinition { id, ref name, .. } in defined.chain(
-            directory
-                .queues()
-                .filter(|queue| queue.id.has_virtual_topic()),
-        ) {
+        let of_virtual_topics = directory
+            .queues()
+            .filter(|queue| queue.id.has_virtual_topic());
+        for &QueueDefinition { id, ref name, .. } in defined.chain(of_virtual_topics) {
             match self.topology.subscriptions().by_id(id) {
                 Some(binding) => {
                     self.queues

@@ -7,7 +7,7 @@
 use super::interests::{Interests, MAX_LIST_BYTES, interest_of_node};
 use super::outlet::Outlets;
 use super::topics::has_catalog;
-use super::untracked::Informant;
+use super::untracked::GossipSource;
 use super::{Host, Lanes};
 use crate::context::Context;
 use crate::mail::{Binding, REGISTRY, Session, SessionRef, stable_hash};
@@ -21,12 +21,12 @@ use packhorse_store::OtherNode;
 const MAX_VIRTUAL_QUEUES: usize = 1 << 16;
 
 #[derive(Debug, Default)]
-pub(super) struct Hearsay {
+pub(super) struct Gossip {
     /// The nodes whose own list has arrived on a session that is still up.
     reporting: SortedMap<BrokerId, SessionRef>,
     /// The latest gossip about the nodes in `reporting`, in case their session has failed
     /// unnoticed.
-    pending: SortedMap<BrokerId, (Vec<Interest>, Informant)>,
+    pending: SortedMap<BrokerId, (Vec<Interest>, GossipSource)>,
     /// Nodes that an operator has abandoned here, and perhaps not yet on the other nodes.
     abandoned: SortedSet<BrokerId>,
     exchanges: SortedMap<SessionRef, Exchange>,
@@ -40,7 +40,7 @@ struct Exchange {
     received_queues: SortedSet<QueueName>,
 }
 
-impl Hearsay {
+impl Gossip {
     pub(super) fn on_own_list(&mut self, from: &Session) {
         self.reporting.insert(from.peer(), from.id);
         self.pending.remove(&from.peer());
@@ -60,7 +60,7 @@ impl Hearsay {
         known: &mut Interests,
         node: BrokerId,
         list: Vec<Interest>,
-        from: Informant,
+        from: GossipSource,
     ) -> bool {
         if self.reporting.contains_key(&node) {
             self.pending.insert(node, (list, from));
@@ -172,8 +172,8 @@ impl Lanes {
             return;
         }
         for node in network.other_nodes.iter() {
-            topics.hearsay.learn_stored(cx, &mut topics.interests, node);
-            if !topics.hearsay.reporting.contains_key(&node.broker) {
+            topics.gossip.learn_stored(cx, &mut topics.interests, node);
+            if !topics.gossip.reporting.contains_key(&node.broker) {
                 for name in &node.virtual_queues {
                     require_virtual_queue(cx, topology, name);
                 }
@@ -187,9 +187,9 @@ impl Lanes {
         let topics = &mut self.topics;
         let mut has_changed = false;
         for node in nodes {
-            topics.hearsay.abandoned.remove(&node.broker);
+            topics.gossip.abandoned.remove(&node.broker);
             has_changed |= topics
-                .hearsay
+                .gossip
                 .learn_stored(host.cx, &mut topics.interests, node);
             for name in &node.virtual_queues {
                 require_virtual_queue(host.cx, host.topology, name);

@@ -8,7 +8,7 @@ use super::slots::Slots;
 use packhorse_model::{QueueId, Sequence, SortedMap};
 
 #[derive(Debug, Default)]
-pub(super) struct Endings {
+pub(super) struct PostponedDeletions {
     /// Each queue's next sequence number when its deletion began to wait. Later messages do not
     /// prolong the wait.
     limits: SortedMap<QueueId, Sequence>,
@@ -16,7 +16,7 @@ pub(super) struct Endings {
     temporaries: SortedMap<QueueId, String>,
 }
 
-impl Endings {
+impl PostponedDeletions {
     pub(super) fn remove_queue(&mut self, id: QueueId) {
         self.limits.remove(&id);
         self.temporaries.remove(&id);
