@@ -45,8 +45,7 @@ pub(crate) use access::check_no_virtual_host;
 pub(crate) use agent::Agent;
 pub(crate) use browsing::{Browsing, CURSORS, Holder};
 pub(crate) use cluster_xa::{CALLING_NODES, ClusterXa};
-pub(crate) use consumer::{Consumer, Control, DeliveryId, Window};
-pub(crate) use destinations::Operation;
+pub(crate) use consumer::{Consumer, DeliveryId, Window};
 pub(crate) use directory::{DirectoryEvent, TemporaryInfo, Watch};
 pub(crate) use forward::OTHER_NODES;
 pub(crate) use node::{Existing, FoundNode, NodeQuery};
@@ -107,7 +106,7 @@ pub(crate) enum Event {
     Peer(PeerEvent),
     Directory(DirectoryEvent),
     Advice(Box<Advice>),
-    /// The result of [`Operation::Declare`].
+    /// The result of [`Broker::declare`].
     Declared(Box<Result<crate::mail::Census, Error>>),
 }
 

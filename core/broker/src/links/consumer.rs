@@ -6,7 +6,7 @@ use super::browsing::{ALL_NODES, Holder};
 use super::settle::{RETURN_SEEN, Unsettled};
 use super::{Broker, ConsumerSpec, TxnWork};
 use crate::config::Config;
-use crate::mail::{CloseReason, Deliver, LinkRef, Request, Subscription, TxnHandle};
+use crate::mail::{CloseReason, ConsumerRole, Deliver, LinkRef, Request, Subscription, TxnHandle};
 use bytes::Bytes;
 use packhorse_model::{Content, Outcome, QueueId, QueueType, Resident, TxnId};
 use packhorse_queue::{ConsumerId, DeliveryKey, Input};
@@ -26,37 +26,6 @@ pub(crate) struct Window {
     pub(crate) credit: u32,
     /// The peer wants to be told when the queue has nothing more.
     pub(crate) drain: bool,
-}
-
-/// A request to a consumer other than sending and settling.
-pub(crate) enum Control<'a> {
-    /// The peer has issued credit, for deliveries that are acquired in the transaction if it names one.
-    Credit(&'a mut TxnWork, Option<TxnHandle>),
-    /// Limits a bridge's deliveries in flight, and passes the peer's credit on.
-    BridgeWindow(u32, Window),
-    /// Withdraws all credit from the queue until the pump runs again.
-    RevokeCredit,
-    /// Returns the deliveries that have not been sent to their queue.
-    ReturnPending,
-    /// Returns them flagged as redelivered, but without using an attempt.
-    AbandonPending,
-    /// Stops dispatch until [`Control::EndHalt`], and sends `Answer::Halted` to this link.
-    Halt(LinkRef),
-    /// Returns all deliveries of a halted consumer. Those for which the function is true were seen, and use an attempt.
-    TakeBack(&'a dyn Fn(DeliveryId) -> bool),
-    /// Lets the next [`Consumer::pass_credit`] reach the queue.
-    EndHalt,
-    /// Keeps deliveries unsettled when their transaction rolls back, because the client redelivers them itself.
-    RetainOnRollback,
-    /// See [`Input::MarkExactly`].
-    MarkExactly,
-    SetRole(crate::mail::ConsumerRole),
-    /// The transaction of a retained delivery has committed.
-    Committed(DeliveryId),
-    /// The client has given a delivery to its application again.
-    Redelivered(DeliveryId),
-    /// The client has discarded a delivery as expired.
-    Expired(DeliveryId),
 }
 
 /// What the layers above may know about a consumer.
@@ -161,63 +130,92 @@ impl Consumer {
         }
     }
 
+    /// Records that the peer has issued credit. With `txn`, the deliveries that the credit covers
+    /// are acquired in that transaction.
     #[inline]
-    pub(crate) fn control(&mut self, broker: &mut Broker<'_>, control: Control<'_>) {
-        match control {
-            Control::Credit(txns, txn) => {
-                let txn = txn.filter(|_| !self.spec.subscription.browses);
-                self.drained = false;
-                self.set_acquisition(txns, txn.map_or(Acquisition::Plain, Acquisition::In));
-            }
-            Control::BridgeWindow(limit, window) => {
-                self.bridge_window = Some(limit);
-                self.pass_credit(broker, window);
-            }
-            Control::RevokeCredit => self.pass_credit(
-                broker,
-                Window {
-                    credit: 0,
-                    drain: false,
-                },
-            ),
-            Control::ReturnPending => self.return_pending(broker, &Outcome::ReturnUnseen),
-            Control::AbandonPending => {
-                self.return_pending(broker, &Outcome::ReturnLost { attempted: false })
-            }
-            Control::Halt(answer_to) => {
-                self.halted = true;
-                self.report_blocked_credit(broker, 0);
-                if self.id == ALL_NODES {
-                    broker
-                        .links
-                        .browsers
-                        .set_credit(broker.cx, self.link, 0, false);
-                }
-                broker.request(
-                    self.queue,
-                    Request::Halt {
-                        consumer: self.id,
-                        answer_to,
-                    },
-                );
-            }
-            Control::TakeBack(was_seen) => self.take_back(broker, was_seen),
-            Control::SetRole(role) => broker.request(self.queue, Request::SetRole(self.id, role)),
-            Control::EndHalt => self.halted = false,
-            Control::RetainOnRollback => {
-                self.tell_queue(broker, Input::Retain { consumer: self.id })
-            }
-            Control::MarkExactly => {
-                self.tell_queue(broker, Input::MarkExactly { consumer: self.id })
-            }
-            Control::Committed(delivery) => _ = self.unsettled.remove(delivery),
-            Control::Redelivered(delivery) if let Some(key) = self.unsettled.get(delivery) => {
-                self.tell_queue(broker, Input::Redelivered { key })
-            }
-            Control::Expired(delivery) if let Some(key) = self.unsettled.remove(delivery) => {
-                self.tell_queue(broker, Input::Expire { key })
-            }
-            Control::Redelivered(_) | Control::Expired(_) => {}
+    pub(crate) fn on_credit(&mut self, txns: &mut TxnWork, txn: Option<TxnHandle>) {
+        let acquisition = match txn {
+            Some(txn) if !self.spec.subscription.browses => Acquisition::In(txn),
+            _ => Acquisition::Plain,
+        };
+        self.drained = false;
+        self.set_acquisition(txns, acquisition);
+    }
+
+    /// Limits a bridge's deliveries in flight, and passes the peer's credit on.
+    pub(crate) fn set_bridge_window(
+        &mut self,
+        broker: &mut Broker<'_>,
+        limit: u32,
+        window: Window,
+    ) {
+        self.bridge_window = Some(limit);
+        self.pass_credit(broker, window);
+    }
+
+    /// Withdraws all credit from the queue until the pump runs again.
+    pub(crate) fn revoke_credit(&mut self, broker: &mut Broker<'_>) {
+        let closed = Window {
+            credit: 0,
+            drain: false,
+        };
+        self.pass_credit(broker, closed);
+    }
+
+    /// Stops dispatch until [`Consumer::end_halt`]. The queue sends `Answer::Halted` to `answer_to`.
+    pub(crate) fn halt(&mut self, broker: &mut Broker<'_>, answer_to: LinkRef) {
+        self.halted = true;
+        self.report_blocked_credit(broker, 0);
+        if self.id == ALL_NODES {
+            broker
+                .links
+                .browsers
+                .set_credit(broker.cx, self.link, 0, false);
+        }
+
+        let halt = Request::Halt {
+            consumer: self.id,
+            answer_to,
+        };
+        broker.request(self.queue, halt);
+    }
+
+    /// Lets the next [`Consumer::pass_credit`] reach the queue.
+    pub(crate) fn end_halt(&mut self) {
+        self.halted = false;
+    }
+
+    pub(crate) fn set_role(&self, broker: &mut Broker<'_>, role: ConsumerRole) {
+        broker.request(self.queue, Request::SetRole(self.id, role));
+    }
+
+    /// Keeps deliveries unsettled when their transaction rolls back, because the client redelivers them itself.
+    pub(crate) fn retain_on_rollback(&self, broker: &mut Broker<'_>) {
+        self.tell_queue(broker, Input::Retain { consumer: self.id });
+    }
+
+    /// See [`Input::MarkExactly`].
+    pub(crate) fn mark_exactly(&self, broker: &mut Broker<'_>) {
+        self.tell_queue(broker, Input::MarkExactly { consumer: self.id });
+    }
+
+    /// Forgets a retained delivery whose transaction has committed.
+    #[inline]
+    pub(crate) fn on_committed(&mut self, delivery: DeliveryId) {
+        self.unsettled.remove(delivery);
+    }
+
+    /// Tells the queue that the client has given a delivery to its application again.
+    pub(crate) fn on_redelivered(&self, broker: &mut Broker<'_>, delivery: DeliveryId) {
+        if let Some(key) = self.unsettled.get(delivery) {
+            self.tell_queue(broker, Input::Redelivered { key });
+        }
+    }
+
+    /// Tells the queue that the client has discarded a delivery as expired.
+    pub(crate) fn on_expired(&mut self, broker: &mut Broker<'_>, delivery: DeliveryId) {
+        if let Some(key) = self.unsettled.remove(delivery) {
+            self.tell_queue(broker, Input::Expire { key });
         }
     }
 
@@ -486,19 +484,34 @@ impl Consumer {
         window: Window,
     ) {
         self.set_acquisition(txns, Acquisition::Suspended);
-        self.return_pending(broker, &Outcome::ReturnUnseen);
+        self.return_pending(broker);
         self.pass_credit(broker, window);
     }
 
     /// Returns the deliveries that have not been sent to their queue.
-    fn return_pending(&mut self, broker: &mut Broker<'_>, outcome: &Outcome) {
+    pub(crate) fn return_pending(&mut self, broker: &mut Broker<'_>) {
+        self.settle_pending(broker, &Outcome::ReturnUnseen);
+    }
+
+    /// Returns the unsent deliveries flagged as redelivered, but without using an attempt.
+    pub(crate) fn abandon_pending(&mut self, broker: &mut Broker<'_>) {
+        self.settle_pending(broker, &Outcome::ReturnLost { attempted: false });
+    }
+
+    fn settle_pending(&mut self, broker: &mut Broker<'_>, outcome: &Outcome) {
         while let Some(deliver) = self.pending.pop_front() {
             self.settle_key(broker, deliver.key, outcome.clone(), None);
         }
     }
 
     /// Returns all deliveries of a halted consumer to the queue, oldest first. Those that were seen use an attempt.
-    fn take_back(&mut self, broker: &mut Broker<'_>, was_seen: &dyn Fn(DeliveryId) -> bool) {
+    ///
+    /// Front ends call `Pump::take_back`, which also stops reading a large message.
+    pub(crate) fn take_back(
+        &mut self,
+        broker: &mut Broker<'_>,
+        was_seen: &dyn Fn(DeliveryId) -> bool,
+    ) {
         let sent = self
             .unsettled
             .take_all()
@@ -539,7 +552,7 @@ impl Consumer {
                     drain: false,
                 },
             );
-            self.return_pending(broker, &Outcome::ReturnUnseen);
+            self.return_pending(broker);
         }
         broker.request(
             self.queue,

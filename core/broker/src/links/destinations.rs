@@ -5,120 +5,77 @@
 use super::Broker;
 use crate::error::Error;
 use crate::mail::{
-    AdminMail, AgentMail, Answer, Body, ConsumerKey, Declaration, LinksMail, Principal, REGISTRY,
+    AdminMail, AgentMail, Answer, Body, Declaration, LinkRef, LinksMail, Principal, REGISTRY,
     Receipt, SubscriptionKey, TopicsMail,
 };
 use crate::storage::Due;
 use crate::topology::Waiter;
 use packhorse_access::Right;
-use packhorse_model::{DuplicateId, Pattern, QueueId, QueueKind, QueueName};
+use packhorse_model::{DuplicateId, QueueId, QueueKind, QueueName};
 use std::sync::Arc;
 
-/// A request that needs no link.
-#[derive(Debug)]
-pub(crate) enum Operation<'a> {
-    /// Creates a destination, if the user could do so by using it.
-    Create(&'a str),
-    /// Deletes a destination with its messages, unless it has consumers or work in doubt.
-    Delete(&'a str),
-    /// Removes a durable subscription, unless it has a consumer.
-    RemoveSubscription(SubscriptionKey),
-    /// Removes the queue of a consumer that has just closed, if it is a durable subscription without other consumers.
-    /// The answer is `Answer::Unsubscribed` or `Answer::Rejected`.
-    EndSubscription(QueueId),
-    /// As `RemoveSubscription`, but without an answer if this shard knows no such subscription.
-    RemoveKnownSubscription(SubscriptionKey),
-    /// Only checks that the user could send to an address.
-    CheckTarget(&'a str),
-    /// Names the temporary destination that the receipt's link is about to create. The client's `alias` must be unique.
-    AdoptTemporary { name: QueueName, alias: Arc<str> },
-    /// Records that the client session with this digest acknowledges in order.
-    NoteOrderedSession(DuplicateId),
-    /// Gives the receipt's connection the id that advisories show. There is no answer.
-    NameConnection(Arc<str>),
-    /// The same for the receipt's link, which is about to open.
-    NameLink(ConsumerKey),
-    /// Asks for `Event::Advice` on these topics, in place of any others. A new consumer also hears of what exists.
-    WatchAdvisories {
-        topics: Vec<Pattern>,
-        new: Option<(ConsumerKey, Vec<Pattern>)>,
-    },
-    /// The answer is `Event::Declared`.
-    Declare(Box<Declaration>),
-    /// Waits until all that this shard has asked of any queue is durable.
-    Barrier,
-}
-
 impl Broker<'_> {
-    /// Begins an operation for `user`. Returns how many answers follow.
-    pub(crate) fn operate(
+    /// Checks that `user` could send to an address.
+    pub(crate) fn check_send(&self, user: &Principal, address: &str) -> Result<(), Error> {
+        self.addresses().find_addressee(user, address, false)?;
+        Ok(())
+    }
+
+    /// Removes a durable subscription, unless it has a consumer. One answer follows.
+    pub(crate) fn remove_subscription(
         &mut self,
         receipt: Receipt,
         user: &Principal,
-        operation: Operation<'_>,
-    ) -> Result<u32, Error> {
-        match operation {
-            Operation::Create(address) => self.create_destination(receipt, user, address)?,
-            Operation::Delete(address) => self.delete_destination(receipt, user, address)?,
-            Operation::EndSubscription(queue)
-                if queue.kind() == QueueKind::Subscription && !queue.is_transient() =>
-            {
-                self.cx.outbox.send(
-                    REGISTRY,
-                    TopicsMail::EndUnused(queue, user.clone(), receipt).into(),
-                )
-            }
-            Operation::EndSubscription(_) => return Ok(0),
-            Operation::CheckTarget(address) => {
-                return self
-                    .addresses()
-                    .find_addressee(user, address, false)
-                    .map(|_| 0);
-            }
-            Operation::AdoptTemporary { name, alias } => {
-                // The registry holds it, so that its deletion precedes its creation by a reconnected client.
-                self.links
-                    .temporaries
-                    .insert(receipt.link, name, REGISTRY, Some(alias));
-                return Ok(0);
-            }
-            Operation::NoteOrderedSession(session) => {
-                self.links.note_ordered_session(self.cx, session);
-                return Ok(0);
-            }
-            Operation::RemoveKnownSubscription(key)
-                if self.topology.subscriptions().by_key(&key).is_none() =>
-            {
-                return Ok(0);
-            }
-            Operation::RemoveSubscription(key) | Operation::RemoveKnownSubscription(key) => {
-                self.cx.outbox.send(
-                    REGISTRY,
-                    TopicsMail::Remove(Box::new(key), user.clone(), receipt).into(),
-                )
-            }
-            Operation::NameConnection(id) => {
-                self.links.presence.name_connection(receipt.link, id);
-                return Ok(0);
-            }
-            Operation::NameLink(id) => {
-                self.links.presence.name_link(receipt.link, id);
-                return Ok(0);
-            }
-            Operation::WatchAdvisories { topics, new } => {
-                self.watch_advisories(receipt.link, user, topics, new);
-                return Ok(0);
-            }
-            Operation::Declare(request) => self.cx.outbox.send(
-                REGISTRY,
-                AgentMail::Declare(receipt.link, user.clone(), *request).into(),
-            ),
-            Operation::Barrier => return Ok(self.barrier(receipt)),
-        }
-        Ok(1)
+        key: SubscriptionKey,
+    ) {
+        let mail = TopicsMail::Remove(Box::new(key), user.clone(), receipt);
+        self.cx.outbox.send(REGISTRY, mail.into());
     }
 
-    fn create_destination(
+    /// Returns whether this shard's directory has the subscription.
+    pub(crate) fn knows_subscription(&self, key: &SubscriptionKey) -> bool {
+        self.topology.subscriptions().by_key(key).is_some()
+    }
+
+    /// Removes the queue of a consumer that has just closed, if it is a durable subscription without other consumers.
+    ///
+    /// Returns whether an answer follows, which is `Answer::Unsubscribed` or `Answer::Rejected`.
+    pub(crate) fn end_subscription(
+        &mut self,
+        receipt: Receipt,
+        user: &Principal,
+        queue: QueueId,
+    ) -> bool {
+        if queue.kind() != QueueKind::Subscription || queue.is_transient() {
+            return false;
+        }
+
+        let mail = TopicsMail::EndUnused(queue, user.clone(), receipt);
+        self.cx.outbox.send(REGISTRY, mail.into());
+        true
+    }
+
+    /// Names the temporary destination that `link` is about to create. The client's `alias` must be unique.
+    pub(crate) fn adopt_temporary(&mut self, link: LinkRef, name: QueueName, alias: Arc<str>) {
+        // The registry's shard holds the destination, so that its deletion precedes its creation by a reconnected client.
+        self.links
+            .temporaries
+            .insert(link, name, REGISTRY, Some(alias));
+    }
+
+    /// Records that the client session with this digest acknowledges in order.
+    pub(crate) fn note_ordered_session(&mut self, session: DuplicateId) {
+        self.links.note_ordered_session(self.cx, session);
+    }
+
+    /// Asks the agent to carry out a declaration. The connection of `origin` gets one `Event::Declared`.
+    pub(crate) fn declare(&mut self, origin: LinkRef, user: &Principal, request: Declaration) {
+        let mail = AgentMail::Declare(origin, user.clone(), request);
+        self.cx.outbox.send(REGISTRY, mail.into());
+    }
+
+    /// Creates a destination, if the user could do so by using it. On `Ok`, one answer follows.
+    pub(crate) fn create_destination(
         &mut self,
         receipt: Receipt,
         user: &Principal,
@@ -149,7 +106,8 @@ impl Broker<'_> {
         Ok(())
     }
 
-    fn delete_destination(
+    /// Deletes a destination with its messages, unless it has consumers or work in doubt. On `Ok`, one answer follows.
+    pub(crate) fn delete_destination(
         &mut self,
         receipt: Receipt,
         user: &Principal,

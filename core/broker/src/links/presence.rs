@@ -188,7 +188,18 @@ impl Broker<'_> {
         }
     }
 
-    pub(super) fn watch_advisories(
+    /// Gives a connection the id that advisories show.
+    pub(crate) fn name_connection(&mut self, origin: LinkRef, id: Arc<str>) {
+        self.links.presence.name_connection(origin, id);
+    }
+
+    /// Gives a link that is about to open the id that advisories show.
+    pub(crate) fn name_link(&mut self, link: LinkRef, id: ConsumerKey) {
+        self.links.presence.name_link(link, id);
+    }
+
+    /// Asks for `Event::Advice` on `topics`, in place of any others. A `new` consumer also hears of what exists.
+    pub(crate) fn watch_advisories(
         &mut self,
         origin: LinkRef,
         user: &Principal,

@@ -274,7 +274,7 @@ impl Consumer {
         keys.len()
     }
 
-    /// Acknowledges deliveries in a transaction. They stay unsettled until [`super::Control::Committed`].
+    /// Acknowledges deliveries in a transaction. They stay unsettled until [`Consumer::on_committed`].
     pub(crate) fn accept_retained(
         &self,
         broker: &mut Broker<'_>,

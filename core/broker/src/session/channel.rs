@@ -22,8 +22,8 @@ use super::{Link, Message, Output, Pause, Session, Status, Turn, Upload, clip};
 use crate::error::{Error, ErrorKind, Throttle};
 use crate::io::Level;
 use crate::links::{
-    Asker, Broker, ConsumerSpec, Control, DirectoryEvent, Event, LinkSpec, Operation, Published,
-    TxnMark, TxnRequest, TxnResponse,
+    Asker, Broker, ConsumerSpec, DirectoryEvent, Event, LinkSpec, Published, TxnMark, TxnRequest,
+    TxnResponse,
 };
 use crate::mail::{
     Answer, CloseReason, ConsumerRole, Declaration, LinkRef, Pacing, Receipt, SubscriptionKey,
@@ -263,16 +263,13 @@ impl<E: Encoder> Channel<E> {
                     self.close_subscription(broker, subscriber, CloseReason::Clean);
                 }
                 if let Some(key) = durable {
-                    let (link, operation) = (self.next_link()?, Operation::RemoveSubscription(key));
+                    let link = self.next_link()?;
                     self.wait = Some(Wait::Removal(link));
-                    broker.operate(
-                        Receipt {
-                            link,
-                            tag: self.command,
-                        },
-                        &self.session.peer.user,
-                        operation,
-                    )?;
+                    let receipt = Receipt {
+                        link,
+                        tag: self.command,
+                    };
+                    broker.remove_subscription(receipt, &self.session.peer.user, key);
                 }
             }
             Command::Settle { last, failure, txn } => self.settle(broker, last, failure, txn),
@@ -313,18 +310,9 @@ impl<E: Encoder> Channel<E> {
         Ok(true)
     }
 
-    fn declare(&self, broker: &mut Broker<'_>, request: Declaration) -> Result<(), Error> {
+    fn declare(&self, broker: &mut Broker<'_>, request: Declaration) {
         let peer = &self.session.peer;
-        broker
-            .operate(
-                Receipt {
-                    link: peer.origin,
-                    tag: 0,
-                },
-                &peer.user,
-                Operation::Declare(request.into()),
-            )
-            .map(drop)
+        broker.declare(peer.origin, &peer.user, request);
     }
 
     fn continue_binding(&mut self, broker: &mut Broker<'_>) -> Result<(), Error> {
@@ -333,7 +321,8 @@ impl<E: Encoder> Channel<E> {
         };
         if let Some(step) = unbound.steps.next() {
             self.wait = Some(Wait::Declaration);
-            return self.declare(broker, step);
+            self.declare(broker, step);
+            return Ok(());
         }
         let (address, spec) = (
             format!("queue://{}", unbound.queue),
@@ -510,7 +499,7 @@ impl<E: Encoder> Channel<E> {
             Event::ConsumerOpened(mut consumer) => {
                 if self.unbound.is_some() {
                     // Only such a consumer takes an auto-delete queue with it.
-                    consumer.control(broker, Control::SetRole(ConsumerRole::Shared));
+                    consumer.set_role(broker, ConsumerRole::Shared);
                 }
                 self.add_subscriber(broker, consumer.into())
             }
@@ -731,7 +720,7 @@ impl<E: Encoder> Channel<E> {
             );
         }
         if self.unbound.is_some() && reason != CloseReason::Shutdown {
-            drop(self.declare(broker, Declaration::Release));
+            self.declare(broker, Declaration::Release);
         }
         self.session.log_out(broker);
     }

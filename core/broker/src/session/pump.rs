@@ -9,7 +9,7 @@ use crate::content::stream::{Outline, Progress, Target};
 use crate::error::Error;
 use crate::io::Level;
 use crate::links::{
-    Broker, Consumer, Control, DeliveryId, Holder, Settlement, TxnWork, UNCONVERTIBLE, Window,
+    Broker, Consumer, DeliveryId, Holder, Settlement, TxnWork, UNCONVERTIBLE, Window,
 };
 use crate::mail::{Answer, CloseReason, Deliver, LetterIds, TxnHandle};
 use bytes::Bytes;
@@ -534,12 +534,14 @@ impl Pump {
             .end_with(broker, key, id, Outcome::Reject { detail });
     }
 
-    /// As [`Consumer::control`]. A large message that is taken back is no longer read.
-    #[inline]
-    pub(crate) fn control_consumer(&mut self, broker: &mut Broker<'_>, control: Control<'_>) {
-        let takes_back = matches!(control, Control::TakeBack(_));
-        self.consumer.control(broker, control);
-        self.has_stale_read |= takes_back && self.drop_streaming(broker);
+    /// As [`Consumer::take_back`]. A large message that is taken back is no longer read.
+    pub(crate) fn take_back(
+        &mut self,
+        broker: &mut Broker<'_>,
+        was_seen: &dyn Fn(DeliveryId) -> bool,
+    ) {
+        self.consumer.take_back(broker, was_seen);
+        self.has_stale_read |= self.drop_streaming(broker);
     }
 
     pub(super) fn close(

@@ -12,7 +12,7 @@ use crate::content::amqp091::DIRECT_REPLY_TO;
 use crate::error::ErrorKind;
 use crate::links::arguments::consumer_options;
 use crate::links::located;
-use crate::links::{Broker, ConsumerSpec, Control, LinkSpec, Producer, RETURN_SEEN, Settlement};
+use crate::links::{Broker, ConsumerSpec, LinkSpec, Producer, RETURN_SEEN, Settlement};
 use crate::mail::{
     Answer, CloseReason, ConsumerRole, Declaration, LinkRef, QueueAction, Subscription, TxnHandle,
 };
@@ -128,7 +128,7 @@ impl Consumers {
                 shared.begin_open(broker, link, Some(&queue), LinkSpec::Consumer(spec))
             });
         };
-        pump.control_consumer(broker, Control::SetRole(role));
+        pump.consumer.set_role(broker, role);
         let link = pump.consumer.state().link;
         let shows_count = shared.census.is_some_and(|it| !it.is_classic);
         let terms = Terms {
@@ -162,10 +162,10 @@ impl Consumers {
         let Subscriber { pump, terms, .. } =
             self.all.get_mut(&number).expect("the subscriber is open");
         if let Mode::Fetching(_) = mode {
-            pump.control_consumer(broker, Control::SetRole(POLLING));
+            pump.consumer.set_role(broker, POLLING);
         }
         (terms.mode, terms.no_ack) = (mode, no_ack);
-        pump.control_consumer(broker, Control::Credit(&mut shared.session.txns, None));
+        pump.consumer.on_credit(&mut shared.session.txns, None);
         self.run(broker, shared, number, None);
     }
 
@@ -337,9 +337,7 @@ impl Consumers {
         if let Some(number) = self.by_tag.remove(tag)
             && let Some(subscriber) = self.all.get_mut(&number)
         {
-            subscriber
-                .pump
-                .control_consumer(broker, Control::SetRole(IDLE));
+            subscriber.pump.consumer.set_role(broker, IDLE);
             (subscriber.terms.mode, shared.is_dirty) = (Mode::Idle, true);
             self.ledger.release_claim(number);
             self.run(broker, shared, number, None);
@@ -361,17 +359,13 @@ impl Consumers {
         let was_fetching = matches!(subscriber.terms.mode, Mode::Fetching(_));
         subscriber.run(broker, shared, &mut self.ledger, answer);
         if was_fetching && let Mode::Idle = subscriber.terms.mode {
-            subscriber
-                .pump
-                .control_consumer(broker, Control::SetRole(IDLE));
+            subscriber.pump.consumer.set_role(broker, IDLE);
         }
 
         if let Mode::Idle = subscriber.terms.mode
             && shared.streaming != Some(subscriber.terms.link)
         {
-            subscriber
-                .pump
-                .control_consumer(broker, Control::ReturnPending);
+            subscriber.pump.consumer.return_pending(broker);
             if subscriber.terms.unacked == 0 {
                 self.remove(broker, shared, number, CloseReason::Clean);
             }
@@ -616,17 +610,14 @@ impl Consumers {
             self.fetchers.remove(&terms.queue);
         }
         shared.streaming.take_if(|link| *link == terms.link);
-        pump.control_consumer(broker, Control::RevokeCredit);
+        pump.consumer.revoke_credit(broker);
         // Later messages may have reached the client's next connection, so these must not pass for first deliveries.
         let is_lost = matches!(reason, CloseReason::Lost | CloseReason::Stolen);
-        pump.control_consumer(
-            broker,
-            if is_lost {
-                Control::AbandonPending
-            } else {
-                Control::ReturnPending
-            },
-        );
+        if is_lost {
+            pump.consumer.abandon_pending(broker);
+        } else {
+            pump.consumer.return_pending(broker);
+        }
         let reason = match (reason, terms.unacked) {
             // The messages return flagged, but without using an attempt.
             (CloseReason::Clean, 1..) | (CloseReason::Lost, 0) => CloseReason::Stolen,
@@ -653,9 +644,7 @@ impl Consumers {
 
         // Otherwise the queues would dispatch the messages to this channel again.
         for subscriber in self.all.values_mut() {
-            subscriber
-                .pump
-                .control_consumer(broker, Control::RevokeCredit);
+            subscriber.pump.consumer.revoke_credit(broker);
         }
 
         self.end_transaction(broker, shared, None);

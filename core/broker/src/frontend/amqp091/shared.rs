@@ -4,7 +4,7 @@ use super::{ACCESS_REFUSED, RESOURCE_ERROR, Stop, refuse};
 use crate::content::amqp091::Buffers;
 use crate::error::{Error, Throttle};
 use crate::io::Level;
-use crate::links::{Broker, LinkSpec, Operation};
+use crate::links::{Broker, LinkSpec};
 use crate::mail::{Census, CloseReason, Declaration, LinkRef, Receipt};
 use crate::session::{Link, Output, Session};
 use packhorse_amqp091::{Frame, Method};
@@ -98,15 +98,9 @@ impl Shared {
         Err(Stop::Again)
     }
 
-    fn ask(&mut self, broker: &mut Broker<'_>, operation: Operation<'_>) -> Result<u32, Error> {
-        broker.operate(
-            Receipt {
-                link: self.session.peer.origin,
-                tag: 0,
-            },
-            &self.session.peer.user,
-            operation,
-        )
+    fn send_declaration(&self, broker: &mut Broker<'_>, request: Declaration) {
+        let peer = &self.session.peer;
+        broker.declare(peer.origin, &peer.user, request);
     }
 
     /// Waits until what the client has sent so far is durable, and so visible to what it asks next.
@@ -114,7 +108,10 @@ impl Shared {
         if !std::mem::take(&mut self.is_dirty) {
             return Ok(());
         }
-        let answers = self.ask(broker, Operation::Barrier)?;
+        let answers = broker.barrier(Receipt {
+            link: self.session.peer.origin,
+            tag: 0,
+        });
         self.retry_after(Wait::Answers(answers))
     }
 
@@ -128,8 +125,8 @@ impl Shared {
             return Ok(census);
         }
         self.synchronize(broker)?;
-        let answers = self.ask(broker, Operation::Declare(request.into()))?;
-        self.retry_after(Wait::Answers(answers))
+        self.send_declaration(broker, request);
+        self.retry_after(Wait::Answers(1))
     }
 
     pub(super) fn enter_host(&mut self, broker: &mut Broker<'_>, host: &str) -> Result<(), Stop> {
@@ -141,7 +138,7 @@ impl Shared {
     pub(super) fn leave_host(&mut self, broker: &mut Broker<'_>) {
         if std::mem::take(&mut self.has_entered) {
             let request = Declaration::Leave(self.session.peer.host_prefix.to_string());
-            drop(self.ask(broker, Operation::Declare(request.into())));
+            self.send_declaration(broker, request);
         }
     }
 
@@ -164,8 +161,8 @@ impl Shared {
     /// Deletes the connection's exclusive queues. Returns how many answers follow.
     pub(super) fn release_queues(&mut self, broker: &mut Broker<'_>) -> u32 {
         if std::mem::take(&mut self.has_exclusive_queues) {
-            self.ask(broker, Operation::Declare(Declaration::Release.into()))
-                .unwrap_or(0)
+            self.send_declaration(broker, Declaration::Release);
+            1
         } else {
             0
         }

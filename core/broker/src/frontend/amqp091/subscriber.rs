@@ -5,7 +5,7 @@ use super::shared::Shared;
 use crate::content::amqp091::{Buffers, describe};
 use crate::content::stomp::{self, Outgoing};
 use crate::content::stream::{Outline, Target};
-use crate::links::{Broker, Control, DeliveryId, Window};
+use crate::links::{Broker, DeliveryId, Window};
 use crate::mail::{Answer, LinkRef};
 use crate::session::{Delivery, Output, Piece, Pump, Sink, Stored, Unsent};
 use bytes::Bytes;
@@ -172,8 +172,7 @@ impl Subscriber {
 
         // More messages may be on their way, and would overtake those that are returned now. So the queue stops first.
         if self.has_surplus(ledger) && !self.pump.consumer.state().is_halted {
-            self.pump
-                .control_consumer(broker, Control::Halt(self.terms.link));
+            self.pump.consumer.halt(broker, self.terms.link);
         }
     }
 
@@ -196,17 +195,16 @@ impl Subscriber {
         self.run(broker, shared, ledger, None);
 
         if self.has_surplus(ledger) {
-            self.pump.control_consumer(broker, Control::ReturnPending);
+            self.pump.consumer.return_pending(broker);
 
             let number = self.terms.link.generation;
             if self.terms.own_credit(ledger) > 0 && !ledger.passed_over.contains(&number) {
                 ledger.passed_over.push_back(number);
                 // This forgets the answer to an earlier drain.
-                self.pump
-                    .control_consumer(broker, Control::Credit(&mut shared.session.txns, None));
+                self.pump.consumer.on_credit(&mut shared.session.txns, None);
             }
         }
-        self.pump.control_consumer(broker, Control::EndHalt);
+        self.pump.consumer.end_halt();
     }
 }
 

@@ -7,7 +7,7 @@ use super::rollback::Tags;
 use super::{Connection, txn_id};
 use crate::content::amqp10::{Front, Stamp, put_front};
 use crate::content::stream::{Outline, Target};
-use crate::links::{Broker, Control, Window};
+use crate::links::{Broker, Window};
 use crate::mail::Answer;
 use crate::session::{Delivery, Pump, Sink, Unsent, clip};
 use bytes::{Buf, Bytes};
@@ -423,9 +423,7 @@ impl Connection {
             Ok(txn) => txn,
             Err(why) => return self.fail_link(broker, token, &why),
         };
-        outbound
-            .pump
-            .control_consumer(broker, Control::Credit(txns, txn));
+        outbound.pump.consumer.on_credit(txns, txn);
         if !(takes_turns && outbound.is_blocked) {
             self.run_pump(broker, token, None);
         }

@@ -8,11 +8,12 @@ use crate::error::{Error, ErrorKind};
 use crate::frontend::Closing;
 use crate::greeting::Greeting;
 use crate::io::Level;
-use crate::links::{Broker, Operation, TxnMark};
+use crate::links::{Broker, TxnMark};
 use crate::mail::{CloseReason, Receipt};
 use crate::session::{self, TxnEvent, clip};
 use packhorse_amqp10::codec;
 use packhorse_amqp10::engine::{Fault, SessionId, Told};
+use packhorse_model::QueueId;
 use packhorse_model::{SortedMap, SortedSet};
 use packhorse_txn::Cause;
 
@@ -83,7 +84,7 @@ impl Connection {
         self.close_link(broker, token, reason);
         //= amqp10 2.6.6
         if let Some(queue) = consumed.filter(|_| closed) {
-            self.await_operation(broker, token, Operation::EndSubscription(queue));
+            self.end_subscription(broker, token, queue);
         }
         if answered {
             self.remove_link(broker, token);
@@ -132,9 +133,7 @@ impl Connection {
                     link: self.links.link_ref(0),
                     tag: CONNECTION_BARRIER,
                 };
-                self.teardown.barriers += broker
-                    .operate(receipt, &self.session.peer.user, Operation::Barrier)
-                    .unwrap_or(0);
+                self.teardown.barriers += broker.barrier(receipt);
             }
             self.teardown.deferred.push(DeferredClose::Close);
         }
@@ -147,20 +146,27 @@ impl Connection {
             .outbound(token)
             .is_some_and(|(_, outbound)| outbound.pump.consumer.state().has_consumed)
         {
-            self.await_operation(broker, token, Operation::Barrier);
+            let receipt = self.link_receipt(token);
+            if let Some(link) = self.links.get(token) {
+                link.wire.owed += broker.barrier(receipt);
+            }
         }
     }
 
-    /// Begins an operation that cannot fail, and makes the reply to a link's end wait for its answers.
-    fn await_operation(&mut self, broker: &mut Broker<'_>, token: u64, operation: Operation<'_>) {
-        let receipt = Receipt {
+    /// Removes a closed link's durable subscription, and makes the reply to the detach wait for that.
+    fn end_subscription(&mut self, broker: &mut Broker<'_>, token: u64, queue: QueueId) {
+        let receipt = self.link_receipt(token);
+        if let Some(link) = self.links.get(token)
+            && broker.end_subscription(receipt, &self.session.peer.user, queue)
+        {
+            link.wire.owed += 1;
+        }
+    }
+
+    fn link_receipt(&self, token: u64) -> Receipt {
+        Receipt {
             link: self.links.link_ref(token),
             tag: LINK_BARRIER,
-        };
-        if let Some(link) = self.links.get(token) {
-            link.wire.owed += broker
-                .operate(receipt, &self.session.peer.user, operation)
-                .unwrap_or(0);
         }
     }
 

@@ -16,8 +16,7 @@ use crate::command::{LinkState, Stall, Traffic};
 use crate::error::Error;
 use crate::io::Level;
 use crate::links::{
-    Broker, ConsumerSpec, Control, DeliveryId, Destination, LinkSpec, PeerReport, ProducerSpec,
-    Settlement,
+    Broker, ConsumerSpec, DeliveryId, Destination, LinkSpec, PeerReport, ProducerSpec, Settlement,
 };
 use crate::mail::{CloseReason, LinkRole, PlainStatus, Principal, ProducerSignal, Subscription};
 use crate::options::Bridge;
@@ -386,10 +385,10 @@ impl Connection {
             };
             let outcome = link.on_answer(outcome, now_ms);
             if link.current_window(now_ms) == 0 {
-                outbound.pump.control_consumer(
-                    broker,
-                    Control::BridgeWindow(0, window(&self.engine, wire.id)),
-                );
+                outbound
+                    .pump
+                    .consumer
+                    .set_bridge_window(broker, 0, window(&self.engine, wire.id));
             }
             let settlement = Settlement {
                 delivery: DeliveryId(given.token as usize),
@@ -556,7 +555,8 @@ impl Connection {
             Kind::Consumer(outbound) => {
                 outbound
                     .pump
-                    .control_consumer(broker, Control::BridgeWindow(limit, window));
+                    .consumer
+                    .set_bridge_window(broker, limit, window);
                 outbound.pump.consumer.state().in_flight
             }
             Kind::Producer(_) => {

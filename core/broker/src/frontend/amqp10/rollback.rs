@@ -7,7 +7,7 @@
 use super::errors::Refused;
 use super::link::LinkTable;
 use super::{Connection, txn_id};
-use crate::links::{Asker, Broker, Control, DeliveryId};
+use crate::links::{Asker, Broker, DeliveryId};
 use crate::mail::TxnHandle;
 use crate::session::TxnCommand;
 use packhorse_amqp10::rollback::{
@@ -154,9 +154,7 @@ impl Connection {
         let mut unconfirmed_halts = 0;
         for (link, _) in &consumers {
             if let Some((_, outbound)) = link.and_then(|link| self.links.outbound(link)) {
-                outbound
-                    .pump
-                    .control_consumer(broker, Control::Halt(coordinator));
+                outbound.pump.consumer.halt(broker, coordinator);
                 unconfirmed_halts += 1;
             }
         }
@@ -209,9 +207,7 @@ impl Connection {
                 continue;
             };
             let was_seen = |delivery: DeliveryId| position.has_seen(tags.ids[delivery.0]);
-            outbound
-                .pump
-                .control_consumer(broker, Control::TakeBack(&was_seen));
+            outbound.pump.take_back(broker, &was_seen);
             tags.next.epoch = tags.next.epoch.wrapping_add(1);
         }
         if txn.is_none() {
@@ -225,7 +221,7 @@ impl Connection {
         };
         let restore = |(link, position): &(Option<u64>, Position)| {
             let (wire, outbound) = self.links.outbound((*link)?)?;
-            outbound.pump.control_consumer(broker, Control::EndHalt);
+            outbound.pump.consumer.end_halt();
             let count = self.engine.delivery_count(wire.id)?;
             self.engine
                 .reset_credit(wire.id, count, position.credit)

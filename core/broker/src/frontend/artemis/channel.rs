@@ -1,7 +1,7 @@
 //! A channel is one session of the client. It passes each packet and each answer to its owner.
 
 use super::consumers::Consumers;
-use super::destinations::{Declaration, Destinations, filter_of, operate};
+use super::destinations::{Declaration, Destinations, filter_of};
 use super::replies::{Confirmations, Replies, Reply};
 use super::sender::{Sender, Sending};
 use super::shared::{Shared, Wait, exception, refusal};
@@ -9,7 +9,7 @@ use super::subscriber::Subscriber;
 use super::transactions::{Transactor, Work};
 use super::{INVALID_FILTER, QUEUE_EXISTS, SUBSCRIPTION_DIFFERS, Stop, refuse};
 use crate::error::{Error, ErrorKind};
-use crate::links::{Broker, Operation, Published, Resumed};
+use crate::links::{Broker, Published, Resumed};
 use crate::mail::{Answer, CloseReason, LinkRef};
 use crate::session::{Link, clip};
 use packhorse_artemis::{
@@ -208,7 +208,7 @@ impl Channel {
                 if !self.work.holds_acks() {
                     subscriber.release(broker, shared, None, None);
                     if responds {
-                        return operate(broker, shared, &self.replies, Operation::Barrier);
+                        return Ok(self.replies.when_durable(broker));
                     }
                 }
             }
@@ -258,14 +258,14 @@ impl Channel {
                 self.consumers
                     .discard(broker, shared, names, consumer, CloseReason::Clean);
                 if needs_barrier {
-                    return operate(broker, shared, &self.replies, Operation::Barrier);
+                    return Ok(self.replies.when_durable(broker));
                 }
             }
             Packet::Start => self.consumers.set_started(broker, shared, names, true),
             Packet::Stop => self.consumers.set_started(broker, shared, names, false),
             Packet::Close => {
                 self.shut(broker, shared, names, CloseReason::Clean);
-                return operate(broker, shared, &self.replies, Operation::Barrier);
+                return Ok(self.replies.when_durable(broker));
             }
             Packet::Commit { .. } => {
                 return self
@@ -369,16 +369,11 @@ impl Channel {
             }
             Packet::CreateAddress { address, .. } => {
                 let address = format!("topic://{address}");
-                operate(
-                    broker,
-                    shared,
-                    replies,
-                    Operation::Create(
-                        address
-                            .split_once("::")
-                            .map_or(&*address, |(topic, _)| topic),
-                    ),
-                )
+                let topic = address
+                    .split_once("::")
+                    .map_or(&*address, |(topic, _)| topic);
+                broker.create_destination(replies.receipt(), &shared.session.peer.user, topic)?;
+                Ok(Reply::After(1))
             }
             Packet::CreateQueue {
                 ref queue,

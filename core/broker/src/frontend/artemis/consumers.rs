@@ -5,7 +5,7 @@ use super::shared::{Shared, Wait};
 use super::subscriber::Subscriber;
 use super::{Stop, refuse};
 use crate::error::ErrorKind;
-use crate::links::{Broker, Control};
+use crate::links::Broker;
 use crate::mail::{CloseReason, LinkRef};
 use crate::session::Link;
 use packhorse_artemis::NewConsumer;
@@ -108,7 +108,7 @@ impl Consumers {
         for subscriber in self.all.values_mut() {
             subscriber.set_stopped(!is_started);
             if is_started {
-                subscriber.pump.control_consumer(broker, Control::EndHalt);
+                subscriber.pump.consumer.end_halt();
             }
             subscriber.run(broker, shared, names, None);
         }
@@ -127,9 +127,7 @@ impl Consumers {
             .values_mut()
             .filter(|it| !it.browses() && !it.pump.consumer.state().is_halted)
         {
-            subscriber
-                .pump
-                .control_consumer(broker, Control::Halt(answer_to));
+            subscriber.pump.consumer.halt(broker, answer_to);
             count += 1;
         }
         if count == 0 {

@@ -7,7 +7,7 @@ use super::shared::{Shared, Wait};
 use super::{INVALID_FILTER, QUEUE_EXISTS, SUBSCRIPTION_DIFFERS, Stop, refuse};
 use crate::content::artemis::{parse_uuid, temporary_name};
 use crate::error::{Error, ErrorKind};
-use crate::links::{Broker, ConsumerSpec, Existing, LinkSpec, Operation, TopicSpec};
+use crate::links::{Broker, ConsumerSpec, Existing, LinkSpec, TopicSpec};
 use crate::mail::{ClientKey, CloseReason, Principal, Subscription, SubscriptionKey};
 use crate::session::{Link, clip};
 use packhorse_artemis::{
@@ -543,12 +543,9 @@ impl Destinations {
                 "an anycast queue must have the name of its address, and no filter",
             );
         } else if is_queue {
-            return operate(
-                broker,
-                shared,
-                replies,
-                Operation::Create(&format!("queue://{}", new.name)),
-            );
+            let address = format!("queue://{}", new.name);
+            broker.create_destination(replies.receipt(), &shared.session.peer.user, &address)?;
+            return Ok(Reply::After(1));
         }
         // The client restores a subscription, but not its temporary topic.
         if new.is_restored
@@ -606,20 +603,9 @@ impl Destinations {
                     format!("the temporary destination \"{alias}\" belongs to another connection"),
                 );
             }
-            let mut receipt = replies.receipt();
-            receipt.link = shared.draw_link(receipt.link.link)?;
-            let adoption = Operation::AdoptTemporary {
-                name: name.clone(),
-                alias: alias.into(),
-            };
-            broker.operate(receipt, &shared.session.peer.user, adoption)?;
-            return shared.begin_open(
-                broker,
-                receipt.link,
-                Some(name.as_str()),
-                None,
-                LinkSpec::PRODUCER,
-            );
+            let link = shared.draw_link(replies.receipt().link.link)?;
+            broker.adopt_temporary(link, name.clone(), alias.into());
+            return shared.begin_open(broker, link, Some(name.as_str()), None, LinkSpec::PRODUCER);
         };
         self.aliases.insert(name.clone(), alias.into());
         self.temporaries.insert(
@@ -688,7 +674,7 @@ impl Destinations {
         self.drop_anchor(broker, shared, &source.name);
         if is_durable {
             shared.drop_opened(broker);
-            return operate(broker, shared, replies, Operation::Barrier);
+            return Ok(replies.when_durable(broker));
         }
         self.transients.insert(
             source.name.clone(),
@@ -766,7 +752,8 @@ impl Destinations {
                 format!("the queue \"{name}\" has consumers"),
             ),
             Some(key) if key.durable => {
-                operate(broker, shared, replies, Operation::RemoveSubscription(key))
+                broker.remove_subscription(replies.receipt(), &shared.session.peer.user, key);
+                Ok(Reply::After(1))
             }
             Some(_) => {
                 self.drop_anchor(broker, shared, &name);
@@ -776,7 +763,7 @@ impl Destinations {
             None if let Some(own) = self.temporaries.remove(&name) => {
                 self.aliases.remove(&own.name);
                 shared.end_link(broker, own.owner, CloseReason::Clean);
-                operate(broker, shared, replies, Operation::Barrier)
+                Ok(replies.when_durable(broker))
             }
             None if shared.is_jms || is_temporary => refuse(
                 ErrorKind::NotFound,
@@ -784,12 +771,15 @@ impl Destinations {
                     "\"{name}\" is neither a subscription nor this connection's temporary queue"
                 ),
             ),
-            None => operate(
-                broker,
-                shared,
-                replies,
-                Operation::Delete(&format!("queue://{name}")),
-            ),
+            None => {
+                let address = format!("queue://{name}");
+                broker.delete_destination(
+                    replies.receipt(),
+                    &shared.session.peer.user,
+                    &address,
+                )?;
+                Ok(Reply::After(1))
+            }
         }
     }
 
@@ -823,17 +813,4 @@ impl Destinations {
             .chain(temporaries.into_values().map(|own| own.owner))
             .for_each(|link| shared.end_link(broker, link, CloseReason::Clean));
     }
-}
-
-pub(super) fn operate(
-    broker: &mut Broker<'_>,
-    shared: &Shared,
-    replies: &Replies,
-    operation: Operation<'_>,
-) -> Result<Reply, Stop> {
-    Ok(Reply::After(broker.operate(
-        replies.receipt(),
-        &shared.session.peer.user,
-        operation,
-    )?))
 }

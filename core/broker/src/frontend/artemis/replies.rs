@@ -1,6 +1,7 @@
 //! The responses of one channel. They keep the order of their requests, because a waiting client sees only the latest one.
 
 use super::shared::Shared;
+use crate::links::Broker;
 use crate::mail::{LinkRef, Receipt};
 use packhorse_artemis::Packet;
 use std::collections::VecDeque;
@@ -53,6 +54,11 @@ impl Replies {
             link: self.link,
             tag: self.first + self.waiting.len() as u64,
         }
+    }
+
+    /// Returns a reply that waits until all that this shard has asked of any queue is durable.
+    pub(super) fn when_durable(&self, broker: &mut Broker<'_>) -> Reply {
+        Reply::After(broker.barrier(self.receipt()))
     }
 
     pub(super) fn waiting_bytes(&self) -> usize {

@@ -8,7 +8,7 @@ use super::shared::Shared;
 use crate::content::artemis::{Buffers, Outgoing};
 use crate::content::stomp;
 use crate::content::stream::{Outline, Target};
-use crate::links::{Broker, Control, DeliveryId, Settlement, Window};
+use crate::links::{Broker, DeliveryId, Settlement, Window};
 use crate::mail::{Answer, Deliver, Principal, TxnHandle};
 use crate::session::{Delivery, Output, Pump, Sink, Stored, Unsent};
 use bytes::Bytes;
@@ -148,11 +148,10 @@ impl Subscriber {
 
     pub(super) fn add_credit(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, bytes: i32) {
         // A drain that has used up the earlier credit does not show that the queue is empty.
-        self.pump
-            .control_consumer(broker, Control::Credit(&mut shared.session.txns, None));
+        self.pump.consumer.on_credit(&mut shared.session.txns, None);
         // A client without a window asks for each message with one byte.
         if bytes == 1 && self.flow.mean_bytes.is_none() && !self.browses() {
-            self.pump.control_consumer(broker, Control::MarkExactly);
+            self.pump.consumer.mark_exactly(broker);
         }
         let flow = &mut self.flow;
         (flow.is_withdrawn, flow.forced) = (bytes == 0, flow.forced.filter(|_| bytes != 0));
@@ -165,8 +164,7 @@ impl Subscriber {
 
     pub(super) fn force(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, sequence: i64) {
         self.flow.forced = Some(sequence);
-        self.pump
-            .control_consumer(broker, Control::Credit(&mut shared.session.txns, None));
+        self.pump.consumer.on_credit(&mut shared.session.txns, None);
     }
 
     /// Handles an answer, or sends what waits.
@@ -207,7 +205,7 @@ impl Subscriber {
             && self.pump.consumer.state().has_pending
             && !self.pump.consumer.state().subscription.browses
         {
-            self.pump.control_consumer(broker, Control::ReturnPending);
+            self.pump.consumer.return_pending(broker);
         }
         if !output.fill().has_space && !std::mem::replace(&mut self.awaits_turn, true) {
             shared
@@ -266,8 +264,7 @@ impl Subscriber {
             return false;
         }
         self.flow.sent.remove(index);
-        self.pump
-            .control_consumer(broker, Control::Expired(delivery));
+        self.pump.consumer.on_expired(broker, delivery);
         true
     }
 
@@ -336,10 +333,9 @@ impl Subscriber {
     pub(super) fn take_back_all(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
         self.settle_deferred(broker, shared);
         self.held.sort_unstable();
-        self.pump.control_consumer(
-            broker,
-            Control::TakeBack(&|delivery| self.held.binary_search(&delivery).is_ok()),
-        );
+        self.pump.take_back(broker, &|delivery| {
+            self.held.binary_search(&delivery).is_ok()
+        });
         self.held.clear();
         self.flow.sent.clear();
         (self.flow.streaming, self.flow.must_finish) = (None, false);

@@ -3,12 +3,12 @@
 //! Consumers hold their acknowledgements until the work ends, so a session that only acknowledges needs no transaction.
 
 use super::consumers::Consumers;
-use super::destinations::{Destinations, operate};
+use super::destinations::Destinations;
 use super::replies::{Replies, Reply};
 use super::shared::{Shared, Wait, refusal};
 use super::{Stop, refuse};
 use crate::error::{Error, ErrorKind};
-use crate::links::{Asker, Broker, Operation, RETURN_SEEN, TxnMark, TxnRequest, TxnResponse};
+use crate::links::{Asker, Broker, RETURN_SEEN, TxnMark, TxnRequest, TxnResponse};
 use crate::mail::TxnHandle;
 use packhorse_artemis::{self as wire, NewSession, Packet, UNCORRELATED};
 use packhorse_model::Xid;
@@ -202,7 +202,7 @@ impl Transactor<'_, '_> {
                 }))
             }
             _ if responds && !self.work.transacts_sends => {
-                operate(self.broker, self.shared, self.replies, Operation::Barrier)
+                Ok(self.replies.when_durable(self.broker))
             }
             _ => Ok(Reply::DONE),
         }

@@ -7,7 +7,7 @@ use super::redelivery::{Duplicate, RENUMBER};
 use super::subscriber::Subscriber;
 use super::{Connection, Key};
 use crate::error::{Error, ErrorKind};
-use crate::links::{Broker, Control, Operation, Settlement, TxnMark, TxnWork};
+use crate::links::{Broker, Settlement, TxnMark, TxnWork};
 use crate::mail::{DecidedBy, TxnHandle};
 use packhorse_model::Outcome;
 use packhorse_openwire::{AckKind, MessageAck, TransactionId};
@@ -160,8 +160,7 @@ impl Connection {
         }
         self.consumers.acks_individually |= ack.kind == AckKind::Individual && txn.is_none();
         if is_first_standard && self.client.resends && txn.is_none() && !browses {
-            let note = Operation::NoteOrderedSession(self.output.session_digest(key));
-            self.replies.operate(broker, &self.session.peer, note)?;
+            broker.note_ordered_session(self.output.session_digest(key));
         }
         match (txn.map(|id| self.transactions.work_in(&id, true)), range) {
             (None, Some(range)) if browses => {
@@ -196,8 +195,7 @@ impl Connection {
             subscriber.resume_pull();
         }
         if matches!(ack.kind, AckKind::Redelivered | AckKind::Expired) {
-            self.replies
-                .respond_when_durable(broker, &self.session.peer)?;
+            self.replies.respond_when_durable(broker);
         }
         Ok(())
     }
@@ -247,12 +245,12 @@ impl Connection {
                 },
                 (AckKind::Redelivered, state) => {
                     if state != State::RolledBack {
-                        pump.control_consumer(broker, Control::Redelivered(delivery.id));
+                        pump.consumer.on_redelivered(broker, delivery.id);
                     }
                     return Some(State::Redelivered);
                 }
                 (AckKind::Expired, _) => {
-                    pump.control_consumer(broker, Control::Expired(delivery.id));
+                    pump.consumer.on_expired(broker, delivery.id);
                     return None;
                 }
                 (AckKind::Poison, state) => Outcome::Fail {
@@ -351,7 +349,8 @@ impl Connection {
                     sources
                         .get_mut(&delivery.link)?
                         .pump
-                        .control_consumer(broker, Control::Committed(delivery.id));
+                        .consumer
+                        .on_committed(delivery.id);
                     None
                 }
                 DecidedBy::Earlier => Some(State::Seen),

@@ -8,8 +8,8 @@ use crate::content::MessageFields;
 use crate::content::classic::{ADVISORY_TYPE, Stamp};
 use crate::content::openwire::{self as content, Scratch, Source};
 use crate::error::{Error, ErrorKind};
-use crate::links::{Broker, DirectoryEvent, Operation, Watch};
-use crate::mail::{Advice, AdvisoryKind, Receipt, hex};
+use crate::links::{Broker, DirectoryEvent, Watch};
+use crate::mail::{Advice, AdvisoryKind, hex};
 use crate::session::Peer;
 use packhorse_model::{EntryKey, Pattern, QueueId, QueueName, SortedMap, SortedSet};
 use packhorse_openwire::{
@@ -79,11 +79,11 @@ impl Listeners {
         peer: &Peer,
         mut changed: Vec<Pattern>,
         new: Option<Key>,
-    ) -> Result<(), Error> {
+    ) {
         let is_watched = |topic: &Pattern| AdvisoryKind::bits_of(std::slice::from_ref(topic)) != 0;
         changed.retain(is_watched);
         if changed.is_empty() {
-            return Ok(());
+            return;
         }
         let topics = SortedSet::from_iter(
             self.0
@@ -91,20 +91,9 @@ impl Listeners {
                 .flat_map(|it| &it.topics)
                 .filter(|it| is_watched(it)),
         );
-        let watch = Operation::WatchAdvisories {
-            topics: topics.into_iter().cloned().collect(),
-            new: new.map(|key| (key.into(), changed)),
-        };
-        broker
-            .operate(
-                Receipt {
-                    link: peer.origin,
-                    tag: 0,
-                },
-                &peer.user,
-                watch,
-            )
-            .map(drop)
+        let topics = topics.into_iter().cloned().collect();
+        let new = new.map(|key| (key.into(), changed));
+        broker.watch_advisories(peer.origin, &peer.user, topics, new);
     }
 
     pub(super) fn contains(&self, consumer: Key) -> bool {
@@ -337,7 +326,7 @@ impl Connection {
             }
         }
         self.listeners
-            .update_watch(broker, &self.session.peer, topics, Some(consumer))?;
+            .update_watch(broker, &self.session.peer, topics, Some(consumer));
         self.check_unread_advisories(broker);
         Ok(())
     }
@@ -345,8 +334,7 @@ impl Connection {
     pub(super) fn stop_advising(&mut self, broker: &mut Broker<'_>, consumer: Key) {
         if let Some(listener) = self.listeners.0.remove(&consumer) {
             self.listeners
-                .update_watch(broker, &self.session.peer, listener.topics, None)
-                .expect("watching cannot fail");
+                .update_watch(broker, &self.session.peer, listener.topics, None);
         }
     }
 

@@ -8,8 +8,7 @@ use super::subscriber::{Outlet, Subscriber};
 use super::{Connection, Key};
 use crate::error::{Error, ErrorKind};
 use crate::links::{
-    Broker, ConsumerSpec, Control, DirectoryEvent, LinkSpec, Operation, RETURN_SEEN, Settlement,
-    TopicSpec, Watch,
+    Broker, ConsumerSpec, DirectoryEvent, LinkSpec, RETURN_SEEN, Settlement, TopicSpec, Watch,
 };
 use crate::mail::{Answer, ClientKey, CloseReason, Subscription, SubscriptionKey, TxnHandle};
 use crate::session::Link;
@@ -274,7 +273,7 @@ impl Connection {
             )?;
         }
         if let Some(name) = info.subscription_name.filter(|_| topics > 0) {
-            self.remove_subscriptions(broker, name, topics)?;
+            self.remove_subscriptions(broker, name, topics);
         }
         if !patterns.is_empty() && !info.browser {
             self.consumers.wildcards.insert(
@@ -315,22 +314,17 @@ impl Connection {
         broker: &mut Broker<'_>,
         name: Text<'_>,
         from_index: usize,
-    ) -> Result<(), Error> {
+    ) {
         for index in from_index.. {
-            let remove = if index == 0 {
-                Operation::RemoveSubscription
-            } else {
-                Operation::RemoveKnownSubscription
-            };
-            let operation = remove(self.subscription_key(name, index));
-            if !self
-                .replies
-                .operate(broker, &self.session.peer, operation)?
-            {
+            let key = self.subscription_key(name, index);
+            // The first member is always requested, so that the client learns if it does not exist.
+            if index > 0 && !broker.knows_subscription(&key) {
                 break;
             }
+
+            broker.remove_subscription(self.replies.receipt(), &self.session.peer.user, key);
+            self.replies.await_answers(1);
         }
-        Ok(())
     }
 
     pub(super) fn on_consumer_answer(
@@ -467,7 +461,7 @@ impl Connection {
         let is_clients_doing = matches!(reason, CloseReason::Clean | CloseReason::Lost);
         sources
             .values_mut()
-            .for_each(|source| source.pump.control_consumer(broker, Control::RevokeCredit));
+            .for_each(|source| source.pump.consumer.revoke_credit(broker));
         let (is_lost, mut served) = (
             matches!(reason, CloseReason::Lost | CloseReason::Stolen),
             SortedSet::new(),
@@ -501,7 +495,7 @@ impl Connection {
             self.links.open.remove(&number);
             // Later messages may have gone to others meanwhile, so those of a lost consumer return flagged even if unsent.
             if !is_lost {
-                source.pump.control_consumer(broker, Control::ReturnPending);
+                source.pump.consumer.return_pending(broker);
             }
             let reason = if is_lost && !served.contains(&number) {
                 CloseReason::Stolen

@@ -6,7 +6,7 @@ use super::members::{self, Member};
 use crate::content::openwire::temporary_name;
 use crate::error::{Error, ErrorKind};
 use crate::frontend::clip;
-use crate::links::{Broker, LinkSpec, Operation, Producer};
+use crate::links::{Broker, LinkSpec, Producer};
 use crate::mail::LinkRef;
 use packhorse_model::{QueueName, SortedMap, Temporary};
 use packhorse_openwire::{Destination, DestinationInfo, DestinationKind, DestinationOperation};
@@ -74,12 +74,15 @@ impl Connection {
                 continue;
             }
             let address = member.target(broker)?;
-            let operation = match info.operation {
-                DestinationOperation::Add => Operation::Create(&address),
-                DestinationOperation::Remove => Operation::Delete(&address),
+            let receipt = self.replies.receipt();
+            let user = &self.session.peer.user;
+            let begun = match info.operation {
+                DestinationOperation::Add => broker.create_destination(receipt, user, &address),
+                DestinationOperation::Remove => broker.delete_destination(receipt, user, &address),
             };
-            if let Err(error) = self.replies.operate(broker, &self.session.peer, operation) {
-                let tag = self.replies.tag();
+
+            let tag = self.replies.tag();
+            if let Err(error) = begun {
                 self.replies
                     .complete(broker, &mut self.output, tag, Err(error));
             }
@@ -115,8 +118,7 @@ impl Connection {
             }
             DestinationOperation::Remove => {
                 self.delete_temporary(broker, &member.name);
-                self.replies
-                    .respond_when_durable(broker, &self.session.peer)?;
+                self.replies.respond_when_durable(broker);
             }
         }
         Ok(())

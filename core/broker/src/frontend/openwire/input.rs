@@ -322,9 +322,9 @@ impl Connection {
             Command::ConsumerControl(control) => self.consumers.set_prefetch(control),
             Command::DestinationInfo(info) => self.on_destination_info(broker, info)?,
             Command::RemoveSubscriptionInfo(info) => {
-                self.remove_subscriptions(broker, info.subscription_name.unwrap_or_default(), 0)?
+                self.remove_subscriptions(broker, info.subscription_name.unwrap_or_default(), 0)
             }
-            Command::RemoveInfo(info) => self.remove(broker, info)?,
+            Command::RemoveInfo(info) => self.remove(broker, info),
             Command::ConnectionInfo(info)
                 if info.connection_id.value == &*self.output.connection_id => {}
             Command::ConnectionInfo(_) => {
@@ -344,7 +344,7 @@ impl Connection {
         Ok(())
     }
 
-    fn remove(&mut self, broker: &mut Broker<'_>, info: &RemoveInfo<'_>) -> Result<(), Error> {
+    fn remove(&mut self, broker: &mut Broker<'_>, info: &RemoveInfo<'_>) {
         let departure = match info.last_delivered_sequence_id {
             ..-1 => Departure::Abrupt(CloseReason::Lost),
             last_seen => Departure::Orderly { last_seen },
@@ -355,7 +355,6 @@ impl Connection {
             ObjectId::Consumer(id) => self.close_consumer(broker, id.into(), departure),
             ObjectId::Producer(id) => self.close_producer(broker, id.into()),
         }
-        self.replies
-            .respond_when_durable(broker, &self.session.peer)
+        self.replies.respond_when_durable(broker);
     }
 }

@@ -5,8 +5,8 @@ use super::members::Member;
 use super::{Connection, Key};
 use crate::config::Config;
 use crate::error::{Error, ErrorKind};
-use crate::links::{Broker, Control, LinkSpec, Operation, Producer};
-use crate::mail::{CloseReason, LinkRef, Receipt};
+use crate::links::{Broker, LinkSpec, Producer};
+use crate::mail::{CloseReason, LinkRef};
 use crate::session::{Link, Pump};
 use packhorse_model::SortedMap;
 use std::ops::RangeInclusive;
@@ -111,18 +111,10 @@ impl Connection {
             member.as_ref().map(|member| member.address(broker)),
         );
         if let (Owner::Temporary(alias), Some(member)) = (&owner, &member) {
-            let adopt = Operation::AdoptTemporary {
-                name: member.temporary_name(broker),
-                alias: alias.clone(),
-            };
-            broker.operate(Receipt { link, tag: 0 }, &self.session.peer.user, adopt)?;
+            broker.adopt_temporary(link, member.temporary_name(broker), alias.clone());
         }
         if let Owner::Producer(key) | Owner::Consumer(key) = owner {
-            broker.operate(
-                Receipt { link, tag: 0 },
-                &self.session.peer.user,
-                Operation::NameLink(key.into()),
-            )?;
+            broker.name_link(link, key.into());
         }
         let begun = self
             .session
@@ -183,7 +175,7 @@ impl Connection {
         else {
             unreachable!("a consumer's link has a destination")
         };
-        pump.control_consumer(broker, Control::RetainOnRollback);
+        pump.consumer.retain_on_rollback(broker);
         let subscriber = self
             .consumers
             .touch(key)

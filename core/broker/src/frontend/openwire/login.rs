@@ -6,8 +6,8 @@ use super::replies::Expects;
 use crate::error::{Error, ErrorKind};
 use crate::frontend::clip;
 use crate::io::Level;
-use crate::links::{Broker, Operation, XaMode};
-use crate::mail::{Exclusivity, Receipt};
+use crate::links::{Broker, XaMode};
+use crate::mail::Exclusivity;
 use crate::session::{Credentials, LoginStep, Notice, Peer};
 use packhorse_openwire::{Command, ConnectionInfo, Text};
 use std::sync::Arc;
@@ -162,17 +162,8 @@ impl Connection {
         } else {
             XaMode::Implicit
         };
-        let (Peer { origin, user, .. }, id) =
-            (&self.session.peer, self.output.connection_id.clone());
-        let named = broker.operate(
-            Receipt {
-                link: *origin,
-                tag: 0,
-            },
-            user,
-            Operation::NameConnection(id),
-        );
-        if let Err(error) = named.and_then(|_| self.session.admit(broker, xa_mode)) {
+        broker.name_connection(self.session.peer.origin, self.output.connection_id.clone());
+        if let Err(error) = self.session.admit(broker, xa_mode) {
             return self.refuse_login(broker, &error, &error);
         }
         let Peer {

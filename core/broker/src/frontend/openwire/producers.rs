@@ -7,7 +7,7 @@ use super::{Connection, Key};
 use crate::content::openwire as content;
 use crate::content::stream::Importer;
 use crate::error::Error;
-use crate::links::{Broker, LinkSpec, Operation, Producer, Published, Resumed, TxnMark};
+use crate::links::{Broker, LinkSpec, Producer, Published, Resumed, TxnMark};
 use crate::mail::{CloseReason, Pacing, ProducerSignal, TxnHandle};
 use crate::session::{self, Body, KEPT_BYTES, Link};
 use bytes::Bytes;
@@ -121,12 +121,11 @@ impl Connection {
         broker: &mut Broker<'_>,
         members: &[Member<'_>],
     ) -> Result<(), Error> {
-        members.iter().try_for_each(|member| {
+        for member in members {
             let address = member.target(broker)?;
-            self.replies
-                .operate(broker, &self.session.peer, Operation::CheckTarget(&address))
-                .map(drop)
-        })
+            broker.check_send(&self.session.peer.user, &address)?;
+        }
+        Ok(())
     }
 
     pub(super) fn close_producer(&mut self, broker: &mut Broker<'_>, key: Key) {

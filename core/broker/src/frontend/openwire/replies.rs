@@ -4,7 +4,7 @@ use super::Key;
 use super::output::Output;
 use crate::error::{Error, Throttle};
 use crate::io::Level;
-use crate::links::{Broker, Operation};
+use crate::links::Broker;
 use crate::mail::{LinkRef, Receipt};
 use crate::session::Peer;
 use packhorse_openwire::{ProducerAck, Response};
@@ -94,36 +94,28 @@ impl Replies {
         std::mem::take(&mut self.current)
     }
 
-    /// Begins an operation, and makes the running command wait for its answers. Returns whether there are any.
-    pub(super) fn operate(
-        &mut self,
-        broker: &mut Broker<'_>,
-        peer: &Peer,
-        operation: Operation<'_>,
-    ) -> Result<bool, Error> {
+    /// Returns the receipt for a request of the running command. If answers will follow, call [`Replies::await_answers`] next.
+    pub(super) fn receipt(&self) -> Receipt {
         let tag = self.current_tag.unwrap_or(self.pending.vacant_key()) as u64;
-        let answers = broker.operate(
-            Receipt {
-                link: self.origin,
-                tag,
-            },
-            &peer.user,
-            operation,
-        )?;
-        (0..answers).for_each(|_| _ = self.tag());
-        Ok(answers > 0)
+        Receipt {
+            link: self.origin,
+            tag,
+        }
+    }
+
+    /// Makes the running command wait for `count` more answers to its receipt.
+    pub(super) fn await_answers(&mut self, count: u32) {
+        for _ in 0..count {
+            self.tag();
+        }
     }
 
     /// Delays the running command's response, if it has one, until the connection's work so far is durable.
-    pub(super) fn respond_when_durable(
-        &mut self,
-        broker: &mut Broker<'_>,
-        peer: &Peer,
-    ) -> Result<(), Error> {
+    pub(super) fn respond_when_durable(&mut self, broker: &mut Broker<'_>) {
         if self.current.command().is_some() {
-            self.operate(broker, peer, Operation::Barrier)?;
+            let answers = broker.barrier(self.receipt());
+            self.await_answers(answers);
         }
-        Ok(())
     }
 
     pub(super) fn end_command(

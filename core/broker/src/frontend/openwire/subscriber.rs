@@ -14,7 +14,7 @@ use super::redelivery::{self, Duplicate};
 use crate::content;
 use crate::content::stream::{Outline, Target};
 use crate::error::Error;
-use crate::links::{Broker, Control, TxnWork, Window};
+use crate::links::{Broker, TxnWork, Window};
 use crate::mail::{Answer, LinkRef};
 use crate::session::{Delivery, Pump, Sink, Stored, Unsent};
 use bytes::Bytes;
@@ -231,12 +231,8 @@ impl Subscriber {
                 source.is_exhausted = true
             }
             Answer::Halted => {
-                source
-                    .pump
-                    .control_consumer(outlet.broker, Control::ReturnPending);
-                source
-                    .pump
-                    .control_consumer(outlet.broker, Control::EndHalt);
+                source.pump.consumer.return_pending(outlet.broker);
+                source.pump.consumer.end_halt();
                 self.ready.retain(|ready| *ready != link);
                 self.run(outlet, link, None, false);
             }
@@ -351,7 +347,7 @@ impl Subscriber {
             for Source { pump, .. } in self.sources.values_mut() {
                 let state = pump.consumer.state();
                 if state.has_pending && !state.is_halted {
-                    pump.control_consumer(broker, Control::Halt(state.link));
+                    pump.consumer.halt(broker, state.link);
                 }
             }
         }
