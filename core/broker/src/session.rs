@@ -4,11 +4,9 @@
 //! |---|---|
 //! | [`Session`] | Login, client ids, admission, heartbeats, read pausing and uploads of one connection |
 //! | [`Pump`] | The deliveries of one consumer on their way to the front end's [`Sink`] |
-//! | [`Channel`] | Ordered commands, receipts, subscriptions and named transactions, for protocols without links |
 //! | [`Output`] | The encoded frames that wait for the socket, unless a protocol engine keeps them |
 
 mod admission;
-mod channel;
 mod download;
 mod heartbeats;
 mod inspect;
@@ -23,10 +21,6 @@ mod split_frame;
 mod transactions;
 
 pub(crate) use admission::{Credentials, Introduction};
-pub(crate) use channel::{
-    AckId, AckMode, AckTarget, Channel, Command, Encoder, Failure, Found, Heading, Member, Reply,
-    Sources, SubscriberTarget, Temporaries, Terms,
-};
 pub(crate) use heartbeats::Intervals;
 pub(crate) use inspect::{LinkEnd, LinkPart, Part, clip};
 pub(crate) use login::LoginStep;

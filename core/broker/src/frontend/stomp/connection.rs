@@ -2,6 +2,7 @@
 //!
 //! As in ActiveMQ Classic, only a failed login and a frame that is malformed or out of place close the connection.
 
+use super::channel::{self, Channel, Failure};
 use super::destinations::is_remote;
 use super::input::Input;
 use super::login::Handshake;
@@ -11,7 +12,7 @@ use crate::frontend::Closing;
 use crate::io::Level;
 use crate::links::{Broker, Event};
 use crate::mail::{CloseReason, TxnHandle};
-use crate::session::{self, Channel, Failure, Output, Session, Status};
+use crate::session::{Output, Session, Status};
 use packhorse_stomp::{Command, Frame, ServerEncoder};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,7 +67,7 @@ impl Connection {
     pub(super) fn prepare_with(
         &mut self,
         broker: &mut Broker<'_>,
-        step: session::Command<'_>,
+        step: channel::Command<'_>,
     ) -> Result<(), Error> {
         self.channel.run_command(broker, step, None).map(drop)
     }

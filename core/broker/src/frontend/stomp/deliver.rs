@@ -1,11 +1,12 @@
 //! `MESSAGE`, `RECEIPT` and `ERROR`.
 
+use super::channel::{AckMode, Encoder, Heading, Reply, Terms};
 use crate::content;
 use crate::content::stomp::{Delivery, Outgoing};
 use crate::content::stream::Target;
 use crate::links::Broker;
 use crate::mail::{Deliver, stable_hash};
-use crate::session::{AckMode, Encoder, Heading, Output, Piece, Reply, Stored, Terms};
+use crate::session::{Output, Piece, Stored};
 use packhorse_model::{EntryKey, QueueName};
 use packhorse_stomp::{AckToken, Command, ServerEncoder, Version};
 

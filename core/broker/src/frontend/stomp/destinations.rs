@@ -1,10 +1,10 @@
 //! From the client's destinations to addresses. `/temp-queue/NAME` and `/temp-topic/NAME` are private to a connection.
 
+use super::channel::{Command, Temporaries};
 use crate::content::stomp::Target;
 use crate::error::{Error, ErrorKind};
 use crate::links::Broker;
 use crate::mail::MAX_MEMBERS;
-use crate::session::{Command, Temporaries};
 use packhorse_model::{Temporary, split_options};
 use packhorse_stomp::{Frame, is_composite};
 

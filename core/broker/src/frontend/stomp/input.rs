@@ -1,5 +1,6 @@
 //! Decodes the client's frames and runs them in order.
 
+use super::channel;
 use super::connection::Phase;
 use super::destinations::new_temporary;
 use super::{Connection, invalid};
@@ -7,7 +8,6 @@ use crate::config::Config;
 use crate::error::Error;
 use crate::links::Broker;
 use crate::mail::CloseReason;
-use crate::session;
 use bytes::{Buf, BytesMut};
 use packhorse_stomp::{Command, Decoder, Event, Limits, Version};
 
@@ -172,16 +172,16 @@ impl Connection {
             Command::Subscribe => self.subscribe(broker)?,
             Command::Unsubscribe => self.unsubscribe()?,
             Command::Ack | Command::Nack => self.acknowledge()?,
-            Command::Begin => session::Command::Begin(transaction()?),
-            Command::Commit => session::Command::End {
+            Command::Begin => channel::Command::Begin(transaction()?),
+            Command::Commit => channel::Command::End {
                 name: transaction()?,
                 commits: true,
             },
-            Command::Abort => session::Command::End {
+            Command::Abort => channel::Command::End {
                 name: transaction()?,
                 commits: false,
             },
-            Command::Disconnect => session::Command::Close,
+            Command::Disconnect => channel::Command::Close,
             command => {
                 return Err(self.fatal(
                     broker,

@@ -1,5 +1,6 @@
-//! The STOMP front end (`docs/protocols/stomp.md`). It turns frames into the commands of a [`Channel`](crate::session::Channel).
+//! The STOMP front end (`docs/protocols/stomp.md`). It turns frames into the commands of a [`Channel`](channel::Channel).
 
+mod channel;
 mod connection;
 mod deliver;
 mod destinations;

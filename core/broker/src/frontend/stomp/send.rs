@@ -1,5 +1,6 @@
 //! `SEND`. A large body of bytes streams into its file. Text is spooled, because it is stored with its length in front.
 
+use super::channel::Command;
 use super::destinations::{destination, members, resolve};
 use super::{Connection, invalid};
 use crate::content::MAX_WHOLE_BYTES;
@@ -10,7 +11,7 @@ use crate::content::stream::Importer;
 use crate::error::{Error, ErrorKind};
 use crate::links::{Broker, LARGE_FROM_BYTES, Spool};
 use crate::mail::Pacing;
-use crate::session::{self, Command, Message};
+use crate::session::{self, Message};
 use bytes::Bytes;
 use packhorse_model::Identity;
 use std::fmt::Write;

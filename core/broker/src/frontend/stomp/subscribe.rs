@@ -1,5 +1,8 @@
 //! `SUBSCRIBE`, `UNSUBSCRIBE`, `ACK` and `NACK`.
 
+use super::channel::{
+    AckId, AckMode, AckTarget, Command, Found, Member, Sources, SubscriberTarget, Terms,
+};
 use super::destinations::{destination, members};
 use super::{Connection, invalid};
 use crate::content::stomp::{TRANSFORMATION, Target};
@@ -7,9 +10,7 @@ use crate::error::{Error, ErrorKind};
 use crate::links::exchange_address;
 use crate::links::{AddressOptions, Broker, ConsumerSpec, RETURN_SEEN, TopicSpec};
 use crate::mail::{ClientKey, Subscription, SubscriptionKey};
-use crate::session::{
-    AckId, AckMode, AckTarget, Command, Found, Member, Sources, SubscriberTarget, Terms, clip,
-};
+use crate::session::clip;
 use packhorse_model::{Outcome, Pattern, QueueName, split_options};
 use packhorse_queue::ConsumerOptions;
 use packhorse_selector::Selector;

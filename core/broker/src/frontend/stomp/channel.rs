@@ -1,4 +1,4 @@
-//! A channel runs the commands of a client whose protocol has no links and no credit.
+//! A channel runs the commands of a STOMP client, which knows neither links nor credit.
 //!
 //! Such a client need not wait for any answer, so its commands run strictly in order: one that depends on the broker
 //! holds back those behind it. Only durability and full queues, which delay a receipt, never do that.
@@ -18,7 +18,6 @@ pub(crate) use subscriptions::{
 };
 pub(crate) use unacked::AckId;
 
-use super::{Link, Message, Output, Pause, Session, Status, Turn, Upload, clip};
 use crate::error::{Error, ErrorKind, Throttle};
 use crate::io::Level;
 use crate::links::{
@@ -29,6 +28,7 @@ use crate::mail::{
     Answer, CloseReason, ConsumerRole, Declaration, LinkRef, Pacing, Receipt, SubscriptionKey,
     TxnAnswer, TxnHandle,
 };
+use crate::session::{Link, Message, Output, Pause, Session, Status, Turn, Upload, clip};
 use bytes::Bytes;
 use exchanges::Unbound;
 use links::Producers;
@@ -246,7 +246,7 @@ impl<E: Encoder> Channel<E> {
                 self.subscriptions
                     .expect(terms, receipt.map_or(0, |_| self.command));
                 let address = &sources.members[0].address;
-                let Some((exchange, key)) = crate::topology::exchange_address(address) else {
+                let Some((exchange, key)) = crate::links::exchange_address(address) else {
                     return self
                         .open(broker, link, Some(address), LinkSpec::Consumer(spec))
                         .and(Ok(true));

@@ -1,11 +1,10 @@
 //! Subscriptions to exchanges. As in RabbitMQ, each has a queue that ends with it.
 
 use crate::error::Error;
-use crate::links::{Broker, ConsumerSpec};
+use crate::links::{Broker, ConsumerSpec, arguments};
 use crate::mail::{
     Declaration, DeclaredQueue, ExchangeBinding, ExchangeChange, LinkRef, QueueAction,
 };
-use crate::topology::arguments;
 use packhorse_model::{QueueName, split_host};
 
 /// A subscription whose queue is not bound yet.
