@@ -33,7 +33,7 @@ pub(crate) use split_frame::{MAX_FIELDS_BYTES, SplitFrame};
 pub(crate) use transactions::{Concluded, ConsumerEnd, TxnCommand, TxnEvent, TxnLinks, Unfinished};
 
 use crate::error::Error;
-use crate::io::{Effect, Endpoint, Protocol, Security};
+use crate::io::{Effect, Endpoint, Security};
 use crate::links::{Broker, Destination, Event, LinkSpec, Producer, TxnWork};
 use crate::mail::{CloseReason, LinkRef, Principal};
 use admission::Admission;
@@ -145,6 +145,15 @@ pub(crate) enum Status {
     Closed,
 }
 
+/// What a protocol asks of its session.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SessionOptions {
+    /// Whether the protocol limits producers by credit.
+    pub(crate) uses_credit: bool,
+    /// The time that the peer has for its handshake, if the session is to enforce one.
+    pub(crate) handshake_timeout_ms: Option<u32>,
+}
+
 /// A link to close.
 pub(crate) enum Link {
     /// It has not finished opening, or has failed to.
@@ -157,7 +166,7 @@ pub(crate) enum Link {
 ///
 /// Its methods are of four kinds:
 ///
-/// 1. **Inputs**, which `Frontend` passes in before the protocol's code sees them: [`Session::on_received`],
+/// 1. **Inputs**, which `AnyFrontend` passes in before the protocol's code sees them: [`Session::on_received`],
 ///    [`Session::on_event`] and [`Session::poll_timeout`]. They produce [`Notice`]s.
 /// 2. **The handshake**: [`Session::log_in`], then [`Session::admit`] and [`Session::claim_client_id`] in the order that
 ///    the protocol needs, and [`Session::start_heartbeats`].
@@ -187,33 +196,34 @@ impl Session {
         endpoint: &Endpoint,
         security: &Security,
         secret: u64,
+        options: SessionOptions,
     ) -> Session {
-        let (config, now_ms, address) = (
-            broker.config(),
-            broker.mono_ms(),
-            Arc::<str>::from(&*endpoint.peer),
-        );
-        let (encrypted, identity) = (security.encrypted, security.identity.clone());
         let channel = packhorse_access::Channel {
-            peer: address.clone(),
+            peer: Arc::from(&*endpoint.peer),
             loopback: endpoint.loopback,
-            encrypted,
-            identity,
+            encrypted: security.encrypted,
+            identity: security.identity.clone(),
         };
-        let (uses_credit, handshake_ms) = match security.protocol {
-            // The engine times each step of its handshake.
-            Protocol::Amqp10 => (true, None),
-            Protocol::OpenWire => (
-                false,
-                Some(config.first_byte_timeout_ms).filter(|ms| *ms > 0),
-            ),
-            Protocol::Stomp => (false, Some(config.sasl_timeout_ms)),
-        };
+        Session::on_channel(broker, origin, channel, secret, options)
+    }
+
+    fn on_channel(
+        broker: &Broker<'_>,
+        origin: LinkRef,
+        channel: packhorse_access::Channel,
+        secret: u64,
+        options: SessionOptions,
+    ) -> Session {
+        let now_ms = broker.mono_ms();
+        let handshake_deadline_ms = options
+            .handshake_timeout_ms
+            .map(|timeout_ms| now_ms + u64::from(timeout_ms));
+
         Session {
             peer: Peer {
                 properties: Default::default(),
                 origin,
-                address,
+                address: channel.peer.clone(),
                 user: Principal::Guest(None),
                 client_id: Arc::default(),
                 host_prefix: Box::default(),
@@ -223,43 +233,28 @@ impl Session {
             },
             txns: TxnWork::default(),
             login: Login::new(origin.connection, channel, secret),
-            admission: Admission::new(handshake_ms.map(|ms| now_ms + u64::from(ms))),
+            admission: Admission::new(handshake_deadline_ms),
             heartbeats: Heartbeats::default(),
             reading: Reading::default(),
             began_ms: now_ms,
-            uses_credit,
+            uses_credit: options.uses_credit,
         }
     }
 
-    /// Returns a session for a socket whose first bytes call for a protocol like STOMP, and whether that is encrypted.
-    pub(crate) fn restart_without_credit(&self, broker: &Broker<'_>) -> (Session, bool) {
-        let packhorse_access::Channel {
-            ref peer,
-            loopback,
-            encrypted,
-            ref identity,
-        } = self.login.channel;
-        let endpoint = Endpoint {
-            peer: peer.to_string(),
-            local: String::new(),
-            loopback,
-        };
-        let security = Security {
-            encrypted,
-            identity: identity.clone(),
-            protocol: Protocol::Stomp,
-            ..Security::default()
-        };
-        (
-            Session::new(
-                broker,
-                self.peer.origin,
-                &endpoint,
-                &security,
-                self.login.secret,
-            ),
-            encrypted,
+    /// Returns a new session for the same socket, after its first bytes have shown another protocol than the listener's.
+    pub(crate) fn restart(&self, broker: &Broker<'_>, options: SessionOptions) -> Session {
+        let channel = self.login.channel.clone();
+        Session::on_channel(
+            broker,
+            self.peer.origin,
+            channel,
+            self.login.secret,
+            options,
         )
+    }
+
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.login.channel.encrypted
     }
 
     pub(crate) fn on_received(&mut self, broker: &Broker<'_>) {

@@ -13,7 +13,7 @@ use crate::admin::reports;
 use crate::command::{Command, Counters, Reply, ShardReport};
 use crate::config::Config;
 use crate::delivery_marker::DeliveryMarker;
-use crate::frontend::{Closing, Frontend};
+use crate::frontend::{AnyFrontend, Closing};
 use crate::io::{Effect, Endpoint, Input, Lost, Security};
 use crate::lanes::Host;
 use crate::mail::{AgentMail, Body, CommandStep, FrontendMail, QueueDefinition, REGISTRY};
@@ -165,7 +165,7 @@ impl<S: Store> Shard<S> {
                 endpoint,
             } => match owners.peers.plan(token) {
                 Some(plan) => connections.insert(connection, |origin, secret| {
-                    Frontend::dialed(&owners.broker(), origin, endpoint, token, plan, secret)
+                    AnyFrontend::dialed(&owners.broker(), origin, endpoint, token, plan, secret)
                 }),
                 None => out.push(Effect::Close { connection }),
             },
@@ -239,7 +239,7 @@ impl<S: Store> Shard<S> {
     fn accept(&mut self, connection: ConnectionId, endpoint: Endpoint, security: Security) {
         let broker = self.owners.broker();
         self.connections.insert(connection, |origin, secret| {
-            Frontend::accept(&broker, origin, endpoint, security, secret)
+            AnyFrontend::accept(&broker, origin, endpoint, security, secret)
         });
     }
 
@@ -247,7 +247,7 @@ impl<S: Store> Shard<S> {
     pub fn is_authenticated(&self, connection: ConnectionId) -> bool {
         self.connections
             .get(connection)
-            .is_some_and(Frontend::is_authenticated)
+            .is_some_and(AnyFrontend::is_authenticated)
     }
 
     /// Ends a turn: runs timers, takes the store's news, dispatches queues, submits one batch and completes the output.

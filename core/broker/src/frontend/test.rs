@@ -3,7 +3,9 @@
 //! Commands: `login USER`, `produce ADDRESS`, `consume ADDRESS`, `send TEXT`, `chunk TEXT`, `finish`, `ack N`,
 //! `begin`, `commit` and `rollback`.
 
-use super::{Closing, Report, Status};
+use super::{Closing, Frontend, Inspect, Report, Status, Unwritten};
+use crate::command::ClientKind;
+use crate::config::Config;
 use crate::content::stream::{Outline, Target};
 use crate::io::{Endpoint, Security};
 use crate::links::{
@@ -14,8 +16,8 @@ use crate::mail::{
     Answer, CloseReason, LinkRef, Pacing, Payload, Subscription, TxnAnswer, TxnHandle,
 };
 use crate::session::{
-    Body, Credentials, Delivery, Link, LoginStep, Message, Notice, Pump, Session, Sink, Unsent,
-    Upload,
+    Body, Credentials, Delivery, Link, LoginStep, Message, Notice, Part, Pump, Session,
+    SessionOptions, Sink, Unsent, Upload,
 };
 use bytes::Bytes;
 use packhorse_model::{ContentFormat, Head, HeadFlags, Outcome};
@@ -129,7 +131,8 @@ impl Connection {
             local: String::new(),
             loopback: true,
         };
-        let mut session = Session::new(broker, origin, &endpoint, &Security::default(), 0);
+        let options = Connection::session_options(broker.config());
+        let mut session = Session::new(broker, origin, &endpoint, &Security::default(), 0, options);
         session.peer.is_authenticated = true;
         (session.peer.client_id, session.peer.user) = (
             format!("{:?}", origin.connection).into(),
@@ -145,13 +148,6 @@ impl Connection {
             closed: false,
             got: Vec::new(),
             foreign_answers: Vec::new(),
-        }
-    }
-
-    pub(super) fn receive(&mut self, broker: &mut Broker<'_>, bytes: &[u8]) {
-        for line in std::str::from_utf8(bytes).unwrap().lines() {
-            let (verb, argument) = line.split_once(' ').unwrap_or((line, ""));
-            self.execute(broker, verb, argument);
         }
     }
 
@@ -274,11 +270,63 @@ impl Connection {
         }
     }
 
-    pub(super) fn on_notice(&mut self, _: &mut Broker<'_>, notice: Notice) {
-        unreachable!("these tests configure no users and no timeouts: {notice:?}");
+    fn on_answer(&mut self, broker: &mut Broker<'_>, answer: Answer) {
+        match (answer, &mut self.consumer) {
+            (Answer::Confirmed { first, last }, _) => {
+                (first..=last).for_each(|tag| self.say(&format!("confirmed {tag}")))
+            }
+            (Answer::Rejected { tag, error }, _) => {
+                self.after_publish(tag, Published::Refused(error))
+            }
+            (Answer::Settled { tag }, _) => self.say(&format!("settled {tag}")),
+            (Answer::Ended(error), _) => self.say(&format!("ended {:?}", error.kind)),
+            (Answer::Producer(signal), _) if self.producer.is_some() => {
+                for resumed in self
+                    .session
+                    .on_signal(broker, self.producer.as_mut().unwrap(), signal, 0)
+                    .0
+                {
+                    self.after_publish(resumed.confirm.unwrap(), resumed.result);
+                }
+            }
+            (answer @ (Answer::Deliver(_) | Answer::LargeLoaded(_)), Some(pump)) => {
+                pump.pump(broker, &mut self.session.txns, Some(answer), &mut self.got);
+            }
+            _ => {}
+        }
     }
 
-    pub(super) fn on_event(&mut self, broker: &mut Broker<'_>, event: Event) {
+    fn say(&mut self, line: &str) {
+        self.output.extend([line, "\n"]);
+    }
+}
+
+impl Frontend for Connection {
+    fn session_options(_: &Config) -> SessionOptions {
+        SessionOptions {
+            uses_credit: true,
+            handshake_timeout_ms: None,
+        }
+    }
+
+    #[inline]
+    fn session(&self) -> &Session {
+        &self.session
+    }
+
+    #[inline]
+    fn session_mut(&mut self) -> &mut Session {
+        &mut self.session
+    }
+
+    fn receive(&mut self, broker: &mut Broker<'_>, bytes: &[u8]) {
+        for line in std::str::from_utf8(bytes).unwrap().lines() {
+            let (verb, argument) = line.split_once(' ').unwrap_or((line, ""));
+            self.execute(broker, verb, argument);
+        }
+    }
+
+    fn on_event(&mut self, broker: &mut Broker<'_>, event: Event) {
         match event {
             Event::Login(_) | Event::AccessChanged => {
                 unreachable!("these tests configure no users")
@@ -311,37 +359,11 @@ impl Connection {
         }
     }
 
-    fn on_answer(&mut self, broker: &mut Broker<'_>, answer: Answer) {
-        match (answer, &mut self.consumer) {
-            (Answer::Confirmed { first, last }, _) => {
-                (first..=last).for_each(|tag| self.say(&format!("confirmed {tag}")))
-            }
-            (Answer::Rejected { tag, error }, _) => {
-                self.after_publish(tag, Published::Refused(error))
-            }
-            (Answer::Settled { tag }, _) => self.say(&format!("settled {tag}")),
-            (Answer::Ended(error), _) => self.say(&format!("ended {:?}", error.kind)),
-            (Answer::Producer(signal), _) if self.producer.is_some() => {
-                for resumed in self
-                    .session
-                    .on_signal(broker, self.producer.as_mut().unwrap(), signal, 0)
-                    .0
-                {
-                    self.after_publish(resumed.confirm.unwrap(), resumed.result);
-                }
-            }
-            (answer @ (Answer::Deliver(_) | Answer::LargeLoaded(_)), Some(pump)) => {
-                pump.pump(broker, &mut self.session.txns, Some(answer), &mut self.got);
-            }
-            _ => {}
-        }
+    fn on_notice(&mut self, _: &mut Broker<'_>, notice: Notice) {
+        unreachable!("these tests configure no users and no timeouts: {notice:?}");
     }
 
-    fn say(&mut self, line: &str) {
-        self.output.extend([line, "\n"]);
-    }
-
-    pub(super) fn end_turn(&mut self, _: &mut Broker<'_>) -> Status {
+    fn end_turn(&mut self, _: &mut Broker<'_>) -> Status {
         if self.closed {
             Status::Closed
         } else {
@@ -349,16 +371,16 @@ impl Connection {
         }
     }
 
-    pub(super) fn output(&self) -> &[u8] {
-        self.output.as_bytes()
+    fn output(&self) -> Unwritten<'_> {
+        Unwritten::Contiguous(self.output.as_bytes())
     }
 
-    pub(super) fn written(&mut self, _: &mut Broker<'_>, count: usize) -> bool {
+    fn written(&mut self, _: &mut Broker<'_>, count: usize) -> bool {
         self.output.drain(..count);
         false
     }
 
-    pub(super) fn close(&mut self, broker: &mut Broker<'_>, _: Closing<'_>) {
+    fn close(&mut self, broker: &mut Broker<'_>, _: Closing<'_>) {
         if let Some(consumer) = self.consumer.take() {
             self.session
                 .close_link(broker, Link::Consumer(consumer), CloseReason::Clean);
@@ -373,8 +395,14 @@ impl Connection {
         self.session.log_out(broker);
         self.closed = true;
     }
+}
 
-    pub(super) fn report(&self) -> Report {
+impl Inspect for Connection {
+    fn protocol_name(&self) -> &'static str {
+        "test"
+    }
+
+    fn report(&self) -> Report {
         let links = usize::from(self.producer.is_some()) + usize::from(self.consumer.is_some());
         Report {
             sessions: 0,
@@ -382,4 +410,10 @@ impl Connection {
             transactions: 0,
         }
     }
+
+    fn parts(&self, _: ClientKind) -> Vec<Part<'_>> {
+        Vec::new()
+    }
+
+    fn dismiss(&mut self, _: &mut Broker<'_>, _: ClientKind, _: u32, _: &str) {}
 }

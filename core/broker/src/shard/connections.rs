@@ -1,6 +1,6 @@
 //! A shard's connections and their timers. A turn visits only the connections that something happened to.
 
-use crate::frontend::{Frontend, Report, StoreOutbox};
+use crate::frontend::{AnyFrontend, Report, StoreOutbox};
 use crate::idle::IdleSlots;
 use crate::links::{Agent, Broker, Event};
 use crate::mail::{AGENT, LinkRef, STORE_OUTBOX};
@@ -24,7 +24,7 @@ enum State {
 
 struct ConnectionSlot {
     id: ConnectionId,
-    frontend: Frontend,
+    frontend: AnyFrontend,
     state: State,
     /// The connection's entry in `timers`. It may be earlier than the real deadline.
     timer_ms: Option<u64>,
@@ -66,7 +66,7 @@ impl Connections {
     pub(super) fn insert(
         &mut self,
         id: ConnectionId,
-        create: impl FnOnce(LinkRef, u64) -> Frontend,
+        create: impl FnOnce(LinkRef, u64) -> AnyFrontend,
     ) {
         let slot = self.slots.vacant_key();
         let origin = LinkRef {
@@ -101,7 +101,7 @@ impl Connections {
         Some(connection)
     }
 
-    pub(super) fn get(&self, id: ConnectionId) -> Option<&Frontend> {
+    pub(super) fn get(&self, id: ConnectionId) -> Option<&AnyFrontend> {
         self.by_id.get(&id).map(|slot| &self.slots[*slot].frontend)
     }
 
@@ -109,20 +109,20 @@ impl Connections {
         self.slots.iter().map(|(_, connection)| connection.id)
     }
 
-    pub(super) fn by_id(&mut self, id: ConnectionId) -> Option<&mut Frontend> {
+    pub(super) fn by_id(&mut self, id: ConnectionId) -> Option<&mut AnyFrontend> {
         self.touch(*self.by_id.get(&id)?)
             .map(|connection| &mut connection.frontend)
     }
 
     #[inline]
-    pub(super) fn by_link(&mut self, link: LinkRef) -> Option<&mut Frontend> {
+    pub(super) fn by_link(&mut self, link: LinkRef) -> Option<&mut AnyFrontend> {
         let connection = self.touch(link.slot as usize)?;
         (connection.id == link.connection).then_some(&mut connection.frontend)
     }
 
     /// Returns a connection without making a turn due.
     #[cfg(test)]
-    pub(super) fn inspect(&mut self, id: ConnectionId) -> &mut Frontend {
+    pub(super) fn inspect(&mut self, id: ConnectionId) -> &mut AnyFrontend {
         &mut self.slots[self.by_id[&id]].frontend
     }
 
@@ -137,7 +137,7 @@ impl Connections {
     }
 
     /// Visits every open connection, now and at the end of the turn.
-    pub(super) fn for_each(&mut self, mut visit: impl FnMut(ConnectionId, &mut Frontend)) {
+    pub(super) fn for_each(&mut self, mut visit: impl FnMut(ConnectionId, &mut AnyFrontend)) {
         for slot in 0..self.slots.capacity() {
             if let Some(connection) = self.touch(slot) {
                 visit(connection.id, &mut connection.frontend);
@@ -221,9 +221,7 @@ impl Connections {
                 return connection.frontend.receive(broker, bytes);
             };
             let bytes = &[&SHARED_HEADER[..held.into()], bytes].concat();
-            if SHARED_HEADER.starts_with(bytes)
-                && matches!(connection.frontend, Frontend::Amqp10(_))
-            {
+            if SHARED_HEADER.starts_with(bytes) && connection.frontend.expects_amqp() {
                 connection.header_bytes = Some(bytes.len() as u8);
                 return;
             }

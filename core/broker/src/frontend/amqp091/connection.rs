@@ -8,12 +8,13 @@ use super::{
     NOT_IMPLEMENTED, RESOURCE_ERROR, SYNTAX_ERROR, Stop, UNEXPECTED_FRAME, refuse,
 };
 use crate::command::ClientKind;
+use crate::config::Config;
 use crate::error::{Error, ErrorKind};
-use crate::frontend::{Closing, Report};
+use crate::frontend::{Closing, Frontend, Inspect, Report, Unwritten};
 use crate::io::Level;
 use crate::links::{Broker, Event};
 use crate::mail::{Answer, CloseReason};
-use crate::session::{Link, Notice, Output, Part, Pause, Session, Status, Turn};
+use crate::session::{Link, Notice, Output, Part, Pause, Session, SessionOptions, Status, Turn};
 use bytes::{Buf, BytesMut};
 use packhorse_amqp091::{Frame, Method, PROTOCOL_HEADER};
 use packhorse_model::SortedMap;
@@ -38,7 +39,7 @@ enum Phase {
 }
 
 pub(crate) struct Connection {
-    pub(crate) shared: Shared,
+    pub(super) shared: Shared,
     channels: SortedMap<u16, Box<Channel>>,
     phase: Phase,
     /// An incomplete frame, or the one that waits and all behind it.
@@ -61,30 +62,6 @@ impl Connection {
 
     fn is_closing(&self) -> bool {
         matches!(self.phase, Phase::Closing(_) | Phase::Closed)
-    }
-
-    /// Takes new input, if any, and runs frames until one must wait.
-    pub(crate) fn receive(&mut self, broker: &mut Broker<'_>, fresh: &[u8]) {
-        // No event ends this wait, so its frame looks again.
-        self.shared.wait.take_if(|wait| *wait == Wait::Streaming);
-        if self.unread.is_empty() {
-            let rest = self.run_frames(broker, fresh);
-            self.unread.extend_from_slice(rest);
-        } else {
-            let mut unread = std::mem::take(&mut self.unread);
-            unread.extend_from_slice(fresh);
-            let left = self.run_frames(broker, &unread).len();
-            unread.advance(unread.len() - left);
-            self.unread = unread;
-        }
-        if self.shared.session.peer.is_lost
-            && matches!(
-                self.shared.wait,
-                None | Some(Wait::Streaming | Wait::Return(_) | Wait::Login)
-            )
-        {
-            self.shut(broker, CloseReason::Lost);
-        }
     }
 
     /// Returns the input that must be kept.
@@ -221,103 +198,6 @@ impl Connection {
         }
     }
 
-    pub(crate) fn on_event(&mut self, broker: &mut Broker<'_>, event: Event) {
-        let (was_waiting, shared) = (self.shared.wait.is_some(), &mut self.shared);
-        match event {
-            Event::Declared(..) | Event::Link(_, Answer::Settled { .. })
-                if let Some(Wait::Answers(count)) = shared.wait =>
-            {
-                shared.wait = (count > 1).then(|| Wait::Answers(count - 1));
-                if let Event::Declared(result) = event {
-                    let is_open = self.phase == Phase::Open;
-                    let stop = |error: Error| {
-                        if is_open {
-                            error.into()
-                        } else {
-                            Stop::Failed(NOT_ALLOWED, error.text)
-                        }
-                    };
-                    shared.census = result
-                        .map_err(|error| shared.failure = Some(stop(error)))
-                        .ok();
-                }
-            }
-            Event::Link(link, Answer::Ended(error)) if link == shared.session.peer.origin => {
-                self.fail(broker, CONNECTION_FORCED, &error.text, NO_METHOD)
-            }
-            Event::Link(link, Answer::Ended(error)) if shared.wait == Some(Wait::Open(link)) => {
-                (shared.failure, shared.wait) = (Some(error.into()), None)
-            }
-            Event::Link(link, answer)
-                if let Some(channel) = self.channels.get_mut(&(link.link as u16)) =>
-            {
-                if let Err(Stop::Failed(code, text)) = channel.handle(broker, shared, link, answer)
-                {
-                    self.raise(broker, link.link as u16, code, &text, NO_METHOD);
-                }
-            }
-            Event::Transaction(answer) => {
-                if let (_, Some((asker, response))) =
-                    shared.session.txns.on_txn_answer(broker, answer)
-                    && let Some(channel) = self
-                        .channels
-                        .get_mut(&(asker.link.link as u16))
-                        .filter(|it| it.link == asker.link)
-                    && let Err(Stop::Failed(code, text)) =
-                        channel.on_txn_response(broker, shared, asker.tag, response)
-                {
-                    self.raise(
-                        broker,
-                        asker.link.link as u16,
-                        code,
-                        &text,
-                        Method::TxCommit.id(),
-                    );
-                }
-            }
-            Event::ProducerOpened { producer, .. } => {
-                (shared.opened, shared.wait) = (Some(Link::Producer(producer)), None)
-            }
-            Event::ConsumerOpened(consumer) => {
-                (shared.opened, shared.wait) = (Some(Link::Consumer(consumer.into())), None)
-            }
-            _ => {}
-        }
-        if was_waiting {
-            self.receive(broker, &[]);
-        }
-    }
-
-    pub(crate) fn on_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
-        let text = match notice {
-            _ if self.is_closing() => return,
-            Notice::Login(step) => {
-                let result = self.login.advance(broker, &mut self.shared, step);
-                if !matches!(result, Err(Stop::Again)) {
-                    (self.shared.failure, self.shared.wait) = (result.err(), None);
-                }
-                return self.receive(broker, &[]);
-            }
-            Notice::HeartbeatDue if self.shared.output.fill().is_empty => {
-                Frame::Heartbeat.encode(0, self.shared.output.next_frame());
-                return;
-            }
-            Notice::Revoked(error) => error.text,
-            Notice::LoginTimeout => {
-                format!(
-                    "no connection.open within limits.sasl_timeout_ms = {}",
-                    broker.env().config.sasl_timeout_ms
-                )
-            }
-            Notice::IdleTimeout => format!(
-                "the client missed three heartbeats of {} ms",
-                self.login.heartbeat_ms
-            ),
-            _ => return,
-        };
-        self.fail(broker, CONNECTION_FORCED, &text, NO_METHOD);
-    }
-
     /// Closes the channel or the connection, as the code requires.
     #[cold]
     fn raise(
@@ -390,31 +270,164 @@ impl Connection {
         self.shared.session.log_out(broker);
     }
 
-    pub(crate) fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
-        if let Closing::Lost(how) = why {
-            let peer = &self.shared.session.peer;
-            broker.log(
-                Level::Debug,
-                peer.origin.connection,
-                format!("connection from {} ended: {how}", peer.address),
-            );
-            return self.receive(broker, &[]);
+    /// Reads more of a large message, or lets the waiting subscribers write.
+    fn take_turns(&mut self, broker: &mut Broker<'_>) {
+        let (mut first, shared) = (self.shared.streaming, &mut self.shared);
+        for _ in 0..=shared.turns.len() {
+            let may_write = shared.output.fill().is_ready && shared.streaming.is_none();
+            let Some(link) = first
+                .take()
+                .or_else(|| shared.turns.pop_front_if(|_| may_write))
+            else {
+                break;
+            };
+            if let Some(channel) = self.channels.get_mut(&(link.link as u16)) {
+                channel.take_turn(broker, shared, link);
+            }
         }
-        if !self.is_closing() {
-            self.shared.write(
-                0,
-                Method::Close {
-                    code: CONNECTION_FORCED.0,
-                    text: "CONNECTION_FORCED - the broker is shutting down",
-                    class: 0,
-                    method: 0,
-                },
-            );
+    }
+}
+
+impl Frontend for Connection {
+    fn session_options(config: &Config) -> SessionOptions {
+        SessionOptions {
+            uses_credit: false,
+            handshake_timeout_ms: Some(config.sasl_timeout_ms),
         }
-        self.shut(broker, CloseReason::Shutdown);
     }
 
-    pub(crate) fn tick(&mut self, broker: &mut Broker<'_>) {
+    #[inline]
+    fn session(&self) -> &Session {
+        &self.shared.session
+    }
+
+    #[inline]
+    fn session_mut(&mut self) -> &mut Session {
+        &mut self.shared.session
+    }
+
+    /// Takes new input, if any, and runs frames until one must wait.
+    fn receive(&mut self, broker: &mut Broker<'_>, fresh: &[u8]) {
+        // No event ends this wait, so its frame looks again.
+        self.shared.wait.take_if(|wait| *wait == Wait::Streaming);
+        if self.unread.is_empty() {
+            let rest = self.run_frames(broker, fresh);
+            self.unread.extend_from_slice(rest);
+        } else {
+            let mut unread = std::mem::take(&mut self.unread);
+            unread.extend_from_slice(fresh);
+            let left = self.run_frames(broker, &unread).len();
+            unread.advance(unread.len() - left);
+            self.unread = unread;
+        }
+        if self.shared.session.peer.is_lost
+            && matches!(
+                self.shared.wait,
+                None | Some(Wait::Streaming | Wait::Return(_) | Wait::Login)
+            )
+        {
+            self.shut(broker, CloseReason::Lost);
+        }
+    }
+
+    fn on_event(&mut self, broker: &mut Broker<'_>, event: Event) {
+        let (was_waiting, shared) = (self.shared.wait.is_some(), &mut self.shared);
+        match event {
+            Event::Declared(..) | Event::Link(_, Answer::Settled { .. })
+                if let Some(Wait::Answers(count)) = shared.wait =>
+            {
+                shared.wait = (count > 1).then(|| Wait::Answers(count - 1));
+                if let Event::Declared(result) = event {
+                    let is_open = self.phase == Phase::Open;
+                    let stop = |error: Error| {
+                        if is_open {
+                            error.into()
+                        } else {
+                            Stop::Failed(NOT_ALLOWED, error.text)
+                        }
+                    };
+                    shared.census = result
+                        .map_err(|error| shared.failure = Some(stop(error)))
+                        .ok();
+                }
+            }
+            Event::Link(link, Answer::Ended(error)) if link == shared.session.peer.origin => {
+                self.fail(broker, CONNECTION_FORCED, &error.text, NO_METHOD)
+            }
+            Event::Link(link, Answer::Ended(error)) if shared.wait == Some(Wait::Open(link)) => {
+                (shared.failure, shared.wait) = (Some(error.into()), None)
+            }
+            Event::Link(link, answer)
+                if let Some(channel) = self.channels.get_mut(&(link.link as u16)) =>
+            {
+                if let Err(Stop::Failed(code, text)) = channel.handle(broker, shared, link, answer)
+                {
+                    self.raise(broker, link.link as u16, code, &text, NO_METHOD);
+                }
+            }
+            Event::Transaction(answer) => {
+                if let (_, Some((asker, response))) =
+                    shared.session.txns.on_txn_answer(broker, answer)
+                    && let Some(channel) = self
+                        .channels
+                        .get_mut(&(asker.link.link as u16))
+                        .filter(|it| it.link == asker.link)
+                    && let Err(Stop::Failed(code, text)) =
+                        channel.on_txn_response(broker, shared, asker.tag, response)
+                {
+                    self.raise(
+                        broker,
+                        asker.link.link as u16,
+                        code,
+                        &text,
+                        Method::TxCommit.id(),
+                    );
+                }
+            }
+            Event::ProducerOpened { producer, .. } => {
+                (shared.opened, shared.wait) = (Some(Link::Producer(producer)), None)
+            }
+            Event::ConsumerOpened(consumer) => {
+                (shared.opened, shared.wait) = (Some(Link::Consumer(consumer.into())), None)
+            }
+            _ => {}
+        }
+        if was_waiting {
+            self.receive(broker, &[]);
+        }
+    }
+
+    fn on_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
+        let text = match notice {
+            _ if self.is_closing() => return,
+            Notice::Login(step) => {
+                let result = self.login.advance(broker, &mut self.shared, step);
+                if !matches!(result, Err(Stop::Again)) {
+                    (self.shared.failure, self.shared.wait) = (result.err(), None);
+                }
+                return self.receive(broker, &[]);
+            }
+            Notice::HeartbeatDue if self.shared.output.fill().is_empty => {
+                Frame::Heartbeat.encode(0, self.shared.output.next_frame());
+                return;
+            }
+            Notice::Revoked(error) => error.text,
+            Notice::LoginTimeout => {
+                format!(
+                    "no connection.open within limits.sasl_timeout_ms = {}",
+                    broker.env().config.sasl_timeout_ms
+                )
+            }
+            Notice::IdleTimeout => format!(
+                "the client missed three heartbeats of {} ms",
+                self.login.heartbeat_ms
+            ),
+            _ => return,
+        };
+        self.fail(broker, CONNECTION_FORCED, &text, NO_METHOD);
+    }
+
+    fn tick(&mut self, broker: &mut Broker<'_>) {
         if matches!(self.phase, Phase::Closing(at_ms) if at_ms <= broker.env().mono_ms) {
             self.phase = Phase::Closed;
         } else if self
@@ -446,24 +459,7 @@ impl Connection {
         }
     }
 
-    /// Reads more of a large message, or lets the waiting subscribers write.
-    fn take_turns(&mut self, broker: &mut Broker<'_>) {
-        let (mut first, shared) = (self.shared.streaming, &mut self.shared);
-        for _ in 0..=shared.turns.len() {
-            let may_write = shared.output.fill().is_ready && shared.streaming.is_none();
-            let Some(link) = first
-                .take()
-                .or_else(|| shared.turns.pop_front_if(|_| may_write))
-            else {
-                break;
-            };
-            if let Some(channel) = self.channels.get_mut(&(link.link as u16)) {
-                channel.take_turn(broker, shared, link);
-            }
-        }
-    }
-
-    pub(crate) fn end_turn(&mut self, broker: &mut Broker<'_>) -> Status {
+    fn end_turn(&mut self, broker: &mut Broker<'_>) -> Status {
         if self.shared.output.fill().has_space {
             self.shared.excess_bytes = 0;
         }
@@ -525,14 +521,55 @@ impl Connection {
         shared.session.end_turn(broker, turn)
     }
 
-    pub(crate) fn shrink(&mut self) {
+    #[inline]
+    fn output(&self) -> Unwritten<'_> {
+        Unwritten::Contiguous(self.shared.output.unwritten())
+    }
+
+    #[inline]
+    fn written(&mut self, _: &mut Broker<'_>, count: usize) -> bool {
+        self.shared.output.consume(count)
+    }
+
+    fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
+        if let Closing::Lost(how) = why {
+            let peer = &self.shared.session.peer;
+            broker.log(
+                Level::Debug,
+                peer.origin.connection,
+                format!("connection from {} ended: {how}", peer.address),
+            );
+            return self.receive(broker, &[]);
+        }
+        if !self.is_closing() {
+            self.shared.write(
+                0,
+                Method::Close {
+                    code: CONNECTION_FORCED.0,
+                    text: "CONNECTION_FORCED - the broker is shutting down",
+                    class: 0,
+                    method: 0,
+                },
+            );
+        }
+        self.shut(broker, CloseReason::Shutdown);
+    }
+
+    fn shrink(&mut self) {
+        self.shared.output.free_spare();
         (self.shared.buffers, self.unread) = (Default::default(), self.unread[..].into());
         self.channels
             .values_mut()
             .for_each(|channel| channel.publisher.shrink());
     }
+}
 
-    pub(crate) fn report(&self) -> Report {
+impl Inspect for Connection {
+    fn protocol_name(&self) -> &'static str {
+        "amqp-0-9-1"
+    }
+
+    fn report(&self) -> Report {
         Report {
             sessions: self.channels.len(),
             links: self.shared.open_links,
@@ -540,7 +577,7 @@ impl Connection {
         }
     }
 
-    pub(crate) fn parts(&self, kind: ClientKind) -> Vec<Part<'_>> {
+    fn parts(&self, kind: ClientKind) -> Vec<Part<'_>> {
         let channels = self
             .channels
             .values()
@@ -563,7 +600,7 @@ impl Connection {
     }
 
     /// Closes the channel that has this number or link, or else the connection.
-    pub(crate) fn dismiss(&mut self, broker: &mut Broker<'_>, number: u32, reason: &str) {
+    fn dismiss(&mut self, broker: &mut Broker<'_>, _: ClientKind, number: u32, reason: &str) {
         match self.channels.iter().find(|(_, it)| {
             it.link.generation == number || it.links().any(|part| part.number == number)
         }) {

@@ -112,7 +112,7 @@ impl Consumers {
         options: ConsumerOptions,
         role: ConsumerRole,
     ) -> Result<u32, Stop> {
-        let Some(Link::Consumer(mut pump)) = shared.opened.take() else {
+        let Some(Link::Consumer(pump)) = shared.opened.take() else {
             let subscription = Subscription {
                 pre_settled: false,
                 browses: false,

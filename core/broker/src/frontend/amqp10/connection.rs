@@ -9,15 +9,14 @@ use super::link::{LinkTable, token_of};
 use super::remote::Remote;
 use super::rollback::Rollbacks;
 use crate::config::Config;
+use crate::frontend::{Closing, Frontend, Unwritten};
 use crate::greeting::Greeting;
-use crate::io::{Endpoint, Security};
+use crate::io::{Endpoint, Protocol, Security};
 use crate::links::{self, Broker, Settling};
 use crate::mail::{Answer, CloseReason, DialPlan, Principal};
-use crate::session::{Pause, Session, Status, Turn, TxnEvent, earliest};
+use crate::session::{Notice, Pause, Session, SessionOptions, Status, Turn, TxnEvent, earliest};
 use packhorse_amqp10::Limits;
-use packhorse_amqp10::engine::{
-    self, Chunks, ClientConfig, DeliveryOutcome, Event, Input, ServerConfig,
-};
+use packhorse_amqp10::engine::{self, ClientConfig, DeliveryOutcome, Event, Input, ServerConfig};
 use packhorse_model::ConnectionId;
 use packhorse_sasl::Mechanism;
 
@@ -36,7 +35,7 @@ pub(super) struct Listener {
 }
 
 pub(crate) struct Connection {
-    pub(crate) session: Session,
+    pub(super) session: Session,
     pub(super) id: ConnectionId,
     pub(super) listener: Listener,
     /// Set if the peer is another broker.
@@ -149,33 +148,6 @@ impl Connection {
         self.remote.is_some()
     }
 
-    pub(crate) fn receive(&mut self, broker: &mut Broker<'_>, fresh: &[u8]) {
-        if self.closed {
-            return;
-        }
-        let (mut partial, now_ms) = (std::mem::take(&mut self.unread), broker.env().mono_ms);
-        let mut input = Input {
-            partial: &mut partial,
-            fresh,
-        };
-        loop {
-            if let Some(pipelined) = &mut self.pipelined {
-                pipelined.extend_from_slice(input.fresh);
-                break;
-            }
-            match self.engine.next(&mut input, now_ms) {
-                Ok(Some(event)) if self.remote.is_some() && self.intercept(broker, &event) => {}
-                Ok(Some(event)) => self.on_frame(broker, event),
-                Ok(None) => break,
-                Err(fault) => self.on_fault(broker, &fault),
-            }
-        }
-        self.unread = partial;
-        if let Some(remote) = &mut self.remote {
-            remote.report_received(broker, &self.session.peer);
-        }
-    }
-
     fn on_frame(&mut self, broker: &mut Broker<'_>, event: Event<'_>) {
         match event {
             Event::Transfer(transfer) => self.on_transfer(broker, &transfer),
@@ -240,33 +212,6 @@ impl Connection {
     }
 
     #[inline]
-    pub(crate) fn on_event(&mut self, broker: &mut Broker<'_>, event: links::Event) {
-        match event {
-            _ if self.closed => {}
-            links::Event::Link(link, answer) => self.on_answer(broker, token_of(link), answer),
-            links::Event::ProducerOpened { producer, floor } => {
-                self.accept_producer(broker, producer, floor)
-            }
-            links::Event::ConsumerOpened(consumer) => self.accept_consumer(broker, consumer.into()),
-            links::Event::Transaction(answer) => {
-                self.on_txn_event(broker, TxnEvent::Answer(answer))
-            }
-            links::Event::Peer(event) => self.on_peer_event(broker, event),
-            links::Event::Login(_)
-            | links::Event::AccessChanged
-            | links::Event::ClientId(_)
-            | links::Event::Advice(_)
-            | links::Event::Declared(..)
-            | links::Event::Directory(_) => {}
-            links::Event::Superseded => {
-                let why =
-                    "another connection of the same client session asks for a commit's outcome";
-                self.force_close(broker, CloseReason::Stolen, why);
-            }
-        }
-    }
-
-    #[inline]
     fn on_answer(&mut self, broker: &mut Broker<'_>, token: u64, answer: Answer) {
         match answer {
             Answer::Confirmed { first, last } => self.on_confirmed(token, first, last),
@@ -296,8 +241,103 @@ impl Connection {
             Answer::Ended(error) | Answer::Discarded(error) => self.on_ended(broker, token, error),
         }
     }
+}
 
-    pub(crate) fn end_turn(&mut self, broker: &mut Broker<'_>) -> Status {
+impl Frontend for Connection {
+    fn session_options(_: &Config) -> SessionOptions {
+        // The engine times each step of its handshake.
+        SessionOptions {
+            uses_credit: true,
+            handshake_timeout_ms: None,
+        }
+    }
+
+    #[inline]
+    fn session(&self) -> &Session {
+        &self.session
+    }
+
+    #[inline]
+    fn session_mut(&mut self) -> &mut Session {
+        &mut self.session
+    }
+
+    /// Keeps a foreign protocol for the log. The engine still answers with its own header, as the standard requires.
+    fn on_greeting(&mut self, _: &mut Broker<'_>, greeting: Option<Greeting>) {
+        if let Some(greeting) = greeting
+            && greeting != Greeting::Served(Protocol::Amqp10)
+        {
+            self.listener.foreign = Some(greeting);
+        }
+    }
+
+    fn receive(&mut self, broker: &mut Broker<'_>, fresh: &[u8]) {
+        if self.closed {
+            return;
+        }
+        let (mut partial, now_ms) = (std::mem::take(&mut self.unread), broker.env().mono_ms);
+        let mut input = Input {
+            partial: &mut partial,
+            fresh,
+        };
+        loop {
+            if let Some(pipelined) = &mut self.pipelined {
+                pipelined.extend_from_slice(input.fresh);
+                break;
+            }
+            match self.engine.next(&mut input, now_ms) {
+                Ok(Some(event)) if self.remote.is_some() && self.intercept(broker, &event) => {}
+                Ok(Some(event)) => self.on_frame(broker, event),
+                Ok(None) => break,
+                Err(fault) => self.on_fault(broker, &fault),
+            }
+        }
+        self.unread = partial;
+        if let Some(remote) = &mut self.remote {
+            remote.report_received(broker, &self.session.peer);
+        }
+    }
+
+    #[inline]
+    fn on_event(&mut self, broker: &mut Broker<'_>, event: links::Event) {
+        match event {
+            _ if self.closed => {}
+            links::Event::Link(link, answer) => self.on_answer(broker, token_of(link), answer),
+            links::Event::ProducerOpened { producer, floor } => {
+                self.accept_producer(broker, producer, floor)
+            }
+            links::Event::ConsumerOpened(consumer) => self.accept_consumer(broker, consumer.into()),
+            links::Event::Transaction(answer) => {
+                self.on_txn_event(broker, TxnEvent::Answer(answer))
+            }
+            links::Event::Peer(event) => self.on_peer_event(broker, event),
+            links::Event::Login(_)
+            | links::Event::AccessChanged
+            | links::Event::ClientId(_)
+            | links::Event::Advice(_)
+            | links::Event::Declared(..)
+            | links::Event::Directory(_) => {}
+            links::Event::Superseded => {
+                let why =
+                    "another connection of the same client session asks for a commit's outcome";
+                self.force_close(broker, CloseReason::Stolen, why);
+            }
+        }
+    }
+
+    fn on_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
+        self.handle_notice(broker, notice);
+    }
+
+    fn tick(&mut self, broker: &mut Broker<'_>) {
+        if !self.closed
+            && let Err(fault) = self.engine.on_tick(broker.env().mono_ms)
+        {
+            self.on_fault(broker, &fault);
+        }
+    }
+
+    fn end_turn(&mut self, broker: &mut Broker<'_>) -> Status {
         let (remote_deadline_ms, now_ms) = (self.end_remote_turn(broker), broker.env().mono_ms);
         let mut turn = Turn::default();
         if !self.closed {
@@ -341,19 +381,12 @@ impl Connection {
         }
     }
 
-    pub(crate) fn tick(&mut self, broker: &mut Broker<'_>) {
-        if !self.closed
-            && let Err(fault) = self.engine.on_tick(broker.env().mono_ms)
-        {
-            self.on_fault(broker, &fault);
-        }
+    #[inline]
+    fn output(&self) -> Unwritten<'_> {
+        Unwritten::Chunks(self.engine.output())
     }
 
-    pub(crate) fn output(&self) -> Chunks<'_> {
-        self.engine.output()
-    }
-
-    pub(crate) fn written(&mut self, broker: &mut Broker<'_>, count: usize) -> bool {
+    fn written(&mut self, broker: &mut Broker<'_>, count: usize) -> bool {
         self.engine.advance_output(count);
         let has_space =
             self.outflow.has_blocked() && self.engine.output_len() <= self.limits.output_bytes / 2;
@@ -368,7 +401,11 @@ impl Connection {
             || self.session.peer.pause.is_some() && self.engine.wants_read()
     }
 
-    pub(crate) fn shrink(&mut self) {
+    fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
+        self.shut_down(broker, why);
+    }
+
+    fn shrink(&mut self) {
         self.engine.shrink_to_fit();
         self.links.shrink_to_fit();
         self.outflow.shrink_to_fit();

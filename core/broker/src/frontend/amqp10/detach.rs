@@ -6,7 +6,6 @@ use super::link::{Kind, Link};
 use super::remote::lost;
 use crate::error::{Error, ErrorKind};
 use crate::frontend::Closing;
-use crate::greeting::Greeting;
 use crate::io::Level;
 use crate::links::{Broker, TxnMark};
 use crate::mail::{CloseReason, Receipt};
@@ -262,12 +261,7 @@ impl Connection {
         self.close_links(broker, None, CloseReason::Lost);
     }
 
-    /// Names the protocol for the log. The engine still answers with its own header, as the standard requires.
-    pub(crate) fn expect_foreign(&mut self, greeting: Greeting) {
-        self.listener.foreign = Some(greeting);
-    }
-
-    pub(crate) fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
+    pub(super) fn shut_down(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
         match why {
             _ if self.closed => {}
             Closing::Shutdown

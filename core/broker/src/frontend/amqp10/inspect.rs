@@ -4,7 +4,7 @@ use super::Connection;
 use super::errors::Refused;
 use super::link::{Kind, Link};
 use crate::command::{ClientId, ClientKind};
-use crate::frontend::Report;
+use crate::frontend::{Inspect, Report};
 use crate::io::Level;
 use crate::links::{Broker, TxnMark};
 use crate::mail::CloseReason;
@@ -35,8 +35,39 @@ impl Visible {
 }
 
 impl Connection {
+    fn dismiss_session(&mut self, broker: &mut Broker<'_>, number: u32, reason: &str) {
+        let Some((session, _)) = self
+            .visible
+            .sessions
+            .extract_if(.., |_, other| *other == number)
+            .next()
+        else {
+            return;
+        };
+        // A bridge would not attach the links of this session again.
+        if self.remote.is_some() {
+            return self.force_close(broker, CloseReason::Stolen, reason);
+        }
+        // The engine drops the frames that follow on this session, which may be work for any coordinator.
+        self.session
+            .txns
+            .mark_txn(broker, TxnMark::AllFailed(Cause::OperationFailed));
+        self.close_links(broker, Some(session), CloseReason::Stolen);
+        let _ = self.engine.end(
+            session,
+            Some(&Refused::new("amqp:resource-deleted", reason).error()),
+        );
+        self.remove_links(broker, session);
+    }
+}
+
+impl Inspect for Connection {
+    fn protocol_name(&self) -> &'static str {
+        "amqp-1.0"
+    }
+
     /// Returns the statistics, without the transactions that the session layer knows.
-    pub(crate) fn report(&self) -> Report {
+    fn report(&self) -> Report {
         let sessions = self.visible.sessions.len();
         Report {
             sessions,
@@ -45,7 +76,7 @@ impl Connection {
         }
     }
 
-    pub(crate) fn list_parts(&self, kind: ClientKind) -> Vec<Part<'_>> {
+    fn parts(&self, kind: ClientKind) -> Vec<Part<'_>> {
         let sessions = &self.visible.sessions;
         let session_part = |(session, &number): (&SessionId, &u32)| Part {
             number,
@@ -97,13 +128,7 @@ impl Connection {
     }
 
     /// Closes the connection, a session or a link. As with a takeover, no unsettled message uses a delivery attempt.
-    pub(crate) fn dismiss(
-        &mut self,
-        broker: &mut Broker<'_>,
-        kind: ClientKind,
-        number: u32,
-        reason: &str,
-    ) {
+    fn dismiss(&mut self, broker: &mut Broker<'_>, kind: ClientKind, number: u32, reason: &str) {
         let subject = match kind {
             ClientKind::Connection => {
                 self.visible.is_dismissed = true;
@@ -137,30 +162,5 @@ impl Connection {
             self.id,
             format!("{subject} {id} from {} {reason}", self.session.peer.address),
         );
-    }
-
-    fn dismiss_session(&mut self, broker: &mut Broker<'_>, number: u32, reason: &str) {
-        let Some((session, _)) = self
-            .visible
-            .sessions
-            .extract_if(.., |_, other| *other == number)
-            .next()
-        else {
-            return;
-        };
-        // A bridge would not attach the links of this session again.
-        if self.remote.is_some() {
-            return self.force_close(broker, CloseReason::Stolen, reason);
-        }
-        // The engine drops the frames that follow on this session, which may be work for any coordinator.
-        self.session
-            .txns
-            .mark_txn(broker, TxnMark::AllFailed(Cause::OperationFailed));
-        self.close_links(broker, Some(session), CloseReason::Stolen);
-        let _ = self.engine.end(
-            session,
-            Some(&Refused::new("amqp:resource-deleted", reason).error()),
-        );
-        self.remove_links(broker, session);
     }
 }

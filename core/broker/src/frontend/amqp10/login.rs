@@ -3,6 +3,7 @@
 use super::Connection;
 use super::errors::Refused;
 use crate::error::{Error, ErrorKind};
+use crate::frontend::Frontend;
 use crate::io::Level;
 use crate::links::Broker;
 use crate::mail::CloseReason;
@@ -90,7 +91,7 @@ impl Connection {
         }
     }
 
-    pub(crate) fn on_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
+    pub(super) fn handle_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
         match notice {
             _ if self.closed => {}
             Notice::Login(step) => {

@@ -29,3 +29,4 @@ mod tunnel;
 mod txn_id;
 
 pub(crate) use connection::Connection;
+pub(super) use packhorse_amqp10::engine::Chunks;

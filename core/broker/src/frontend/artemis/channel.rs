@@ -223,9 +223,7 @@ impl Channel {
                     Packet::ConsumerCredit { bytes, .. } => {
                         subscriber.add_credit(broker, shared, bytes)
                     }
-                    Packet::ForceDelivery { sequence, .. } => {
-                        subscriber.force(broker, shared, sequence)
-                    }
+                    Packet::ForceDelivery { sequence, .. } => subscriber.force(shared, sequence),
                     Packet::Expired { id, .. } if !subscriber.expire(broker, id) => {
                         result = shared.retry_after(Wait::Streaming)
                     }

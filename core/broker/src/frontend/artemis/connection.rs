@@ -7,13 +7,15 @@ use super::replies::Reply;
 use super::sender::{Grants, append_body};
 use super::shared::{Shared, Wait, exception, refusal};
 use super::{Stop, refuse};
+use crate::config::Config;
 use crate::error::{Error, ErrorKind};
-use crate::frontend::Closing;
+use crate::frontend::{Closing, Frontend, Unwritten};
 use crate::io::Level;
 use crate::links::{Broker, Event, LARGE_FROM_BYTES};
 use crate::mail::{Answer, CloseReason};
 use crate::session::{
-    KEPT_BYTES, Link, MAX_FIELDS_BYTES, Notice, Output, Pause, Session, SplitFrame, Status, Turn,
+    KEPT_BYTES, Link, MAX_FIELDS_BYTES, Notice, Output, Pause, Session, SessionOptions, SplitFrame,
+    Status, Turn,
 };
 use bytes::{Buf, BytesMut};
 use packhorse_artemis::{
@@ -46,7 +48,7 @@ struct SplitPacket {
 }
 
 pub(crate) struct Connection {
-    pub(crate) shared: Shared,
+    pub(super) shared: Shared,
     pub(super) channels: SortedMap<u32, Box<Channel>>,
     pub(super) names: Destinations,
     phase: Phase,
@@ -68,12 +70,8 @@ fn ends_message(packet: &Packet<'_>) -> bool {
 }
 
 impl Connection {
-    pub(crate) fn new(
-        session: Session,
-        output: Output,
-        is_encrypted: bool,
-        seed: u64,
-    ) -> Connection {
+    pub(crate) fn new(session: Session, output: Output, seed: u64) -> Connection {
+        let is_encrypted = session.is_encrypted();
         Connection {
             shared: Shared::new(session, output, seed),
             channels: SortedMap::new(),
@@ -88,34 +86,6 @@ impl Connection {
 
     pub(super) fn is_closing(&self) -> bool {
         matches!(self.phase, Phase::Draining | Phase::Closed)
-    }
-
-    /// Takes new input, if any, and runs packets until one must wait.
-    pub(crate) fn receive(&mut self, broker: &mut Broker<'_>, fresh: &[u8]) {
-        // No event ends this wait, so its packet looks again.
-        self.shared.wait.take_if(|wait| *wait == Wait::Streaming);
-        if self.unread.is_empty() {
-            let used = self.run_frames(broker, fresh);
-            self.unread.extend_from_slice(&fresh[used..]);
-        } else {
-            let mut unread = std::mem::take(&mut self.unread);
-            unread.extend_from_slice(fresh);
-            let used = self.run_frames(broker, &unread);
-            unread.advance(used);
-            self.unread = if used > KEPT_BYTES {
-                unread[..].into()
-            } else {
-                unread
-            };
-        }
-        if self.shared.session.peer.is_lost
-            && matches!(
-                self.shared.wait,
-                None | Some(Wait::Streaming | Wait::Login | Wait::Until(_))
-            )
-        {
-            self.shut(broker, CloseReason::Lost);
-        }
     }
 
     /// Returns how much of the input is done with.
@@ -402,7 +372,84 @@ impl Connection {
         Ok(())
     }
 
-    pub(crate) fn on_event(&mut self, broker: &mut Broker<'_>, event: Event) {
+    /// The protocol has no packet that tells the client why its connection closes.
+    pub(super) fn fail(&mut self, broker: &mut Broker<'_>, reason: CloseReason, why: &str) {
+        let peer = &self.shared.session.peer;
+        broker.log(
+            Level::Warn,
+            peer.origin.connection,
+            format!("Core connection from {} closed: {why}", peer.address),
+        );
+        self.shut(broker, reason);
+    }
+
+    fn shut(&mut self, broker: &mut Broker<'_>, mut reason: CloseReason) {
+        // A client that reconnects has survived its earlier deliveries, so they use no attempt.
+        if reason == CloseReason::Lost && self.shared.has_reconnected {
+            reason = CloseReason::Stolen;
+        }
+        self.phase = if reason == CloseReason::Shutdown && self.phase != Phase::Closed {
+            Phase::Draining
+        } else {
+            Phase::Closed
+        };
+        self.shared.wait = None;
+        self.shared.drop_opened(broker);
+        self.channels
+            .values_mut()
+            .for_each(|channel| channel.shut(broker, &mut self.shared, &mut self.names, reason));
+        self.names.close_all(broker, &mut self.shared);
+        self.shared.session.log_out(broker);
+    }
+}
+
+impl Frontend for Connection {
+    fn session_options(config: &Config) -> SessionOptions {
+        SessionOptions {
+            uses_credit: false,
+            handshake_timeout_ms: Some(config.sasl_timeout_ms),
+        }
+    }
+
+    #[inline]
+    fn session(&self) -> &Session {
+        &self.shared.session
+    }
+
+    #[inline]
+    fn session_mut(&mut self) -> &mut Session {
+        &mut self.shared.session
+    }
+
+    /// Takes new input, if any, and runs packets until one must wait.
+    fn receive(&mut self, broker: &mut Broker<'_>, fresh: &[u8]) {
+        // No event ends this wait, so its packet looks again.
+        self.shared.wait.take_if(|wait| *wait == Wait::Streaming);
+        if self.unread.is_empty() {
+            let used = self.run_frames(broker, fresh);
+            self.unread.extend_from_slice(&fresh[used..]);
+        } else {
+            let mut unread = std::mem::take(&mut self.unread);
+            unread.extend_from_slice(fresh);
+            let used = self.run_frames(broker, &unread);
+            unread.advance(used);
+            self.unread = if used > KEPT_BYTES {
+                unread[..].into()
+            } else {
+                unread
+            };
+        }
+        if self.shared.session.peer.is_lost
+            && matches!(
+                self.shared.wait,
+                None | Some(Wait::Streaming | Wait::Login | Wait::Until(_))
+            )
+        {
+            self.shut(broker, CloseReason::Lost);
+        }
+    }
+
+    fn on_event(&mut self, broker: &mut Broker<'_>, event: Event) {
         let (shared, names) = (&mut self.shared, &mut self.names);
         let was_waiting = shared.wait.is_some();
         match event {
@@ -456,7 +503,7 @@ impl Connection {
         }
     }
 
-    pub(crate) fn on_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
+    fn on_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
         if self.is_closing() {
             return;
         }
@@ -505,57 +552,7 @@ impl Connection {
         }
     }
 
-    /// The protocol has no packet that tells the client why its connection closes.
-    pub(super) fn fail(&mut self, broker: &mut Broker<'_>, reason: CloseReason, why: &str) {
-        let peer = &self.shared.session.peer;
-        broker.log(
-            Level::Warn,
-            peer.origin.connection,
-            format!("Core connection from {} closed: {why}", peer.address),
-        );
-        self.shut(broker, reason);
-    }
-
-    fn shut(&mut self, broker: &mut Broker<'_>, mut reason: CloseReason) {
-        // A client that reconnects has survived its earlier deliveries, so they use no attempt.
-        if reason == CloseReason::Lost && self.shared.has_reconnected {
-            reason = CloseReason::Stolen;
-        }
-        self.phase = if reason == CloseReason::Shutdown && self.phase != Phase::Closed {
-            Phase::Draining
-        } else {
-            Phase::Closed
-        };
-        self.shared.wait = None;
-        self.shared.drop_opened(broker);
-        self.channels
-            .values_mut()
-            .for_each(|channel| channel.shut(broker, &mut self.shared, &mut self.names, reason));
-        self.names.close_all(broker, &mut self.shared);
-        self.shared.session.log_out(broker);
-    }
-
-    pub(crate) fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
-        let Closing::Lost(how) = why else {
-            return self.shut(broker, CloseReason::Shutdown);
-        };
-        let (peer, level) = (
-            &self.shared.session.peer,
-            if self.channels.is_empty() {
-                Level::Debug
-            } else {
-                Level::Info
-            },
-        );
-        broker.log(
-            level,
-            peer.origin.connection,
-            format!("connection from {} ended: {how}", peer.address),
-        );
-        self.receive(broker, &[]);
-    }
-
-    pub(crate) fn tick(&mut self, broker: &mut Broker<'_>) {
+    fn tick(&mut self, broker: &mut Broker<'_>) {
         if self
             .shared
             .wait
@@ -566,7 +563,7 @@ impl Connection {
         }
     }
 
-    pub(crate) fn end_turn(&mut self, broker: &mut Broker<'_>) -> Status {
+    fn end_turn(&mut self, broker: &mut Broker<'_>) -> Status {
         let shared = &mut self.shared;
         if shared.output.fill().has_space {
             shared.excess_bytes = 0;
@@ -618,7 +615,38 @@ impl Connection {
         self.shared.session.end_turn(broker, turn)
     }
 
-    pub(crate) fn shrink(&mut self) {
+    #[inline]
+    fn output(&self) -> Unwritten<'_> {
+        Unwritten::Contiguous(self.shared.output.unwritten())
+    }
+
+    #[inline]
+    fn written(&mut self, _: &mut Broker<'_>, count: usize) -> bool {
+        self.shared.output.consume(count)
+    }
+
+    fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
+        let Closing::Lost(how) = why else {
+            return self.shut(broker, CloseReason::Shutdown);
+        };
+        let (peer, level) = (
+            &self.shared.session.peer,
+            if self.channels.is_empty() {
+                Level::Debug
+            } else {
+                Level::Info
+            },
+        );
+        broker.log(
+            level,
+            peer.origin.connection,
+            format!("connection from {} ended: {how}", peer.address),
+        );
+        self.receive(broker, &[]);
+    }
+
+    fn shrink(&mut self) {
+        self.shared.output.free_spare();
         (self.shared.buffers, self.shared.content) = Default::default();
         self.shared.split_body.shrink();
         if self.unread.is_empty() {

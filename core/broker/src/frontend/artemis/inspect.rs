@@ -3,13 +3,17 @@
 use super::Connection;
 use crate::command::ClientKind;
 use crate::error::{Error, ErrorKind};
-use crate::frontend::Report;
+use crate::frontend::{Frontend, Inspect, Report};
 use crate::links::Broker;
 use crate::mail::CloseReason;
 use crate::session::{LinkEnd, LinkPart, Part, clip};
 
-impl Connection {
-    pub(crate) fn report(&self) -> Report {
+impl Inspect for Connection {
+    fn protocol_name(&self) -> &'static str {
+        "core"
+    }
+
+    fn report(&self) -> Report {
         Report {
             sessions: self.channels.len(),
             links: self.shared.open_links,
@@ -17,7 +21,7 @@ impl Connection {
         }
     }
 
-    pub(crate) fn parts(&self, kind: ClientKind) -> Vec<Part<'_>> {
+    fn parts(&self, kind: ClientKind) -> Vec<Part<'_>> {
         if kind == ClientKind::Connection {
             return Vec::from_iter((!self.is_closing()).then_some(Part {
                 number: 0,
@@ -69,7 +73,7 @@ impl Connection {
     }
 
     /// The protocol can end a single consumer, but no session or producer.
-    pub(crate) fn dismiss(&mut self, broker: &mut Broker<'_>, number: u32, reason: &str) {
+    fn dismiss(&mut self, broker: &mut Broker<'_>, _: ClientKind, number: u32, reason: &str) {
         let found = self
             .channels
             .values_mut()

@@ -162,7 +162,7 @@ impl Subscriber {
         };
     }
 
-    pub(super) fn force(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, sequence: i64) {
+    pub(super) fn force(&mut self, shared: &mut Shared, sequence: i64) {
         self.flow.forced = Some(sequence);
         self.pump.consumer.on_credit(&mut shared.session.txns, None);
     }

@@ -12,12 +12,14 @@ use super::producers::Producers;
 use super::replies::Replies;
 use super::subscriber::Subscriber;
 use super::transactions::Transactions;
+use crate::config::Config;
 use crate::error::{Error, ErrorKind};
-use crate::frontend::Closing;
-use crate::io::{Endpoint, Level};
+use crate::frontend::{Closing, Frontend, Unwritten};
+use crate::greeting::Greeting;
+use crate::io::{Endpoint, Level, Protocol};
 use crate::links::{Broker, DirectoryEvent, Event};
 use crate::mail::{Answer, CloseReason};
-use crate::session::{self, Pause, Session, Status, Turn};
+use crate::session::{self, Notice, Pause, Session, SessionOptions, Status, Turn};
 use packhorse_model::ConnectionId;
 use packhorse_openwire::Command;
 
@@ -50,10 +52,10 @@ pub(crate) struct Connection {
     phase_deadline_ms: Option<u64>,
     /// Set until the broker's wire format is sent.
     offer_at_ms: Option<u64>,
-    pub(crate) session: Session,
+    pub(super) session: Session,
     pub(super) client: Client,
     pub(super) input: Input,
-    pub(crate) output: Output,
+    pub(super) output: Output,
     pub(super) replies: Replies,
     pub(super) links: LinkTable,
     pub(super) producers: Producers,
@@ -133,7 +135,134 @@ impl Connection {
         self.output.mid_frame().filter(|_| self.lost.is_none())
     }
 
-    pub(crate) fn on_event(&mut self, broker: &mut Broker<'_>, event: Event) {
+    /// Runs the input that is no longer stalled, and serves the consumers that are due.
+    pub(super) fn resume(&mut self, broker: &mut Broker<'_>, was_stalled: bool) {
+        if was_stalled && !self.is_stalled() {
+            self.run_input(broker, &[]);
+        }
+        self.serve_consumers(broker);
+    }
+
+    fn on_answer(&mut self, broker: &mut Broker<'_>, link: u32, answer: Answer) {
+        match answer {
+            Answer::Confirmed { first, last } => (first..=last)
+                .for_each(|tag| self.replies.complete(broker, &mut self.output, tag, Ok(()))),
+            Answer::Settled { tag } => self.replies.complete(broker, &mut self.output, tag, Ok(())),
+            Answer::Rejected { tag, error } => {
+                self.replies
+                    .complete(broker, &mut self.output, tag, Err(error))
+            }
+            Answer::Discarded(error) => self.replies.refuse(broker, &mut self.output, None, &error),
+            Answer::Producer(signal) => self.on_producer_signal(broker, link, signal),
+            Answer::Ended(error) => self.on_link_ended(broker, link, error),
+            answer => self.on_consumer_answer(broker, link, answer),
+        }
+    }
+
+    pub(super) fn send_offer(&mut self) {
+        if self.offer_at_ms.take().is_some() {
+            self.output.send(negotiation::offer());
+        }
+    }
+
+    /// Ends a connection whose socket is gone, unless commands that had arrived are about to run.
+    fn finish_loss(&mut self, broker: &mut Broker<'_>) {
+        let Some(why) = self.lost.clone().filter(|_| self.phase != Phase::Closed) else {
+            return;
+        };
+        let awaits_disk = self.producers.is_backlogged() && broker.pauses_connection(self.id);
+        if self.phase != Phase::Open || !self.is_stalled() || awaits_disk {
+            self.on_lost(broker, &why);
+        }
+    }
+
+    pub(super) fn on_lost(&mut self, broker: &mut Broker<'_>, why: &str) {
+        let level = if self.phase == Phase::Open {
+            Level::Info
+        } else {
+            Level::Debug
+        };
+        broker.log(
+            level,
+            self.id,
+            format!("connection from {} lost: {why}", self.session.peer.address),
+        );
+        self.log_out(broker, Departure::Abrupt(CloseReason::Lost));
+        self.enter(Phase::Closed, None);
+    }
+
+    /// Tells the peer why the broker closes the connection.
+    #[cold]
+    pub(super) fn fail(&mut self, broker: &mut Broker<'_>, error: &Error) {
+        if !self.is_closing() {
+            let level = if error.kind == ErrorKind::Stolen {
+                Level::Info
+            } else {
+                Level::Warn
+            };
+            broker.log(
+                level,
+                self.id,
+                format!(
+                    "connection from {} closed: {}",
+                    self.session.peer.address, error.text
+                ),
+            );
+            self.send_offer();
+            self.output.error(self.replies.take_over().command(), error);
+            self.begin_close(broker, CloseReason::Stolen);
+        }
+    }
+
+    pub(super) fn begin_close(&mut self, broker: &mut Broker<'_>, reason: CloseReason) {
+        self.log_out(broker, Departure::Abrupt(reason));
+        self.enter(Phase::Closing, Some(broker.env().mono_ms + LINGER_MS));
+    }
+
+    /// Ends all that the login has opened. The ids go last, because a successor waits for them.
+    pub(super) fn log_out(&mut self, broker: &mut Broker<'_>, departure: Departure) {
+        self.close_all_links(broker, departure);
+        self.transactions.abandon();
+        self.session.log_out(broker);
+        self.enter(Phase::LoggedOut, None);
+    }
+}
+
+impl Frontend for Connection {
+    fn session_options(config: &Config) -> SessionOptions {
+        let timeout_ms = config.first_byte_timeout_ms;
+        SessionOptions {
+            uses_credit: false,
+            handshake_timeout_ms: (timeout_ms > 0).then_some(timeout_ms),
+        }
+    }
+
+    #[inline]
+    fn session(&self) -> &Session {
+        &self.session
+    }
+
+    #[inline]
+    fn session_mut(&mut self) -> &mut Session {
+        &mut self.session
+    }
+
+    fn on_greeting(&mut self, broker: &mut Broker<'_>, greeting: Option<Greeting>) {
+        self.send_offer();
+        if let Some(greeting) = greeting
+            && greeting != Greeting::Served(Protocol::OpenWire)
+        {
+            let error = Error::new(ErrorKind::NotImplemented, greeting.explain("OpenWire"));
+            self.fail(broker, &error);
+        }
+    }
+
+    #[inline]
+    fn receive(&mut self, broker: &mut Broker<'_>, bytes: &[u8]) {
+        self.take_input(broker, bytes);
+    }
+
+    fn on_event(&mut self, broker: &mut Broker<'_>, event: Event) {
         let was_stalled = self.is_stalled();
         match event {
             _ if self.phase == Phase::Closed => {}
@@ -163,37 +292,11 @@ impl Connection {
         self.resume(broker, was_stalled);
     }
 
-    /// Runs the input that is no longer stalled, and serves the consumers that are due.
-    pub(super) fn resume(&mut self, broker: &mut Broker<'_>, was_stalled: bool) {
-        if was_stalled && !self.is_stalled() {
-            self.run_input(broker, &[]);
-        }
-        self.serve_consumers(broker);
+    fn on_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
+        self.handle_notice(broker, notice);
     }
 
-    fn on_answer(&mut self, broker: &mut Broker<'_>, link: u32, answer: Answer) {
-        match answer {
-            Answer::Confirmed { first, last } => (first..=last)
-                .for_each(|tag| self.replies.complete(broker, &mut self.output, tag, Ok(()))),
-            Answer::Settled { tag } => self.replies.complete(broker, &mut self.output, tag, Ok(())),
-            Answer::Rejected { tag, error } => {
-                self.replies
-                    .complete(broker, &mut self.output, tag, Err(error))
-            }
-            Answer::Discarded(error) => self.replies.refuse(broker, &mut self.output, None, &error),
-            Answer::Producer(signal) => self.on_producer_signal(broker, link, signal),
-            Answer::Ended(error) => self.on_link_ended(broker, link, error),
-            answer => self.on_consumer_answer(broker, link, answer),
-        }
-    }
-
-    pub(crate) fn send_offer(&mut self) {
-        if self.offer_at_ms.take().is_some() {
-            self.output.send(negotiation::offer());
-        }
-    }
-
-    pub(crate) fn tick(&mut self, broker: &mut Broker<'_>) {
+    fn tick(&mut self, broker: &mut Broker<'_>) {
         if self
             .offer_at_ms
             .is_some_and(|at_ms| at_ms <= broker.env().mono_ms)
@@ -219,7 +322,7 @@ impl Connection {
         self.serve_consumers(broker);
     }
 
-    pub(crate) fn end_turn(&mut self, broker: &mut Broker<'_>) -> Status {
+    fn end_turn(&mut self, broker: &mut Broker<'_>) -> Status {
         self.finish_loss(broker);
         if self.lost.is_some() && self.phase != Phase::Closed {
             return Status::Open { deadline_ms: None };
@@ -259,8 +362,13 @@ impl Connection {
         self.session.end_turn(broker, turn)
     }
 
-    /// The socket has taken output. `has_made_space` tells whether the buffer was full before, and is no longer.
-    pub(crate) fn on_written(&mut self, broker: &mut Broker<'_>, has_made_space: bool) {
+    #[inline]
+    fn output(&self) -> Unwritten<'_> {
+        Unwritten::Contiguous(self.output.buffer.unwritten())
+    }
+
+    fn written(&mut self, broker: &mut Broker<'_>, count: usize) -> bool {
+        let has_made_space = self.output.buffer.consume(count);
         self.output.on_written();
         if has_made_space {
             match self.output.mid_frame() {
@@ -269,16 +377,10 @@ impl Connection {
             }
             self.serve_consumers(broker);
         }
+        has_made_space
     }
 
-    /// Frees the spare capacity of an idle connection's buffers.
-    pub(crate) fn shrink(&mut self) {
-        self.input.shrink();
-        self.output.shrink();
-        self.producers.shrink();
-    }
-
-    pub(crate) fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
+    fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
         match why {
             Closing::Lost(why) => {
                 self.lost = Some(why.into());
@@ -296,65 +398,11 @@ impl Connection {
         }
     }
 
-    /// Ends a connection whose socket is gone, unless commands that had arrived are about to run.
-    fn finish_loss(&mut self, broker: &mut Broker<'_>) {
-        let Some(why) = self.lost.clone().filter(|_| self.phase != Phase::Closed) else {
-            return;
-        };
-        let awaits_disk = self.producers.is_backlogged() && broker.pauses_connection(self.id);
-        if self.phase != Phase::Open || !self.is_stalled() || awaits_disk {
-            self.on_lost(broker, &why);
-        }
-    }
-
-    pub(super) fn on_lost(&mut self, broker: &mut Broker<'_>, why: &str) {
-        let level = if self.phase == Phase::Open {
-            Level::Info
-        } else {
-            Level::Debug
-        };
-        broker.log(
-            level,
-            self.id,
-            format!("connection from {} lost: {why}", self.session.peer.address),
-        );
-        self.log_out(broker, Departure::Abrupt(CloseReason::Lost));
-        self.enter(Phase::Closed, None);
-    }
-
-    /// Tells the peer why the broker closes the connection.
-    #[cold]
-    pub(crate) fn fail(&mut self, broker: &mut Broker<'_>, error: &Error) {
-        if !self.is_closing() {
-            let level = if error.kind == ErrorKind::Stolen {
-                Level::Info
-            } else {
-                Level::Warn
-            };
-            broker.log(
-                level,
-                self.id,
-                format!(
-                    "connection from {} closed: {}",
-                    self.session.peer.address, error.text
-                ),
-            );
-            self.send_offer();
-            self.output.error(self.replies.take_over().command(), error);
-            self.begin_close(broker, CloseReason::Stolen);
-        }
-    }
-
-    pub(super) fn begin_close(&mut self, broker: &mut Broker<'_>, reason: CloseReason) {
-        self.log_out(broker, Departure::Abrupt(reason));
-        self.enter(Phase::Closing, Some(broker.env().mono_ms + LINGER_MS));
-    }
-
-    /// Ends all that the login has opened. The ids go last, because a successor waits for them.
-    pub(super) fn log_out(&mut self, broker: &mut Broker<'_>, departure: Departure) {
-        self.close_all_links(broker, departure);
-        self.transactions.abandon();
-        self.session.log_out(broker);
-        self.enter(Phase::LoggedOut, None);
+    /// Frees the spare capacity of an idle connection's buffers.
+    fn shrink(&mut self) {
+        self.output.buffer.free_spare();
+        self.input.shrink();
+        self.output.shrink();
+        self.producers.shrink();
     }
 }

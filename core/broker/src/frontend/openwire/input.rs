@@ -60,7 +60,7 @@ fn expects(response_required: bool, command_id: i32) -> Expects {
 }
 
 impl Connection {
-    pub(crate) fn receive(&mut self, broker: &mut Broker<'_>, fresh: &[u8]) {
+    pub(super) fn take_input(&mut self, broker: &mut Broker<'_>, fresh: &[u8]) {
         if !self.is_closing() {
             self.run_input(broker, fresh);
             self.serve_consumers(broker);

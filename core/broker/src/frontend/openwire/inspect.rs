@@ -4,21 +4,12 @@ use super::links::Owner;
 use super::{Connection, Key};
 use crate::command::{ClientId, ClientKind};
 use crate::error::{Error, ErrorKind};
-use crate::frontend::Report;
+use crate::frontend::{Inspect, Report};
 use crate::io::Level;
 use crate::links::Broker;
 use crate::session::{LinkEnd, LinkPart, Part, clip};
 
 impl Connection {
-    pub(crate) fn report(&self) -> Report {
-        let transactions = self.consumers.enlisted.len();
-        Report {
-            sessions: self.links.sessions.len(),
-            links: self.link_keys().count(),
-            transactions,
-        }
-    }
-
     /// Returns the producer or consumer of each link.
     fn link_keys(&self) -> impl Iterator<Item = Key> {
         self.links.open.values().filter_map(|owner| match owner {
@@ -27,7 +18,49 @@ impl Connection {
         })
     }
 
-    pub(crate) fn parts(&self, kind: ClientKind) -> Vec<Part<'_>> {
+    fn link_part(&self, number: u32, owner: &Owner) -> Option<LinkPart<'_>> {
+        let (key, end, credit) = match *owner {
+            Owner::Producer(key) => (key, LinkEnd::Producer(self.producers.attached(key)?, 0), 0),
+            Owner::Consumer(key) => {
+                let subscriber = self.consumers.get(key)?;
+                (
+                    key,
+                    LinkEnd::Consumer(&subscriber.sources.get(&number)?.pump),
+                    subscriber.credit(),
+                )
+            }
+            Owner::Temporary(_) => return None,
+        };
+        let name = format!(
+            "{}:{}:{}",
+            clip(&self.output.connection_id),
+            key.session,
+            key.value
+        );
+        Some(LinkPart {
+            end,
+            session: self.links.sessions.get(&key.session).copied().unwrap_or(0),
+            name,
+            credit,
+        })
+    }
+}
+
+impl Inspect for Connection {
+    fn protocol_name(&self) -> &'static str {
+        "openwire"
+    }
+
+    fn report(&self) -> Report {
+        let transactions = self.consumers.enlisted.len();
+        Report {
+            sessions: self.links.sessions.len(),
+            links: self.link_keys().count(),
+            transactions,
+        }
+    }
+
+    fn parts(&self, kind: ClientKind) -> Vec<Part<'_>> {
         let part = |number, session: Option<i64>| {
             let links = self
                 .link_keys()
@@ -59,41 +92,8 @@ impl Connection {
         }
     }
 
-    fn link_part(&self, number: u32, owner: &Owner) -> Option<LinkPart<'_>> {
-        let (key, end, credit) = match *owner {
-            Owner::Producer(key) => (key, LinkEnd::Producer(self.producers.attached(key)?, 0), 0),
-            Owner::Consumer(key) => {
-                let subscriber = self.consumers.get(key)?;
-                (
-                    key,
-                    LinkEnd::Consumer(&subscriber.sources.get(&number)?.pump),
-                    subscriber.credit(),
-                )
-            }
-            Owner::Temporary(_) => return None,
-        };
-        let name = format!(
-            "{}:{}:{}",
-            clip(&self.output.connection_id),
-            key.session,
-            key.value
-        );
-        Some(LinkPart {
-            end,
-            session: self.links.sessions.get(&key.session).copied().unwrap_or(0),
-            name,
-            credit,
-        })
-    }
-
     /// The protocol cannot end a session or a producer from the broker's side, so those close their connection.
-    pub(crate) fn dismiss(
-        &mut self,
-        broker: &mut Broker<'_>,
-        kind: ClientKind,
-        number: u32,
-        reason: &str,
-    ) {
+    fn dismiss(&mut self, broker: &mut Broker<'_>, kind: ClientKind, number: u32, reason: &str) {
         let error = Error::new(ErrorKind::Stolen, reason);
         let (ClientKind::Link, Some(&Owner::Consumer(key))) = (kind, self.links.open.get(&number))
         else {

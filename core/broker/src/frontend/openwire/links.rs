@@ -165,7 +165,7 @@ impl Connection {
         }
     }
 
-    pub(super) fn on_consumer_opened(&mut self, broker: &mut Broker<'_>, mut pump: Pump) {
+    pub(super) fn on_consumer_opened(&mut self, broker: &mut Broker<'_>, pump: Pump) {
         let link = pump.consumer.state().link;
         let Opening {
             owner: Owner::Consumer(key),

@@ -112,7 +112,7 @@ impl Connection {
         self.enter(Phase::Refused, Some(broker.env().mono_ms + REFUSED_MS));
     }
 
-    pub(crate) fn on_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
+    pub(super) fn handle_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
         let was_stalled = self.is_stalled();
         match (notice, self.phase) {
             (_, Phase::Closed) => {}

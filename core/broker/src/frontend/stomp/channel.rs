@@ -496,7 +496,7 @@ impl<E: Encoder> Channel<E> {
             Event::Declared(result) if self.wait == Some(Wait::Declaration) => {
                 return result.and_then(|_| self.continue_binding(broker));
             }
-            Event::ConsumerOpened(mut consumer) => {
+            Event::ConsumerOpened(consumer) => {
                 if self.unbound.is_some() {
                     // Only such a consumer takes an auto-delete queue with it.
                     consumer.set_role(broker, ConsumerRole::Shared);

@@ -7,12 +7,15 @@ use super::destinations::is_remote;
 use super::input::Input;
 use super::login::Handshake;
 use super::send::Sender;
+use crate::command::ClientKind;
+use crate::config::Config;
 use crate::error::{Error, ErrorKind};
-use crate::frontend::Closing;
-use crate::io::Level;
+use crate::frontend::{Closing, Frontend, Inspect, Report, Unwritten};
+use crate::greeting::Greeting;
+use crate::io::{Level, Protocol};
 use crate::links::{Broker, Event};
 use crate::mail::{CloseReason, TxnHandle};
-use crate::session::{Output, Session, Status};
+use crate::session::{Notice, Output, Part, Session, SessionOptions, Status};
 use packhorse_stomp::{Command, Frame, ServerEncoder};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,13 +27,13 @@ pub(super) enum Phase {
 }
 
 pub(crate) struct Connection {
-    pub(crate) channel: Channel<ServerEncoder>,
+    pub(super) channel: Channel<ServerEncoder>,
     pub(super) phase: Phase,
     pub(super) handshake: Handshake,
     pub(super) input: Input,
     /// The frame that is arriving or running.
     pub(super) frame: Frame,
-    pub(crate) sender: Sender,
+    pub(super) sender: Sender,
 }
 
 impl Connection {
@@ -50,17 +53,12 @@ impl Connection {
         }
     }
 
-    pub(crate) fn on_event(&mut self, broker: &mut Broker<'_>, event: Event) {
-        let result = self.channel.handle_event(broker, event);
-        self.resume(broker, result);
-    }
-
     /// Continues with the input after the running frame has made progress.
     pub(super) fn resume(&mut self, broker: &mut Broker<'_>, result: Result<(), Error>) {
         if let Err(error) = result {
             self.refuse(broker, &error);
         }
-        self.receive(broker, &[]);
+        self.run_input(broker, &[]);
     }
 
     /// Runs a step of the current frame that precedes the frame's end, and so owes no receipt yet.
@@ -114,8 +112,64 @@ impl Connection {
             .close_channel(broker, CloseReason::Failed, Some(failure));
         error
     }
+}
 
-    pub(crate) fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
+impl Frontend for Connection {
+    fn session_options(config: &Config) -> SessionOptions {
+        SessionOptions {
+            uses_credit: false,
+            handshake_timeout_ms: Some(config.sasl_timeout_ms),
+        }
+    }
+
+    #[inline]
+    fn session(&self) -> &Session {
+        &self.channel.session
+    }
+
+    #[inline]
+    fn session_mut(&mut self) -> &mut Session {
+        &mut self.channel.session
+    }
+
+    fn on_greeting(&mut self, broker: &mut Broker<'_>, greeting: Option<Greeting>) {
+        if let Some(greeting) = greeting
+            && greeting != Greeting::Served(Protocol::Stomp)
+        {
+            self.channel
+                .fail_channel(broker, CloseReason::Failed, &greeting.explain("STOMP"));
+        }
+    }
+
+    #[inline]
+    fn receive(&mut self, broker: &mut Broker<'_>, bytes: &[u8]) {
+        self.run_input(broker, bytes);
+    }
+
+    fn on_event(&mut self, broker: &mut Broker<'_>, event: Event) {
+        let result = self.channel.handle_event(broker, event);
+        self.resume(broker, result);
+    }
+
+    fn on_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
+        self.handle_notice(broker, notice);
+    }
+
+    fn end_turn(&mut self, broker: &mut Broker<'_>) -> Status {
+        self.channel.finish_turn(broker, self.input.has_unread())
+    }
+
+    #[inline]
+    fn output(&self) -> Unwritten<'_> {
+        Unwritten::Contiguous(self.channel.output.unwritten())
+    }
+
+    #[inline]
+    fn written(&mut self, _: &mut Broker<'_>, count: usize) -> bool {
+        self.channel.output.consume(count)
+    }
+
+    fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
         let Closing::Lost(how) = why else {
             return self.channel.fail_channel(
                 broker,
@@ -133,10 +187,35 @@ impl Connection {
         if self.phase != Phase::Open && !self.input.has_unread() {
             self.channel.close_channel(broker, CloseReason::Lost, None);
         }
-        self.receive(broker, &[]);
+        self.run_input(broker, &[]);
     }
 
-    pub(crate) fn end_turn(&mut self, broker: &mut Broker<'_>) -> Status {
-        self.channel.finish_turn(broker, self.input.has_unread())
+    fn shrink(&mut self) {
+        self.channel.free_spare();
+        self.sender.shrink();
+    }
+}
+
+impl Inspect for Connection {
+    fn protocol_name(&self) -> &'static str {
+        "stomp"
+    }
+
+    fn report(&self) -> Report {
+        Report {
+            sessions: 0,
+            links: self.channel.count_links(),
+            transactions: 0,
+        }
+    }
+
+    fn parts(&self, kind: ClientKind) -> Vec<Part<'_>> {
+        self.channel.list_parts(kind)
+    }
+
+    /// Closes the connection, because STOMP cannot tell a client that one subscription has ended.
+    fn dismiss(&mut self, broker: &mut Broker<'_>, _: ClientKind, _: u32, reason: &str) {
+        self.channel
+            .fail_channel(broker, CloseReason::Stolen, reason);
     }
 }

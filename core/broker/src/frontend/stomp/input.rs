@@ -64,7 +64,7 @@ impl Input {
 
 impl Connection {
     /// Takes new input, if any, and runs frames until one must wait.
-    pub(crate) fn receive(&mut self, broker: &mut Broker<'_>, fresh: &[u8]) {
+    pub(super) fn run_input(&mut self, broker: &mut Broker<'_>, fresh: &[u8]) {
         if self.input.has_unread() {
             let mut unread = std::mem::take(&mut self.input.unread);
             unread.extend_from_slice(fresh);

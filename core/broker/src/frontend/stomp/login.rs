@@ -150,7 +150,7 @@ impl Connection {
         broker.log(Level::Debug, peer.origin.connection, text);
     }
 
-    pub(crate) fn on_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
+    pub(super) fn handle_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
         let (channel, mut result) = (&mut self.channel, Ok(()));
         match notice {
             _ if channel.channel_state().is_closing => {}

@@ -2,7 +2,7 @@
 //!
 //! Transaction work goes directly to the owners, so that tests can cause races that the link layer would prevent.
 
-use crate::frontend::Frontend;
+use crate::frontend::AnyFrontend;
 use crate::frontend::test::{self, Got, head};
 use crate::io::Lost;
 use crate::mail::{Completion, LinkRef, Message, Pacing, Payload, Request, TxnAnswer};
@@ -267,14 +267,15 @@ impl Rig {
         } = &mut self.shards[shard];
         let broker = owners.broker();
         connections.insert(id, |origin, _| {
-            Frontend::Test(Box::new(test::Connection::new(&broker, origin)))
+            AnyFrontend::Test(Box::new(test::Connection::new(&broker, origin)))
         });
         self.connections.insert(id, shard);
         id
     }
 
     pub(super) fn frontend(&mut self, id: ConnectionId) -> &mut test::Connection {
-        let Frontend::Test(frontend) = self.shards[self.connections[&id]].connections.inspect(id)
+        let AnyFrontend::Test(frontend) =
+            self.shards[self.connections[&id]].connections.inspect(id)
         else {
             panic!("not a test connection")
         };

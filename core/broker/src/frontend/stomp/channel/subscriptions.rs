@@ -12,7 +12,7 @@ use crate::content::stream::{Outline, Target};
 use crate::links::{Broker, RETURN_SEEN, Settlement, Window};
 use crate::mail::{Answer, CloseReason, TxnHandle};
 use crate::session::{
-    Delivery, LinkEnd, LinkPart, Output, Part, Piece, Pump, Sink, Stored, Unsent, clip,
+    Delivery, Link, LinkEnd, LinkPart, Output, Part, Piece, Pump, Sink, Stored, Unsent, clip,
 };
 use bytes::Bytes;
 use packhorse_model::{Outcome, QueueName, SortedMap};
@@ -560,7 +560,8 @@ impl<E: Encoder> Channel<E> {
             _ if prefetch.unacked == 0 => CloseReason::Stolen,
             _ => reason,
         };
-        pump.close(broker, &mut self.session.txns, reason);
+        self.session
+            .close_link(broker, Link::Consumer(pump), reason);
     }
 
     pub(super) fn close_subscribers(&mut self, broker: &mut Broker<'_>, reason: CloseReason) {

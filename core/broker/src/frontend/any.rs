@@ -1,0 +1,136 @@
+//! A connection of any protocol, as the shard sees it.
+//!
+//! Input, events and timeouts go to the connection's session first, and then to its [`Frontend`].
+
+#[cfg(test)]
+use super::test;
+use super::{
+    Closing, Frontend, Inspect, Report, Unwritten, amqp10, amqp091, artemis, openwire, stomp,
+};
+use crate::command::{ClientFilter, ClientKind, ClientReport};
+use crate::greeting::Greeting;
+use crate::links::{Broker, Event};
+use crate::session::{Notice, Session, Status};
+
+/// One connection. This is an enum and not a trait object, so that the calls for each message can be inlined.
+pub(crate) enum AnyFrontend {
+    Amqp10(Box<amqp10::Connection>),
+    OpenWire(Box<openwire::Connection>),
+    Stomp(Box<stomp::Connection>),
+    Core(Box<artemis::Connection>),
+    Amqp091(Box<amqp091::Connection>),
+    #[cfg(test)]
+    Test(Box<test::Connection>),
+}
+
+macro_rules! dispatch {
+    ($frontend:expr, $connection:ident => $call:expr) => {
+        match $frontend {
+            AnyFrontend::Amqp10($connection) => $call,
+            AnyFrontend::OpenWire($connection) => $call,
+            AnyFrontend::Stomp($connection) => $call,
+            AnyFrontend::Core($connection) => $call,
+            AnyFrontend::Amqp091($connection) => $call,
+            #[cfg(test)]
+            AnyFrontend::Test($connection) => $call,
+        }
+    };
+}
+
+impl AnyFrontend {
+    pub(super) fn session(&self) -> &Session {
+        dispatch!(self, connection => connection.session())
+    }
+
+    fn session_mut(&mut self) -> &mut Session {
+        dispatch!(self, connection => connection.session_mut())
+    }
+
+    pub(crate) fn is_authenticated(&self) -> bool {
+        self.session().peer.is_authenticated
+    }
+
+    pub(super) fn on_greeting(&mut self, broker: &mut Broker<'_>, greeting: Option<Greeting>) {
+        dispatch!(self, connection => connection.on_greeting(broker, greeting));
+    }
+
+    fn on_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
+        dispatch!(self, connection => connection.on_notice(broker, notice));
+    }
+
+    pub(crate) fn receive(&mut self, broker: &mut Broker<'_>, bytes: &[u8]) {
+        self.session_mut().on_received(broker);
+        dispatch!(self, connection => connection.receive(broker, bytes));
+    }
+
+    #[inline]
+    pub(crate) fn on_event(&mut self, broker: &mut Broker<'_>, mut event: Event) {
+        if !matches!(event, Event::Link(..))
+            && let Some(notice) = self.session_mut().on_event(broker, &mut event)
+        {
+            return self.on_notice(broker, notice);
+        }
+        dispatch!(self, connection => connection.on_event(broker, event));
+    }
+
+    pub(crate) fn tick(&mut self, broker: &mut Broker<'_>) {
+        while let Some(notice) = self.session_mut().poll_timeout(broker) {
+            self.on_notice(broker, notice);
+        }
+        dispatch!(self, connection => connection.tick(broker));
+    }
+
+    pub(crate) fn end_turn(&mut self, broker: &mut Broker<'_>) -> Status {
+        dispatch!(self, connection => connection.end_turn(broker))
+    }
+
+    pub(crate) fn output(&self) -> Unwritten<'_> {
+        dispatch!(self, connection => connection.output())
+    }
+
+    pub(crate) fn written(&mut self, broker: &mut Broker<'_>, count: usize) -> bool {
+        dispatch!(self, connection => connection.written(broker, count))
+    }
+
+    pub(crate) fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
+        self.session_mut().peer.is_lost |= matches!(why, Closing::Lost(_));
+        dispatch!(self, connection => connection.close(broker, why));
+    }
+
+    /// Returns at most `limit` reports on the connection or its parts, in the order of their ids.
+    pub(crate) fn inspect(
+        &self,
+        broker: &Broker<'_>,
+        kind: ClientKind,
+        filter: &ClientFilter,
+        limit: usize,
+    ) -> Vec<ClientReport> {
+        let protocol = dispatch!(self, connection => connection.protocol_name());
+        let parts = dispatch!(self, connection => connection.parts(kind));
+        self.session()
+            .describe_parts(broker, protocol, self.report().sessions, parts, filter)
+            .take(limit)
+            .collect()
+    }
+
+    /// Closes something that [`AnyFrontend::inspect`] has reported, for an operator.
+    pub(crate) fn dismiss(
+        &mut self,
+        broker: &mut Broker<'_>,
+        kind: ClientKind,
+        number: u32,
+        reason: &str,
+    ) {
+        dispatch!(self, connection => connection.dismiss(broker, kind, number, reason));
+    }
+
+    pub(crate) fn report(&self) -> Report {
+        let mut report = dispatch!(self, connection => connection.report());
+        report.transactions += self.session().txns.count_open();
+        report
+    }
+
+    pub(crate) fn shrink(&mut self) {
+        dispatch!(self, connection => connection.shrink());
+    }
+}

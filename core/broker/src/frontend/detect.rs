@@ -1,0 +1,132 @@
+//! Chooses the protocol of a socket, and constructs its front end.
+//!
+//! A socket begins with the front end of its listener, which times the handshake and may speak first. Core and AMQP 0-9-1 have no listeners of their own. Their front ends replace that one when the client's first bytes arrive.
+
+use super::{AnyFrontend, Frontend, amqp10, amqp091, artemis, openwire, stomp};
+use crate::greeting::Greeting;
+use crate::io::{Endpoint, Protocol, Security};
+use crate::links::Broker;
+use crate::mail::{DialPlan, LinkRef};
+use crate::session::{Output, Session};
+
+/// A protocol that is served on the listeners of other protocols.
+#[derive(Clone, Copy, Debug)]
+enum Detected {
+    Core,
+    Amqp091,
+}
+
+impl AnyFrontend {
+    /// Serves a new socket. The addresses of its links differ from `origin` only in `link` and `generation`. No peer may know `secret`.
+    pub(crate) fn accept(
+        broker: &Broker<'_>,
+        origin: LinkRef,
+        endpoint: Endpoint,
+        security: Security,
+        secret: u64,
+    ) -> AnyFrontend {
+        let config = broker.config();
+        let new_session =
+            |options| Session::new(broker, origin, &endpoint, &security, secret, options);
+
+        match security.protocol {
+            Protocol::Amqp10 => {
+                let session = new_session(amqp10::Connection::session_options(config));
+                let connection =
+                    amqp10::Connection::accepted(broker, session, endpoint, &security, secret);
+                AnyFrontend::Amqp10(Box::new(connection))
+            }
+            Protocol::OpenWire => {
+                let session = new_session(openwire::Connection::session_options(config));
+                let output = Output::with_limit(config.max_output_bytes, false);
+                let connection = openwire::Connection::new(
+                    broker,
+                    session,
+                    output,
+                    &endpoint,
+                    security.encrypted,
+                );
+                AnyFrontend::OpenWire(Box::new(connection))
+            }
+            Protocol::Stomp => {
+                let session = new_session(stomp::Connection::session_options(config));
+                let output = Output::with_limit(config.max_output_bytes, security.websocket);
+                let connection =
+                    stomp::Connection::new(broker, session, output, security.websocket);
+                AnyFrontend::Stomp(Box::new(connection))
+            }
+        }
+    }
+
+    /// As [`AnyFrontend::accept`], for a socket that this broker has dialed.
+    pub(crate) fn dialed(
+        broker: &Broker<'_>,
+        origin: LinkRef,
+        endpoint: Endpoint,
+        token: u64,
+        plan: DialPlan,
+        secret: u64,
+    ) -> AnyFrontend {
+        let options = amqp10::Connection::session_options(broker.config());
+        let security = Security::default();
+        let session = Session::new(broker, origin, &endpoint, &security, secret, options);
+        let connection = amqp10::Connection::dialed(broker, session, endpoint, token, plan, secret);
+        AnyFrontend::Amqp10(Box::new(connection))
+    }
+
+    /// Returns whether the first bytes should be an AMQP header, of either version.
+    pub(crate) fn expects_amqp(&self) -> bool {
+        matches!(self, AnyFrontend::Amqp10(_))
+    }
+
+    /// Looks at a client's first bytes before they are received. Switches to their protocol if the listener serves it, and otherwise lets the front end refuse it by name.
+    #[cold]
+    pub(crate) fn check_greeting(&mut self, broker: &mut Broker<'_>, bytes: &[u8]) {
+        match self.detect(bytes) {
+            Some(protocol) => *self = self.construct(broker, protocol),
+            None => self.on_greeting(broker, Greeting::detect(bytes)),
+        }
+    }
+
+    /// The listeners of both OpenWire and AMQP serve Core, so that any advertised address suits a client that fails over.
+    fn detect(&self, bytes: &[u8]) -> Option<Detected> {
+        match self {
+            AnyFrontend::OpenWire(_) if begins_core_handshake(bytes) => Some(Detected::Core),
+            // One byte cannot tell "AMQP" from "ARTEMIS".
+            AnyFrontend::Amqp10(connection) if bytes.len() > 1 && !connection.is_dialed() => {
+                if begins_core_handshake(bytes) {
+                    Some(Detected::Core)
+                } else if bytes.starts_with(&packhorse_amqp091::PROTOCOL_HEADER[..6]) {
+                    Some(Detected::Amqp091)
+                } else {
+                    None
+                }
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns a front end of `protocol` for this connection's socket.
+    fn construct(&self, broker: &mut Broker<'_>, protocol: Detected) -> AnyFrontend {
+        let output = Output::with_limit(broker.config().max_output_bytes, false);
+        match protocol {
+            Detected::Core => {
+                let options = artemis::Connection::session_options(broker.config());
+                let session = self.session().restart(broker, options);
+                let seed = u128::from_be_bytes(broker.nonce()) as u64;
+                AnyFrontend::Core(Box::new(artemis::Connection::new(session, output, seed)))
+            }
+            Detected::Amqp091 => {
+                let options = amqp091::Connection::session_options(broker.config());
+                let session = self.session().restart(broker, options);
+                AnyFrontend::Amqp091(Box::new(amqp091::Connection::new(session, output)))
+            }
+        }
+    }
+}
+
+/// Returns whether `bytes` match Core's handshake as far as they go.
+fn begins_core_handshake(bytes: &[u8]) -> bool {
+    let mut pairs = bytes.iter().zip(packhorse_artemis::HANDSHAKE);
+    !bytes.is_empty() && pairs.all(|(received, expected)| received == expected)
+}
