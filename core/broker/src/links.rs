@@ -190,9 +190,9 @@ impl Links {
     }
 
     fn tell_producers(&self, cx: &mut Context, queue: QueueId, answer: impl Fn() -> Answer) {
-        self.producers
-            .range(LinkRef::all_under(queue))
-            .for_each(|(_, link)| cx.outbox.answer(*link, answer()));
+        for (_, link) in self.producers.range(LinkRef::all_under(queue)) {
+            cx.outbox.answer(*link, answer());
+        }
     }
 
     pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 14] {
@@ -466,9 +466,9 @@ impl<'a> Broker<'a> {
                     .map(|(_, id)| *id)
                     .filter(|id| *id != but.control.connection)
                     .collect();
-                others
-                    .into_iter()
-                    .for_each(|id| deliver(self, id, Event::Superseded));
+                for id in others {
+                    deliver(self, id, Event::Superseded);
+                }
                 self.cx.outbox.send(
                     REGISTRY,
                     Body::Transactions(TransactionsMail::OthersClosed { but }),

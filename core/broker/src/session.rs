@@ -67,7 +67,8 @@ impl Peer {
         address: Option<&'a str>,
         link_name: String,
     ) -> Destination<'a> {
-        let (client_id, peer) = (self.client_id.clone(), self.address.clone());
+        let client_id = self.client_id.clone();
+        let peer = self.address.clone();
         Destination {
             address,
             bare_is_topic: false,
@@ -325,11 +326,9 @@ impl Session {
 
     /// Tells the shell what to do with the socket.
     pub(crate) fn end_turn(&mut self, broker: &mut Broker<'_>, turn: Turn) -> Status {
-        let (connection, now_ms, has_socket) = (
-            self.peer.origin.connection,
-            broker.mono_ms(),
-            !self.peer.is_lost,
-        );
+        let connection = self.peer.origin.connection;
+        let now_ms = broker.mono_ms();
+        let has_socket = !self.peer.is_lost;
         let mut retry_ms = None;
         if !turn.is_finished && has_socket {
             let previous = self.peer.pause;

@@ -76,10 +76,9 @@ impl LinkNames {
                 if self.holders.get(&claim.name) == Some(&link) {
                     self.holders.remove(&claim.name);
                 }
-                claim
-                    .successors
-                    .into_iter()
-                    .for_each(|successor| vacated(outbox, successor));
+                for successor in claim.successors {
+                    vacated(outbox, successor);
+                }
             }
             FrontendMail::Takeover {
                 name,

@@ -225,7 +225,8 @@ impl Feed {
             self.end.get_or_insert(None);
             return;
         };
-        let (mut unanswered, mut refused) = (0, Vec::new());
+        let mut unanswered = 0;
+        let mut refused = Vec::new();
         for (row, encoded) in rows {
             match publish_row(broker, producer, (row, encoded)) {
                 Ok(()) => unanswered += 1,
@@ -289,7 +290,8 @@ fn publish_row(
 ) -> Result<(), Error> {
     let message = encoded.and_then(|encoded| NewMessage::new(encoded, 0));
     let message = message.map_err(|text| Error::new(ErrorKind::Invalid, text))?;
-    let (length, limit) = (message.length(), broker.env().config.max_message_bytes);
+    let length = message.length();
+    let limit = broker.env().config.max_message_bytes;
     if length > limit {
         return Err(Error::new(
             ErrorKind::Limit,

@@ -59,7 +59,8 @@ impl Sink for Vec<Got> {
         delivery: &mut Delivery,
         content: &[u8],
     ) -> Result<(), Unsent> {
-        let (text, message) = (String::from_utf8_lossy(content).into(), &delivery.message);
+        let text = String::from_utf8_lossy(content).into();
+        let message = &delivery.message;
         self.push(Got {
             text,
             key: message.key,
@@ -134,10 +135,8 @@ impl Connection {
         let options = Connection::session_options(broker.config());
         let mut session = Session::new(broker, origin, &endpoint, &Security::default(), 0, options);
         session.peer.is_authenticated = true;
-        (session.peer.client_id, session.peer.user) = (
-            format!("{:?}", origin.connection).into(),
-            Default::default(),
-        );
+        session.peer.client_id = format!("{:?}", origin.connection).into();
+        session.peer.user = Default::default();
         Connection {
             session,
             producer: None,
@@ -153,10 +152,8 @@ impl Connection {
 
     fn execute(&mut self, broker: &mut Broker<'_>, verb: &str, argument: &str) {
         let session = &mut self.session;
-        let (origin, node) = (
-            session.peer.origin,
-            session.peer.link_to(Some(argument), "link".into()),
-        );
+        let origin = session.peer.origin;
+        let node = session.peer.link_to(Some(argument), "link".into());
         let asker = Asker {
             link: origin,
             tag: 0,
@@ -273,7 +270,9 @@ impl Connection {
     fn on_answer(&mut self, broker: &mut Broker<'_>, answer: Answer) {
         match (answer, &mut self.consumer) {
             (Answer::Confirmed { first, last }, _) => {
-                (first..=last).for_each(|tag| self.say(&format!("confirmed {tag}")))
+                for tag in first..=last {
+                    self.say(&format!("confirmed {tag}"));
+                }
             }
             (Answer::Rejected { tag, error }, _) => {
                 self.after_publish(tag, Published::Refused(error))

@@ -104,7 +104,9 @@ impl Browsers {
             .by_number
             .values_mut()
             .filter(|browse| browse.queue == queue);
-        affected.for_each(|browse| browse.fail(cx, Error::deleted()));
+        for browse in affected {
+            browse.fail(cx, Error::deleted());
+        }
     }
 
     fn number_of(&self, link: LinkRef) -> u64 {
@@ -179,11 +181,11 @@ impl Browsing<'_, '_> {
             }
             ServiceEvent::Timer(NO_BROWSER) => links.cursors.expire(cx, queues),
             ServiceEvent::Timer(number) => links.browsers.change(cx, number, Browse::on_timer),
-            ServiceEvent::MembersChanged(_) => links
-                .browsers
-                .by_number
-                .values_mut()
-                .for_each(|it| it.advance(cx)),
+            ServiceEvent::MembersChanged(_) => {
+                for it in links.browsers.by_number.values_mut() {
+                    it.advance(cx);
+                }
+            }
             ServiceEvent::Started | ServiceEvent::Defined(..) => {}
         }
     }

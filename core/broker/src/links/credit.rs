@@ -69,10 +69,8 @@ impl Producer {
     /// Tops the credit up when half is used, and reduces it when messages have become much larger.
     #[inline]
     pub(super) fn renew(&mut self, broker: &mut Broker<'_>, credit: u32) -> Option<u32> {
-        let (target, pressure) = (
-            self.credit.target(broker.config()),
-            broker.cx.storage.pressure(),
-        );
+        let target = self.credit.target(broker.config());
+        let pressure = broker.cx.storage.pressure();
         if credit > target / 2 && credit / 2 <= target && !pressure.low_space
             || self.credit.window == 0
         {
@@ -94,8 +92,10 @@ impl Producer {
 
     fn ask_queue(&mut self, broker: &mut Broker<'_>, credit: u32) {
         if self.credit.asked_with.is_none() {
-            (self.credit.asked_with, self.credit.registered) = (Some(credit), true);
-            let (mean_bytes, bridges) = (self.credit.expected_bytes(), self.credit.bridges());
+            self.credit.asked_with = Some(credit);
+            self.credit.registered = true;
+            let mean_bytes = self.credit.expected_bytes();
+            let bridges = self.credit.bridges();
             broker.request(
                 self.route.queue,
                 Request::Capacity(Claim {
@@ -132,7 +132,8 @@ impl Producer {
         credit: u32,
         offer: &Overdraft,
     ) -> Option<u32> {
-        let (asked_with, pressure) = (self.credit.asked_with?, broker.cx.storage.pressure());
+        let asked_with = self.credit.asked_with?;
+        let pressure = broker.cx.storage.pressure();
         if credit > 0 || pressure.withholds_credit || pressure.low_space {
             return None;
         }

@@ -64,7 +64,8 @@ impl Broker<'_> {
         name: &str,
         subscription: Option<&SubscriptionKey>,
     ) -> Existing<'_> {
-        let (addresses, directory) = (self.addresses(), self.topology.directory());
+        let addresses = self.addresses();
+        let directory = self.topology.directory();
         if let Some(Temporary { is_topic, .. }) = Temporary::parse(name)
             && let Ok(name) = QueueName::new(name)
         {

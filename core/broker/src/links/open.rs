@@ -276,9 +276,9 @@ impl Broker<'_> {
                     route,
                     spec,
                 ));
-                producer.relay.iter_mut().for_each(|relay| {
+                for relay in producer.relay.iter_mut() {
                     relay.fixed = service.clone().map(Addressee::Service).or(exchange.clone())
-                });
+                }
                 if let Some(address) = address.filter(|_| !self.links.temporaries.is_owner(link)) {
                     self.links
                         .presence
@@ -386,7 +386,8 @@ impl Broker<'_> {
             if spec.right() != Right::Send && address.name().is_temporary() {
                 return Err(Error::temporary_missing(address.name()));
             }
-            let (user, address) = (user.clone(), address.clone());
+            let user = user.clone();
+            let address = address.clone();
             self.links
                 .opening
                 .entry(link)

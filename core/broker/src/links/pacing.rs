@@ -52,9 +52,12 @@ impl Pauses {
     }
 
     pub(super) fn on_space_freed(&mut self, cx: &mut Context) {
-        self.0
+        for (_, link) in self
+            .0
             .extract_if(.., |(_, reason), _| *reason == Pause::Disk)
-            .for_each(|(_, link)| wake(cx, link));
+        {
+            wake(cx, link);
+        }
     }
 }
 

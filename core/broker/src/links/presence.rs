@@ -114,10 +114,8 @@ impl Presence {
         address: Address,
         spec: Option<&ConsumerSpec>,
     ) {
-        let (key, id) = (
-            (at.connection, at.generation),
-            self.ids.remove(&at).unwrap_or((0, at.generation.into())),
-        );
+        let key = (at.connection, at.generation);
+        let id = self.ids.remove(&at).unwrap_or((0, at.generation.into()));
         let selector = spec.and_then(|spec| spec.options.selector.clone());
         let subscription = spec
             .and_then(|spec| spec.topic.key.as_ref())
@@ -181,10 +179,9 @@ impl Broker<'_> {
         if connection.client.replace((client_id, peer, user)).is_none()
             && self.cx.advisories.kinds != 0
         {
-            connection
-                .describe(id)
-                .into_iter()
-                .for_each(|advisory| self.cx.advise(advisory));
+            for advisory in connection.describe(id) {
+                self.cx.advise(advisory);
+            }
         }
     }
 

@@ -144,12 +144,11 @@ impl Producer {
 
     #[inline]
     pub(crate) fn producer_state(&self) -> ProducerState {
-        let (is_relay, has_backlog) = (
-            self.relay
-                .as_ref()
-                .is_some_and(|relay| relay.fixed.is_none()),
-            !self.backlog.is_empty(),
-        );
+        let is_relay = self
+            .relay
+            .as_ref()
+            .is_some_and(|relay| relay.fixed.is_none());
+        let has_backlog = !self.backlog.is_empty();
         ProducerState {
             link: self.link,
             is_relay,
@@ -214,10 +213,11 @@ impl Producer {
             {
                 import.on_read(chunk)
             }
-            ProducerSignal::LargeSynced(id) => self
-                .backlog
-                .iter_mut()
-                .for_each(|waiting| waiting.unsynced.retain(|other| *other != id)),
+            ProducerSignal::LargeSynced(id) => {
+                for waiting in self.backlog.iter_mut() {
+                    waiting.unsynced.retain(|other| *other != id);
+                }
+            }
             ProducerSignal::DestinationCreated(error)
                 if let Some(first) = self.backlog.front_mut() =>
             {
@@ -297,7 +297,8 @@ impl Broker<'_> {
         from: &mut Producer,
         members: &[String],
     ) -> Result<bool, Error> {
-        let (mut addresses, mut default_durable) = (Vec::new(), false);
+        let mut addresses = Vec::new();
+        let mut default_durable = false;
         for member in members {
             addresses.extend(
                 self.address_of(&self.addresses().find_recipient(&from.user, member, false)?),
@@ -459,7 +460,8 @@ impl Broker<'_> {
         let Backlogged { message, to, .. } = from.backlog.pop_front()?;
         from.backlog_bytes -= message.payload.bytes_in_memory();
         txns.count_backlog(message.txn, -1);
-        let (confirm, txn) = (message.confirm, message.txn);
+        let confirm = message.confirm;
+        let txn = message.txn;
         let result = match to {
             Plan::Copies(copies) if copies.are_stored() => self.complete(from.link, txns, &message),
             to if let Err(error) =
@@ -490,19 +492,19 @@ impl Broker<'_> {
         {
             return Published::Staged(state.txn, handle);
         }
-        message
-            .confirm
-            .into_iter()
-            .for_each(|tag| self.cx.storage.confirm(link, tag, &mut self.cx.outbox));
+        for tag in message.confirm {
+            self.cx.storage.confirm(link, tag, &mut self.cx.outbox);
+        }
         Published::Pending
     }
 
     fn discard_planned(&mut self, txns: &TxnWork, message: &Publish<'_>, to: Plan) {
         match to {
-            Plan::Copies(copies) => copies
-                .files
-                .iter()
-                .for_each(|file| self.cx.storage.large().abort(*file)),
+            Plan::Copies(copies) => {
+                for file in copies.files.iter() {
+                    self.cx.storage.large().abort(*file);
+                }
+            }
             Plan::Import(import) => import.abort(self),
             Plan::Direct(_) | Plan::Request(_) | Plan::Served(_) => {}
         }
@@ -663,7 +665,8 @@ impl Broker<'_> {
         txns: &mut TxnWork,
         reason: CloseReason,
     ) -> Option<Box<Producer>> {
-        let (link, queue) = (producer.link, producer.route.queue);
+        let link = producer.link;
+        let queue = producer.route.queue;
         if !std::mem::replace(&mut producer.closed, true) {
             self.links.producers.remove(&(queue, link));
             producer.release_credit(self);

@@ -103,10 +103,8 @@ impl Relay {
                 .by_id(queue)
                 .map(|it| it.name.clone());
             // The name of a temporary destination can come to mean another node's.
-            (latest.queue, latest.bare_is_topic) = (
-                Some(queue).zip(name.filter(|it| !it.is_temporary())),
-                bare_is_topic,
-            );
+            latest.queue = Some(queue).zip(name.filter(|it| !it.is_temporary()));
+            latest.bare_is_topic = bare_is_topic;
             to.clone_into(&mut latest.text);
         }
         Ok(found)

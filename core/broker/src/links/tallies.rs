@@ -56,7 +56,8 @@ impl Tallies {
 
     fn count_one(&mut self, link: LinkRef, tag: u64, error: Option<Box<Error>>) -> Option<Answer> {
         if let Some((missing @ 2.., first_error)) = self.0.get_mut(&(link, tag)) {
-            (*missing, *first_error) = (*missing - 1, graver(first_error.take(), error));
+            *missing = *missing - 1;
+            *first_error = graver(first_error.take(), error);
             return None;
         }
         Some(

@@ -58,7 +58,8 @@ impl Temporaries {
 impl<'a> Addresses<'a> {
     /// Returns the destination that a temporary name leads to, if that is known to exist on some node.
     pub(super) fn locate_temporary(self, name: &QueueName) -> Option<&'a TemporaryInfo> {
-        let (index, home) = (&self.temporaries.index, home_of(name)?);
+        let index = &self.temporaries.index;
+        let home = home_of(name)?;
         // A home that cannot tell may have a destination of another user under this name.
         let is_known = home == self.cx.storage.broker_id()
             || self.is_reachable(home)

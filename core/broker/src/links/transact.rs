@@ -155,7 +155,8 @@ impl TxnWork {
         // Whatever has been revoked, a connection may end its own work.
         let role = broker.cx.access.role(&self.user);
         if ends.is_none() && role == Some(Role::Viewer) {
-            let (user, role) = (self.user.name(), Role::Viewer);
+            let user = self.user.name();
+            let role = Role::Viewer;
             let text =
                 format!("user {user:?} cannot use transactions; the role {role} is read-only");
             let error = Error::new(ErrorKind::Unauthorized, text);
@@ -385,9 +386,11 @@ impl TxnWork {
     pub(crate) fn mark_txn(&self, broker: &mut Broker<'_>, mark: TxnMark) {
         match mark {
             TxnMark::Failed(handle, cause) => self.fail_txn(broker, handle, cause),
-            TxnMark::AllFailed(cause) => self
-                .active()
-                .for_each(|handle| self.fail_txn(broker, handle, cause)),
+            TxnMark::AllFailed(cause) => {
+                for handle in self.active() {
+                    self.fail_txn(broker, handle, cause);
+                }
+            }
             TxnMark::Watched(handle) if let Some((txn, control)) = self.get(handle) => {
                 broker.transactions.watch(broker.cx, txn, control, handle)
             }

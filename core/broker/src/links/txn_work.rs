@@ -185,7 +185,8 @@ impl TxnWork {
             .associations
             .get_mut(&handle)
             .filter(|association| association.active)?;
-        (association.has_work, association.has_consumed) = (true, true);
+        association.has_work = true;
+        association.has_consumed = true;
         Some((association.txn, association.control))
     }
 

@@ -84,7 +84,8 @@ impl Admission {
     }
 
     pub(super) fn end_handshake(&mut self) {
-        (self.wait, self.deadline_ms) = (Wait::Nothing, None);
+        self.wait = Wait::Nothing;
+        self.deadline_ms = None;
     }
 
     pub(super) fn poll_timeout(&mut self, now_ms: u64) -> Option<Notice> {
@@ -262,7 +263,8 @@ impl Session {
             &self.peer.user,
             exclusivity,
         );
-        (self.admission.wait, self.admission.deadline_ms) = (Wait::ClientId, None);
+        self.admission.wait = Wait::ClientId;
+        self.admission.deadline_ms = None;
         self.admission.claims.push(id);
     }
 
@@ -271,11 +273,9 @@ impl Session {
     /// The newest goes first, so that it is free when a successor gets the one before it.
     pub(crate) fn release_client_ids(&mut self, broker: &mut Broker<'_>) {
         let connection = self.peer.origin.connection;
-        self.admission
-            .claims
-            .drain(..)
-            .rev()
-            .for_each(|id| broker.release_client_id(connection, id));
+        for id in self.admission.claims.drain(..).rev() {
+            broker.release_client_id(connection, id);
+        }
         self.admission.end_handshake();
     }
 

@@ -119,7 +119,8 @@ impl Login {
         user: Option<&str>,
         password: Option<&str>,
     ) -> Result<LoginStep, Error> {
-        let (access, channel) = (broker.access(), &self.channel);
+        let access = broker.access();
+        let channel = &self.channel;
         match (user.unwrap_or_default(), password.unwrap_or_default()) {
             (user, "") if access.offers(Mechanism::External, channel) => {
                 self.authenticate(broker, Mechanism::External, Some(user.as_bytes()))

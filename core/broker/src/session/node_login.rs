@@ -35,8 +35,11 @@ impl NodeLogin {
 
     /// Returns `None` unless this broker is in a cluster.
     pub(super) fn new(broker: &mut Broker<'_>, dials: bool) -> Option<NodeLogin> {
-        let (nonce, env) = (broker.nonce(), broker.env());
-        let (id, incarnation, cluster) = (env.id, env.incarnation, env.network.cluster.as_ref()?);
+        let nonce = broker.nonce();
+        let env = broker.env();
+        let id = env.id;
+        let incarnation = env.incarnation;
+        let cluster = env.network.cluster.as_ref()?;
         let own = Introduction {
             cluster: QueueName::new(&cluster.name).ok()?,
             broker: id,
@@ -117,7 +120,8 @@ mod tests {
     use super::*;
 
     fn side(broker: u8, nonce: u8, secret: &str, dials: bool) -> NodeLogin {
-        let (cluster, broker) = (QueueName::new("c").unwrap(), BrokerId([broker; 16]));
+        let cluster = QueueName::new("c").unwrap();
+        let broker = BrokerId([broker; 16]);
         let own = Introduction {
             cluster,
             broker,

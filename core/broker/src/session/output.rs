@@ -53,7 +53,8 @@ impl Output {
 
     #[inline]
     pub(crate) fn fill(&self) -> Fill {
-        let (length, is_mid_frame) = (self.bytes.len() - self.written, self.trailer.is_some());
+        let length = self.bytes.len() - self.written;
+        let is_mid_frame = self.trailer.is_some();
         let has_space = length < self.limit;
         Fill {
             is_empty: length == 0,
@@ -103,10 +104,9 @@ impl Output {
             let dropped = std::mem::take(&mut self.written);
             self.bytes.drain(..dropped);
             self.bytes.shrink_to(KEPT_BYTES);
-            self.boundaries
-                .iter_mut()
-                .flatten()
-                .for_each(|end| *end -= dropped);
+            for end in self.boundaries.iter_mut().flatten() {
+                *end -= dropped;
+            }
         }
         was_full && self.fill().has_space
     }

@@ -87,10 +87,8 @@ impl PeerLogin {
                     None => self.negotiator()?.finish(data).map_err(login_refused)?,
                 }
                 // Some brokers refuse a second connection with the same client id, even while the first is half-open.
-                let (unique, node) = (
-                    u128::from_be_bytes(broker.nonce()) as u32,
-                    &broker.env().config.broker_name,
-                );
+                let unique = u128::from_be_bytes(broker.nonce()) as u32;
+                let node = &broker.env().config.broker_name;
                 Ok(DialReply::Open(format!(
                     "{}-bridge-{unique:08x}",
                     &node[..node.floor_char_boundary(100)]

@@ -255,7 +255,8 @@ impl Pump {
             }
         }
 
-        let (target, mut is_converted) = (sink.target(), false);
+        let target = sink.target();
+        let mut is_converted = false;
         // The OpenWire encoder converts a body in memory itself.
         if !matches!(target, Target::OpenWire(_)) && content::needs_conversion(&message.head) {
             let Some(is_whole) = self.convert(broker, &mut message) else {
@@ -272,7 +273,8 @@ impl Pump {
             holder: None,
         };
         if let Some(holder) = self.consumer.holder_of(broker, delivery.message.key) {
-            (delivery.queue, delivery.holder) = (holder.queue, Some(holder));
+            delivery.queue = holder.queue;
+            delivery.holder = Some(holder);
             // The other encoders derive an id from the head, so they take it unchanged and use the holder's clock.
             if target == Target::Amqp10 {
                 delivery.message.head =
@@ -326,7 +328,8 @@ impl Pump {
             self.consumer
                 .end_with(broker, message.key, None, Outcome::Acknowledge);
         }
-        (place.length, message.body) = (body.len() as u32, Some(body));
+        place.length = body.len() as u32;
+        message.body = Some(body);
         Some(true)
     }
 
@@ -342,7 +345,8 @@ impl Pump {
         if let Err(why) = sink.announce(broker, &mut delivery, is_converted) {
             return self.refuse(broker, &delivery, why);
         }
-        let (target, state) = (is_converted.then(|| sink.target()), self.consumer.state());
+        let target = is_converted.then(|| sink.target());
+        let state = self.consumer.state();
         let download = Download::new(
             broker,
             state.link,

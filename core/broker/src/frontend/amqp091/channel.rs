@@ -69,7 +69,8 @@ impl Channel {
         frame: &Frame<'_>,
         failed: Option<Stop>,
     ) -> Result<(), Stop> {
-        let (consumers, defers) = (&mut self.consumers, self.is_transacted);
+        let consumers = &mut self.consumers;
+        let defers = self.is_transacted;
         match *frame {
             Frame::Method(Method::ChannelClose { .. }) if shared.streaming.is_some() => {
                 return shared.retry_after(Wait::Streaming);
@@ -215,10 +216,11 @@ impl Channel {
                 let Some(handle) = self.enlist(broker, shared)? else {
                     return refuse(PRECONDITION_FAILED, "channel is not transactional");
                 };
-                let (fail, asker) = (method == Method::TxRollback, |tag| Asker {
+                let fail = method == Method::TxRollback;
+                let asker = |tag| Asker {
                     link: self.link,
                     tag,
-                });
+                };
                 self.consumers
                     .end_transaction(broker, shared, (!fail).then_some(handle));
                 shared.session.txns.transact(
@@ -230,14 +232,15 @@ impl Channel {
                         token: None,
                     },
                 );
-                (self.txn, shared.is_dirty) = (None, true);
+                self.txn = None;
+                shared.is_dirty = true;
                 None
             }
             _ => self.declarer.run(broker, shared, method)?,
         };
-        reply
-            .into_iter()
-            .for_each(|reply| shared.write(self.id, reply));
+        for reply in reply {
+            shared.write(self.id, reply);
+        }
         Ok(())
     }
 

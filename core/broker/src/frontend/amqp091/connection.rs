@@ -79,14 +79,12 @@ impl Connection {
             }
         }
         while self.phase != Phase::Closed && self.shared.wait.is_none() {
-            let (mut rest, limit) = (
-                input,
-                if self.shared.session.peer.is_authenticated {
-                    self.shared.frame_bytes
-                } else {
-                    MAX_LOGIN_BYTES
-                },
-            );
+            let mut rest = input;
+            let limit = if self.shared.session.peer.is_authenticated {
+                self.shared.frame_bytes
+            } else {
+                MAX_LOGIN_BYTES
+            };
             match Frame::decode(&mut rest, limit) {
                 Ok(None) => break,
                 Ok(Some((id, frame))) => match self.run_frame(broker, id, &frame) {
@@ -130,7 +128,8 @@ impl Connection {
         id: u16,
         frame: &Frame<'_>,
     ) -> Result<(), Stop> {
-        let (failure, shared) = (self.shared.failure.take(), &mut self.shared);
+        let failure = self.shared.failure.take();
+        let shared = &mut self.shared;
         match (self.phase, id, frame) {
             (Phase::Open, 1.., _) if let Some(channel) = self.channels.get_mut(&id) => {
                 channel.run(broker, shared, frame, failure)?;
@@ -188,9 +187,9 @@ impl Connection {
         if shared.streaming.is_some() {
             return shared.retry_after(Wait::Streaming);
         }
-        self.channels
-            .values_mut()
-            .for_each(|channel| channel.shut(broker, shared, CloseReason::Clean));
+        for channel in self.channels.values_mut() {
+            channel.shut(broker, shared, CloseReason::Clean);
+        }
         shared.synchronize(broker)?;
         match shared.release_queues(broker) {
             0 => Ok(()),
@@ -257,11 +256,12 @@ impl Connection {
     }
 
     fn shut(&mut self, broker: &mut Broker<'_>, reason: CloseReason) {
-        (self.phase, self.shared.wait) = (Phase::Closed, None);
+        self.phase = Phase::Closed;
+        self.shared.wait = None;
         self.shared.finish_frame(broker);
-        std::mem::take(&mut self.channels)
-            .into_values()
-            .for_each(|mut channel| channel.shut(broker, &mut self.shared, reason));
+        for mut channel in std::mem::take(&mut self.channels).into_values() {
+            channel.shut(broker, &mut self.shared, reason);
+        }
         // Otherwise the next start does it.
         if reason != CloseReason::Shutdown {
             self.shared.release_queues(broker);
@@ -272,7 +272,8 @@ impl Connection {
 
     /// Reads more of a large message, or lets the waiting subscribers write.
     fn take_turns(&mut self, broker: &mut Broker<'_>) {
-        let (mut first, shared) = (self.shared.streaming, &mut self.shared);
+        let mut first = self.shared.streaming;
+        let shared = &mut self.shared;
         for _ in 0..=shared.turns.len() {
             let may_write = shared.output.fill().is_ready && shared.streaming.is_none();
             let Some(link) = first
@@ -331,7 +332,8 @@ impl Frontend for Connection {
     }
 
     fn on_event(&mut self, broker: &mut Broker<'_>, event: Event) {
-        let (was_waiting, shared) = (self.shared.wait.is_some(), &mut self.shared);
+        let was_waiting = self.shared.wait.is_some();
+        let shared = &mut self.shared;
         match event {
             Event::Declared(..) | Event::Link(_, Answer::Settled { .. })
                 if let Some(Wait::Answers(count)) = shared.wait =>
@@ -355,7 +357,8 @@ impl Frontend for Connection {
                 self.fail(broker, CONNECTION_FORCED, &error.text, NO_METHOD)
             }
             Event::Link(link, Answer::Ended(error)) if shared.wait == Some(Wait::Open(link)) => {
-                (shared.failure, shared.wait) = (Some(error.into()), None)
+                shared.failure = Some(error.into());
+                shared.wait = None;
             }
             Event::Link(link, answer)
                 if let Some(channel) = self.channels.get_mut(&(link.link as u16)) =>
@@ -385,10 +388,12 @@ impl Frontend for Connection {
                 }
             }
             Event::ProducerOpened { producer, .. } => {
-                (shared.opened, shared.wait) = (Some(Link::Producer(producer)), None)
+                shared.opened = Some(Link::Producer(producer));
+                shared.wait = None;
             }
             Event::ConsumerOpened(consumer) => {
-                (shared.opened, shared.wait) = (Some(Link::Consumer(consumer.into())), None)
+                shared.opened = Some(Link::Consumer(consumer.into()));
+                shared.wait = None;
             }
             _ => {}
         }
@@ -403,7 +408,8 @@ impl Frontend for Connection {
             Notice::Login(step) => {
                 let result = self.login.advance(broker, &mut self.shared, step);
                 if !matches!(result, Err(Stop::Again)) {
-                    (self.shared.failure, self.shared.wait) = (result.err(), None);
+                    self.shared.failure = result.err();
+                    self.shared.wait = None;
                 }
                 return self.receive(broker, &[]);
             }
@@ -558,9 +564,9 @@ impl Frontend for Connection {
     fn shrink(&mut self) {
         self.shared.output.free_spare();
         (self.shared.buffers, self.unread) = (Default::default(), self.unread[..].into());
-        self.channels
-            .values_mut()
-            .for_each(|channel| channel.publisher.shrink());
+        for channel in self.channels.values_mut() {
+            channel.publisher.shrink();
+        }
     }
 }
 

@@ -164,7 +164,8 @@ impl Consumers {
         if let Mode::Fetching(_) = mode {
             pump.consumer.set_role(broker, POLLING);
         }
-        (terms.mode, terms.no_ack) = (mode, no_ack);
+        terms.mode = mode;
+        terms.no_ack = no_ack;
         pump.consumer.on_credit(&mut shared.session.txns, None);
         self.run(broker, shared, number, None);
     }
@@ -257,7 +258,8 @@ impl Consumers {
                 if old.any(|sent| sent.subscriber == *number) {
                     return Some(timeout.period_ms);
                 }
-                (timeout.due_ms, timeout.tag) = (now_ms + timeout.period_ms, self.ledger.last_tag);
+                timeout.due_ms = now_ms + timeout.period_ms;
+                timeout.tag = self.ledger.last_tag;
             }
             shared.timeouts_ms = Some(shared.timeouts_ms.unwrap_or(u64::MAX).min(timeout.due_ms));
         }
@@ -338,7 +340,8 @@ impl Consumers {
             && let Some(subscriber) = self.all.get_mut(&number)
         {
             subscriber.pump.consumer.set_role(broker, IDLE);
-            (subscriber.terms.mode, shared.is_dirty) = (Mode::Idle, true);
+            subscriber.terms.mode = Mode::Idle;
+            shared.is_dirty = true;
             self.ledger.release_claim(number);
             self.run(broker, shared, number, None);
         }
@@ -385,8 +388,9 @@ impl Consumers {
             let consuming = self.all.iter_mut().filter(|(number, it)| {
                 (**number > latest) == is_later && matches!(it.terms.mode, Mode::Consuming(_))
             });
-            consuming
-                .for_each(|(_, subscriber)| subscriber.run(broker, shared, &mut self.ledger, None));
+            for (_, subscriber) in consuming {
+                subscriber.run(broker, shared, &mut self.ledger, None);
+            }
         }
 
         // This ends, because no claim is added here.

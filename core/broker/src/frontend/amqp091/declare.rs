@@ -206,7 +206,8 @@ impl Declarer {
                 } else {
                     self.queue(shared, queue)?
                 };
-                let (name, env) = (&*self.latest.insert(name), broker.env());
+                let name = &*self.latest.insert(name);
+                let env = broker.env();
                 let local = split_host(name.as_str()).1;
                 let action = if passive {
                     QueueAction::Inspect

@@ -102,8 +102,8 @@ impl Login {
                     self.advance(broker, shared, step)?;
                 }
                 let can = |name| matches!(properties.get("capabilities"), Some(Value::Table(all)) if all.get(name) == Some(Value::Bool(true)));
-                (shared.wants_cancel, self.wants_blocked) =
-                    (can("consumer_cancel_notify"), can("connection.blocked"));
+                shared.wants_cancel = can("consumer_cancel_notify");
+                self.wants_blocked = can("connection.blocked");
                 let name = ["connection_name", "product"]
                     .iter()
                     .find_map(|key| properties.get(key)?.as_text());
@@ -147,7 +147,8 @@ impl Login {
                 } else {
                     channel_max.min(limit)
                 };
-                (self.stage, self.heartbeat_ms) = (Stage::Tuned, u64::from(heartbeat) * 1000);
+                self.stage = Stage::Tuned;
+                self.heartbeat_ms = u64::from(heartbeat) * 1000;
             }
             (Stage::Tuned, Method::Open { virtual_host, .. }) => {
                 shared.enter_host(broker, virtual_host)?;

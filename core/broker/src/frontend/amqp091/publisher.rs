@@ -218,13 +218,11 @@ impl Publisher {
         length: u32,
         is_mandatory: bool,
     ) -> Result<Expects, Stop> {
-        let (relay, envelope) = (
-            self.relay.as_mut().expect("the message has begun"),
-            Envelope {
-                exchange: &self.exchange,
-                key: &self.key,
-            },
-        );
+        let relay = self.relay.as_mut().expect("the message has begun");
+        let envelope = Envelope {
+            exchange: &self.exchange,
+            key: &self.key,
+        };
         broker
             .check_message(relay, None, || properties.user_id)
             .or_else(|error| refuse(PRECONDITION_FAILED, error.text))?;
@@ -308,10 +306,8 @@ impl Publisher {
         }
 
         self.published += u64::from(self.confirms);
-        let (confirm, relay) = (
-            self.confirms.then_some(self.published),
-            self.relay.as_mut().expect("the message has begun"),
-        );
+        let confirm = self.confirms.then_some(self.published);
+        let relay = self.relay.as_mut().expect("the message has begun");
         let body = match fate {
             Fate::Stored(copies) => {
                 shared.copied_bytes += copies * self.content.len();
@@ -474,7 +470,7 @@ impl Publisher {
                 },
             );
         }
-        (first..=last).for_each(|tag| {
+        for tag in first..=last {
             shared.write(
                 self.channel,
                 Method::Ack {
@@ -482,7 +478,7 @@ impl Publisher {
                     multiple: false,
                 },
             )
-        });
+        }
     }
 
     #[cold]

@@ -130,7 +130,8 @@ impl Shared {
     }
 
     pub(super) fn enter_host(&mut self, broker: &mut Broker<'_>, host: &str) -> Result<(), Stop> {
-        (self.session.peer.host_prefix, self.has_entered) = (host_prefix(host).into(), true);
+        self.session.peer.host_prefix = host_prefix(host).into();
+        self.has_entered = true;
         self.declare(broker, Declaration::Enter(host_prefix(host)))
             .map(drop)
     }
@@ -204,7 +205,8 @@ impl Shared {
         queue: Option<&QueueName>,
         spec: LinkSpec,
     ) -> Result<T, Stop> {
-        (self.opened, self.open_links) = (Some(Link::Opening(link)), self.open_links + 1);
+        self.opened = Some(Link::Opening(link));
+        self.open_links = self.open_links + 1;
         self.check_link_limit(broker)?;
         self.session.peer.open_link(
             broker,
@@ -217,7 +219,8 @@ impl Shared {
     }
 
     pub(super) fn end_link(&mut self, broker: &mut Broker<'_>, link: Link, reason: CloseReason) {
-        (self.is_dirty, self.open_links) = (true, self.open_links - 1);
+        self.is_dirty = true;
+        self.open_links = self.open_links - 1;
         // The link layer takes over the backlog of a lost producer.
         let reason = if let Link::Producer(_) = link {
             CloseReason::Lost

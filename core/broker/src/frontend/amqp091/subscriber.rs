@@ -221,7 +221,8 @@ struct Writer<'a> {
 impl Writer<'_> {
     /// Returns the delivery if it needs an acknowledgement.
     fn write(&mut self, delivery: &Delivery, stored: Stored<'_>) -> Result<Option<Sent>, Unsent> {
-        let (terms, about) = (&mut *self.terms, &delivery.message);
+        let terms = &mut *self.terms;
+        let about = &delivery.message;
         let deliveries = if terms.shows_count {
             about.deliveries
         } else {
@@ -238,12 +239,10 @@ impl Writer<'_> {
         };
         let (from, properties) =
             describe(&message, split_host(terms.queue.as_str()).1, self.buffers);
-        let (tag, redelivered, exchange, key) = (
-            self.ledger.last_tag + 1,
-            about.deliveries > 0,
-            from.exchange,
-            from.key,
-        );
+        let tag = self.ledger.last_tag + 1;
+        let redelivered = about.deliveries > 0;
+        let exchange = from.exchange;
+        let key = from.key;
         let method = match terms.mode {
             Mode::Consuming(ref consumer) => Method::Deliver {
                 consumer,
@@ -261,14 +260,16 @@ impl Writer<'_> {
             },
             Mode::Idle => unreachable!("an idle subscriber has no credit"),
         };
-        let (out, channel) = (self.output.next_frame(), terms.link.link as u16);
+        let out = self.output.next_frame();
+        let channel = terms.link.link as u16;
         let start = out.len();
         Frame::Method(method).encode(channel, out);
         let size = Frame::Header(message.body.len() as u64 + message.unread, properties)
             .encode(channel, out);
         if size > self.frame_bytes {
             out.truncate(start);
-            let (sequence, limit) = (about.key.sequence, self.frame_bytes);
+            let sequence = about.key.sequence;
+            let limit = self.frame_bytes;
             return Err(Unsent::TooLarge(format!(
                 "message {sequence} is left to other consumers: its headers must fit into frame_max = {limit}, got {size} bytes"
             )));
@@ -278,7 +279,8 @@ impl Writer<'_> {
         if !is_consumed {
             terms.mode = Mode::Idle;
         }
-        (self.ledger.last_tag, terms.unacked) = (tag, terms.unacked + u32::from(!terms.no_ack));
+        self.ledger.last_tag = tag;
+        terms.unacked = terms.unacked + u32::from(!terms.no_ack);
         Ok(delivery.id.filter(|_| !terms.no_ack).map(|delivery| Sent {
             tag,
             subscriber: terms.link.generation,
@@ -289,7 +291,8 @@ impl Writer<'_> {
 
     /// A waiting method and the other subscribers come before this one's next message.
     fn end_streaming(&mut self) {
-        (*self.streaming, self.may_write) = (None, false);
+        *self.streaming = None;
+        self.may_write = false;
     }
 }
 

@@ -95,7 +95,8 @@ impl Request<'_> {
     }
 
     fn open_as_consumer(&self, broker: &mut Broker<'_>) -> Result<Opening, Refused> {
-        let (attach, container) = (self.attach, &self.peer.client_id);
+        let attach = self.attach;
+        let container = &self.peer.client_id;
         let lookup = attach
             .source
             .is_none()
@@ -210,10 +211,8 @@ impl Connection {
             owed: 0,
         });
         let _ = self.engine.set_link_token(event.link, token);
-        let (link, max_frame) = (
-            self.links.link_ref(token),
-            self.engine.peer_max_frame_size(),
-        );
+        let link = self.links.link_ref(token);
+        let max_frame = self.engine.peer_max_frame_size();
         let request = Request {
             attach: &attach,
             link,

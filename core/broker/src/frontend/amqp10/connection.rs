@@ -66,8 +66,10 @@ impl Connection {
         security: &Security,
         secret: u64,
     ) -> Connection {
-        let (env, mechanisms) = (broker.env(), session.sasl_mechanisms(broker));
-        let (config, limits) = (env.config, limits(env.config));
+        let env = broker.env();
+        let mechanisms = session.sasl_mechanisms(broker);
+        let config = env.config;
+        let limits = limits(env.config);
         let server = ServerConfig {
             limits,
             container_id: config.broker_name.as_str().into(),
@@ -275,7 +277,8 @@ impl Frontend for Connection {
         if self.closed {
             return;
         }
-        let (mut partial, now_ms) = (std::mem::take(&mut self.unread), broker.env().mono_ms);
+        let mut partial = std::mem::take(&mut self.unread);
+        let now_ms = broker.env().mono_ms;
         let mut input = Input {
             partial: &mut partial,
             fresh,
@@ -338,7 +341,8 @@ impl Frontend for Connection {
     }
 
     fn end_turn(&mut self, broker: &mut Broker<'_>) -> Status {
-        let (remote_deadline_ms, now_ms) = (self.end_remote_turn(broker), broker.env().mono_ms);
+        let remote_deadline_ms = self.end_remote_turn(broker);
+        let now_ms = broker.env().mono_ms;
         let mut turn = Turn::default();
         if !self.closed {
             self.send_deferred_closes(broker);

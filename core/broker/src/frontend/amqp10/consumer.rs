@@ -205,10 +205,8 @@ impl Sender<'_> {
             return self.fail(misuse);
         }
         self.abort();
-        let (name, max) = (
-            clip(&self.wire.name),
-            self.engine.peer_max_message_size(self.wire.id).unwrap_or(0),
-        );
+        let name = clip(&self.wire.name);
+        let max = self.engine.peer_max_message_size(self.wire.id).unwrap_or(0);
         Unsent::TooLarge(format!(
             "link \"{name}\" accepts messages of at most {max} bytes, so a message of {length} bytes was skipped"
         ))
@@ -279,7 +277,8 @@ impl Sink for Sender<'_> {
         content: &[u8],
     ) -> Result<(), Unsent> {
         self.with_params(broker, delivery, |this, params, front, delivery| {
-            let (id, length) = (this.wire.id, delivery.message.content.length());
+            let id = this.wire.id;
+            let length = delivery.message.content.length();
             this.header.clear();
             let skip = put_front(
                 this.header,
@@ -290,8 +289,11 @@ impl Sink for Sender<'_> {
                 this.limits,
             )
             .unwrap_or(0);
-            let (rest, mut shared) = (&content[skip..], delivery.message.body.take());
-            shared.iter_mut().for_each(|bytes| bytes.advance(skip));
+            let rest = &content[skip..];
+            let mut shared = delivery.message.body.take();
+            for bytes in shared.iter_mut() {
+                bytes.advance(skip);
+            }
             if content.len() <= WHOLE_UP_TO_BYTES
                 && this.engine.fits(id, this.header.len() + rest.len())
             {
@@ -450,7 +452,8 @@ impl Connection {
             .remote
             .as_mut()
             .and_then(|remote| Some((remote.plain.as_mut()?, token)));
-        let (engine, limits) = (&mut self.engine, &self.limits);
+        let engine = &mut self.engine;
+        let limits = &self.limits;
         let mut sender = Sender {
             engine,
             limits,

@@ -287,16 +287,17 @@ impl Connection {
             event,
             &mut self.coordinators.lend(&mut self.links, &mut self.engine),
         );
-        closed
-            .into_iter()
-            .for_each(|token| self.links.answered(token, abandoned as u32));
+        for token in closed {
+            self.links.answered(token, abandoned as u32);
+        }
         for (link, error) in failed {
             self.fail_link(broker, token_of(link), &error.into());
         }
         let Some((Asker { link, tag }, response)) = response else {
             return;
         };
-        let (token, engine) = (token_of(link), &mut self.engine);
+        let token = token_of(link);
+        let engine = &mut self.engine;
         match (response, self.links.get(token)) {
             _ if self.rollbacks.awaits_discharge(token, tag) => self.finish_rollback(broker, token),
             (TxnResponse::Failed(error), _) => {

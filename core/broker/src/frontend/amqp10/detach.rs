@@ -103,10 +103,9 @@ impl Connection {
     ) {
         let reason = self.peer_reason(broker, format_args!("ended a session"), error);
         if !answered {
-            self.links
-                .tokens(Some(session))
-                .into_iter()
-                .for_each(|token| self.await_settlements(broker, token));
+            for token in self.links.tokens(Some(session)) {
+                self.await_settlements(broker, token);
+            }
         }
         self.close_links(broker, Some(session), reason);
         if answered {
@@ -235,7 +234,8 @@ impl Connection {
     }
 
     pub(super) fn on_fault(&mut self, broker: &mut Broker<'_>, fault: &Fault) {
-        let (peer, local) = (&self.session.peer.address, &self.listener.address);
+        let peer = &self.session.peer.address;
+        let local = &self.listener.address;
         let text = match (fault.told, self.listener.foreign) {
             (Told::TlsHello, _) => {
                 format!("{peer} speaks TLS to a port without TLS ({local}); use amqp:// here")
@@ -410,10 +410,9 @@ impl Connection {
         session: Option<SessionId>,
         reason: CloseReason,
     ) {
-        self.links
-            .tokens(session)
-            .into_iter()
-            .for_each(|token| self.close_link(broker, token, reason));
+        for token in self.links.tokens(session) {
+            self.close_link(broker, token, reason);
+        }
         if session.is_none() {
             self.session.release_client_ids(broker);
             self.unread
@@ -431,10 +430,9 @@ impl Connection {
     }
 
     pub(super) fn remove_links(&mut self, broker: &mut Broker<'_>, session: SessionId) {
-        self.links
-            .tokens(Some(session))
-            .into_iter()
-            .for_each(|token| self.remove_link(broker, token));
+        for token in self.links.tokens(Some(session)) {
+            self.remove_link(broker, token);
+        }
     }
 
     pub(super) fn send_deferred_closes(&mut self, broker: &mut Broker<'_>) {

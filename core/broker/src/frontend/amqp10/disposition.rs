@@ -81,7 +81,8 @@ impl Connection {
         given: &DeliveryOutcome,
         state: Option<&DeliveryState<'_>>,
     ) -> Result<(), Refused> {
-        let (token, delivery) = (given.link_token, DeliveryId(given.token as usize));
+        let token = given.link_token;
+        let delivery = DeliveryId(given.token as usize);
         let confirm = (!given.settled).then_some(u64::from(given.delivery_id));
         let Some((wire, outbound)) = self.links.outbound(token) else {
             // The link is closed, and its queue has taken the delivery back.

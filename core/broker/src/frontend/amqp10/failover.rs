@@ -30,7 +30,9 @@ pub(super) fn put_servers(
     if servers.peek().is_some() {
         codec::put_symbol(map.next(), "failover-server-list");
         ValueWriter::list(map.next(), |list| {
-            servers.for_each(|server| put_server(list.next(), server))
+            for server in servers {
+                put_server(list.next(), server);
+            }
         });
     }
 }

@@ -32,7 +32,8 @@ impl Filters {
     /// A message must pass every filter, so several selectors are joined with `AND`.
     //= amqp10 3.5.8
     pub(super) fn read(source: &Source<'_>) -> Result<Filters, Refused> {
-        let (mut selectors, mut no_local) = (Vec::new(), false);
+        let mut selectors = Vec::new();
+        let mut no_local = false;
         for (code, value) in source
             .filter
             .unwrap_or_default()
@@ -71,7 +72,8 @@ fn parse(text: &str) -> Result<Selector, Refused> {
 
 /// Returns the filters that the broker knows as an encoded map, or nothing if there are none.
 pub(super) fn echo(source: &Source<'_>) -> Vec<u8> {
-    let (filters, mut encoded) = (source.filter.unwrap_or_default(), Vec::new());
+    let filters = source.filter.unwrap_or_default();
+    let mut encoded = Vec::new();
     let mut known = filters
         .iter()
         .filter(|(_, filter)| recognize(*filter).is_some())

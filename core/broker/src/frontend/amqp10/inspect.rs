@@ -106,10 +106,8 @@ impl Inspect for Connection {
                             Kind::Coordinator(_) => LinkEnd::Coordinator,
                             Kind::Opening(_) | Kind::Attaching | Kind::Closed => return None,
                         };
-                        let (session, credit) = (
-                            sessions.get(&wire.session).copied(),
-                            self.engine.credit(wire.id),
-                        );
+                        let session = sessions.get(&wire.session).copied();
+                        let credit = self.engine.credit(wire.id);
                         let link = LinkPart {
                             end,
                             session: session.unwrap_or(0),

@@ -99,7 +99,8 @@ impl LinkTable {
     /// Adds a link of kind `Closed`, and returns its token.
     pub(super) fn insert(&mut self, wire: Wire) -> u64 {
         self.last_generation = self.last_generation.wrapping_add(1);
-        let (generation, session) = (self.last_generation, wire.session);
+        let generation = self.last_generation;
+        let session = wire.session;
         let link = self.slots.insert(Link {
             wire,
             kind: Kind::Closed,

@@ -22,10 +22,8 @@ pub(super) const CAPABILITIES: [&str; 4] = [
 
 impl Connection {
     pub(super) fn on_open(&mut self, broker: &mut Broker<'_>, open: &Open<'_>) {
-        (
-            self.session.peer.client_id,
-            self.session.peer.is_authenticated,
-        ) = (open.container_id.into(), true);
+        self.session.peer.client_id = open.container_id.into();
+        self.session.peer.is_authenticated = true;
         let properties = open.properties.unwrap_or_default();
         let texts = properties
             .iter()
@@ -33,10 +31,8 @@ impl Connection {
         self.session.peer.properties = texts
             .filter(|(name, _)| !name.starts_with("packhorse:"))
             .collect();
-        let (exclusivity, is_tunnel) = (
-            exclusivity(open),
-            open.desired_capabilities.contains(tunnel::CAPABILITY),
-        );
+        let exclusivity = exclusivity(open);
+        let is_tunnel = open.desired_capabilities.contains(tunnel::CAPABILITY);
         let introduction = exclusivity.as_ref().map(|&exclusivity| Introduction {
             client_session: open.properties.as_ref().and_then(client_session),
             claims_id: !is_tunnel,
@@ -72,7 +68,9 @@ impl Connection {
     pub(super) fn accept_open(&mut self, broker: &mut Broker<'_>, capabilities: &[&str]) {
         self.answer_open(broker, capabilities, false);
         let peer = &self.session.peer;
-        let (container, user, address) = (clip(&peer.client_id), peer.user.name(), &peer.address);
+        let container = clip(&peer.client_id);
+        let user = peer.user.name();
+        let address = &peer.address;
         broker.log(
             Level::Debug,
             self.id,

@@ -184,12 +184,11 @@ impl Plain {
     ) -> Result<(), Misuse> {
         let session = self.choose_session(engine, key)?;
         self.attaches += 1;
-        let (name, address) = (
-            format!("bridge-{}", self.attaches),
-            self.address(&self.links[&key].name),
-        );
+        let name = format!("bridge-{}", self.attaches);
+        let address = self.address(&self.links[&key].name);
         // Without the capability, Artemis would create a topic and drop the messages.
-        let (address, capabilities) = (Some(address.as_str()), Symbols::one("queue"));
+        let address = Some(address.as_str());
+        let capabilities = Symbols::one("queue");
         let source = Source {
             outcomes: Symbols::from_slice(&OUTCOMES),
             ..Source::default()
@@ -373,11 +372,9 @@ impl Connection {
             if !given.settled {
                 let _ = self.engine.settle_outgoing(session, given.delivery_id);
             }
-            let (outcome, token, now_ms) = (
-                plain.judge(given.state, state),
-                given.link_token,
-                broker.env().mono_ms,
-            );
+            let outcome = plain.judge(given.state, state);
+            let token = given.link_token;
+            let now_ms = broker.env().mono_ms;
             let (Some(link), Some((wire, outbound))) =
                 (plain.wake(token), self.links.outbound(token))
             else {
@@ -404,10 +401,9 @@ impl Connection {
     }
 
     fn note_session_failure(&mut self, broker: &mut Broker<'_>, session: SessionId, why: &str) {
-        self.links
-            .tokens(Some(session))
-            .into_iter()
-            .for_each(|token| self.note_link_failure(broker, token, why));
+        for token in self.links.tokens(Some(session)) {
+            self.note_link_failure(broker, token, why);
+        }
         if let Some(plain) = self.plain() {
             plain.forget_session(session);
         }
@@ -424,10 +420,8 @@ impl Connection {
         let Some(link) = plain.wake(token) else {
             return;
         };
-        let (failed, now_ms) = (
-            self.links.get(token).map(|link| &*link),
-            broker.env().mono_ms,
-        );
+        let failed = self.links.get(token).map(|link| &*link);
+        let now_ms = broker.env().mono_ms;
         (link.token, link.was_refused) = (
             None,
             failed.is_some_and(|link| matches!(link.kind, Kind::Attaching)),
@@ -489,15 +483,14 @@ impl Connection {
     /// Attaches a link if it is needed, applies its window and reports its state. Then schedules its retry or removes it.
     fn visit_bridge_link(&mut self, broker: &mut Broker<'_>, key: Key) -> Option<()> {
         let plain = self.remote.as_mut()?.plain.as_mut()?;
-        let (link, now_ms) = (plain.links.get(&key)?, broker.env().mono_ms);
-        let (token, window) = (
-            link.token,
-            if plain.closing.is_some() {
-                0
-            } else {
-                link.current_window(now_ms)
-            },
-        );
+        let link = plain.links.get(&key)?;
+        let now_ms = broker.env().mono_ms;
+        let token = link.token;
+        let window = if plain.closing.is_some() {
+            0
+        } else {
+            link.current_window(now_ms)
+        };
         if token.is_none()
             && window > 0
             && let Err(misuse) = plain.attach(broker, &mut self.engine, &mut self.links, key)

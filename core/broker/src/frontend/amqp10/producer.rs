@@ -307,9 +307,9 @@ impl Connection {
 
     pub(super) fn on_confirmed(&mut self, token: u64, first: u64, last: u64) {
         if let Some(link) = self.links.get(token) {
-            (first..last + 1).for_each(|tag| {
+            for tag in first..last + 1 {
                 link.settle_incoming(&mut self.engine, tag, &DeliveryState::Accepted, 0)
-            });
+            }
             link.wire.answered((last + 1 - first) as u32);
         }
         if let Some(plain) = self.plain() {

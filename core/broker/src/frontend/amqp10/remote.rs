@@ -120,9 +120,9 @@ impl Connection {
                 plain.close_when_settled(*why, broker.env().mono_ms)
             }
             (PeerEvent::Close(why), tunnel, None) => {
-                tunnel
-                    .iter_mut()
-                    .for_each(|tunnel| tunnel.write(&mut self.engine, broker));
+                for tunnel in tunnel.iter_mut() {
+                    tunnel.write(&mut self.engine, broker);
+                }
                 self.hang_up(broker, *why);
             }
             _ => {}
@@ -166,10 +166,8 @@ impl Connection {
         }
         let remote = self.remote.as_mut()?;
         if !std::mem::replace(&mut remote.reported, true) {
-            let (dial, why) = (
-                remote.dialing.as_ref().map(|dialing| dialing.token),
-                Box::new(remote.failure.clone()?),
-            );
+            let dial = remote.dialing.as_ref().map(|dialing| dialing.token);
+            let why = Box::new(remote.failure.clone()?);
             broker.report_peer(
                 session_of(&self.session.peer),
                 PeerReport::Closed { dial, why },

@@ -161,7 +161,8 @@ pub(super) fn encode_reply(reply: &Reply) -> Vec<u8> {
         Reply::Refused(refusal) => return encode_code(code, Some(&refusal.to_string())),
         _ => return encode_code(code, (code != Code::Ok).then(|| code.name())),
     };
-    let (mut list, mut bytes) = (Vec::new(), Vec::new());
+    let mut list = Vec::new();
+    let mut bytes = Vec::new();
     write_xids(
         &mut list,
         page.xids.iter().map(|xid| XaXid {

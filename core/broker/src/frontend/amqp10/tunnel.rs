@@ -70,7 +70,8 @@ impl Tunnel {
     }
 
     pub(super) fn dial(engine: &mut Connection, now_ms: u64) -> Result<Tunnel, Stall> {
-        let (session, (source, target)) = (engine.begin(0).map_err(misused)?, termini());
+        let session = engine.begin(0).map_err(misused)?;
+        let (source, target) = termini();
         for role in [Role::Sender, Role::Receiver] {
             let attach = Attach {
                 name: "lanes",

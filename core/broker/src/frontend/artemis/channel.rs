@@ -149,11 +149,10 @@ impl Channel {
         names: &mut Destinations,
         packet: &Packet<'_>,
     ) -> Result<Reply, Stop> {
-        let (id, confirm) = (
-            self.link.link,
-            self.correlation(shared, packet)
-                .map(|_| self.replies.receipt().tag),
-        );
+        let id = self.link.link;
+        let confirm = self
+            .correlation(shared, packet)
+            .map(|_| self.replies.receipt().tag);
         match *packet {
             Packet::Send { ref message, .. } => {
                 self.sender
@@ -192,8 +191,8 @@ impl Channel {
                 responds,
             } => {
                 let is_cumulative = matches!(packet, Packet::Acknowledge { .. });
-                (self.has_blocking_acks, self.has_cumulative_acks) =
-                    (responds, self.has_cumulative_acks || is_cumulative);
+                self.has_blocking_acks = responds;
+                self.has_cumulative_acks = self.has_cumulative_acks || is_cumulative;
                 let known = self
                     .consumers
                     .all
@@ -384,12 +383,10 @@ impl Channel {
                 ref attributes,
             } => {
                 let mut new = declaration(queue, routing, max_consumers, purges, attributes)?;
-                (
-                    new.is_temporary,
-                    new.is_auto_created,
-                    new.is_shared,
-                    new.is_restored,
-                ) = (temporary, auto_created, false, !responds);
+                new.is_temporary = temporary;
+                new.is_auto_created = auto_created;
+                new.is_shared = false;
+                new.is_restored = !responds;
                 new.is_durable &= !temporary;
                 // A JMS producer would recreate a missing temporary queue, and send where nobody reads.
                 if temporary
@@ -546,7 +543,9 @@ impl Channel {
                 }
             }
             Answer::Confirmed { first, last } => {
-                (first..=last).for_each(|tag| self.replies.answer(shared, tag))
+                for tag in first..=last {
+                    self.replies.answer(shared, tag);
+                }
             }
             Answer::Settled { tag } => self.replies.answer(shared, tag),
             Answer::Rejected { tag, error } => {
@@ -572,9 +571,11 @@ impl Channel {
                     shared.wait = None;
                     match result {
                         Published::Pending => {}
-                        Published::Staged(..) => confirm
-                            .into_iter()
-                            .for_each(|tag| self.replies.answer(shared, tag)),
+                        Published::Staged(..) => {
+                            for tag in confirm {
+                                self.replies.answer(shared, tag);
+                            }
+                        }
                         Published::Refused(error) => {
                             shared.warn(broker, &error);
                             if self.must_close_for(&error, confirm.is_some()) {
@@ -582,9 +583,9 @@ impl Channel {
                             }
 
                             self.work.fail(broker, shared, &error);
-                            confirm.into_iter().for_each(|tag| {
+                            for tag in confirm {
                                 self.replies.answer_with(shared, tag, refusal(&error))
-                            });
+                            }
                         }
                     }
                 }

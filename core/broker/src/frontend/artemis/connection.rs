@@ -92,7 +92,8 @@ impl Connection {
     fn run_frames(&mut self, broker: &mut Broker<'_>, input: &[u8]) -> usize {
         let mut used = 0;
         if self.phase == Phase::Handshake && input.starts_with(HANDSHAKE) {
-            (self.phase, used) = (Phase::Open, HANDSHAKE.len());
+            self.phase = Phase::Open;
+            used = HANDSHAKE.len();
         } else if self.phase == Phase::Handshake && !HANDSHAKE.starts_with(input) {
             self.fail(
                 broker,
@@ -229,10 +230,9 @@ impl Connection {
                 ErrorKind::Locked,
                 format!("there is no session on channel {id}"),
             );
-            packet
-                .correlation()
-                .into_iter()
-                .for_each(|correlation| shared.write(*id, &refusal(&error)(correlation)));
+            for correlation in packet.correlation() {
+                shared.write(*id, &refusal(&error)(correlation));
+            }
             return true;
         };
         let result = match packet {
@@ -395,9 +395,9 @@ impl Connection {
         };
         self.shared.wait = None;
         self.shared.drop_opened(broker);
-        self.channels
-            .values_mut()
-            .for_each(|channel| channel.shut(broker, &mut self.shared, &mut self.names, reason));
+        for channel in self.channels.values_mut() {
+            channel.shut(broker, &mut self.shared, &mut self.names, reason);
+        }
         self.names.close_all(broker, &mut self.shared);
         self.shared.session.log_out(broker);
     }
@@ -450,7 +450,8 @@ impl Frontend for Connection {
     }
 
     fn on_event(&mut self, broker: &mut Broker<'_>, event: Event) {
-        let (shared, names) = (&mut self.shared, &mut self.names);
+        let shared = &mut self.shared;
+        let names = &mut self.names;
         let was_waiting = shared.wait.is_some();
         match event {
             Event::Link(
@@ -460,7 +461,9 @@ impl Frontend for Connection {
                     last,
                 },
             ) => {
-                (first..=last).for_each(|tag| self.grants.on_capacity(shared, tag));
+                for tag in first..=last {
+                    self.grants.on_capacity(shared, tag);
+                }
             }
             Event::Link(
                 _,
@@ -470,7 +473,8 @@ impl Frontend for Connection {
                 },
             ) => self.grants.on_rejected(shared, tag),
             Event::Link(link, Answer::Ended(error)) if shared.wait == Some(Wait::Open(link)) => {
-                (shared.failure, shared.wait) = (Some(error.into()), None);
+                shared.failure = Some(error.into());
+                shared.wait = None;
             }
             Event::Link(link, answer) if let Some(channel) = self.channels.get_mut(&link.link) => {
                 if let Err(why) = channel.handle(broker, shared, names, link, answer) {
@@ -491,10 +495,12 @@ impl Frontend for Connection {
                 }
             }
             Event::ProducerOpened { producer, .. } => {
-                (shared.opened, shared.wait) = (Some(Link::Producer(producer)), None)
+                shared.opened = Some(Link::Producer(producer));
+                shared.wait = None;
             }
             Event::ConsumerOpened(consumer) => {
-                (shared.opened, shared.wait) = (Some(Link::Consumer(consumer.into())), None)
+                shared.opened = Some(Link::Consumer(consumer.into()));
+                shared.wait = None;
             }
             _ => {}
         }
@@ -507,7 +513,8 @@ impl Frontend for Connection {
         if self.is_closing() {
             return;
         }
-        let (shared, login) = (&mut self.shared, &mut self.login);
+        let shared = &mut self.shared;
+        let login = &mut self.login;
         let result = match notice {
             Notice::Login(step) => login.advance(broker, shared, step),
             Notice::ClientIdGranted => Ok(()),
@@ -547,7 +554,8 @@ impl Frontend for Connection {
             }
         };
         if !matches!(result, Err(Stop::Again)) {
-            (shared.failure, shared.wait) = (result.err(), None);
+            shared.failure = result.err();
+            shared.wait = None;
             self.receive(broker, &[]);
         }
     }
@@ -581,7 +589,8 @@ impl Frontend for Connection {
                 subscriber.run(broker, shared, &self.names, None);
             }
         }
-        let (mut buffered_bytes, mut reply_bytes) = (self.unread.len(), 0);
+        let mut buffered_bytes = self.unread.len();
+        let mut reply_bytes = 0;
         self.channels.retain(|_, channel| {
             buffered_bytes += channel.sender.buffered_bytes();
             reply_bytes += channel.replies.waiting_bytes();
@@ -629,14 +638,12 @@ impl Frontend for Connection {
         let Closing::Lost(how) = why else {
             return self.shut(broker, CloseReason::Shutdown);
         };
-        let (peer, level) = (
-            &self.shared.session.peer,
-            if self.channels.is_empty() {
-                Level::Debug
-            } else {
-                Level::Info
-            },
-        );
+        let peer = &self.shared.session.peer;
+        let level = if self.channels.is_empty() {
+            Level::Debug
+        } else {
+            Level::Info
+        };
         broker.log(
             level,
             peer.origin.connection,

@@ -53,10 +53,8 @@ impl Consumers {
         }
         let source = names.require(broker, shared, &new.queue.to_string())?;
         let Some(Link::Consumer(pump)) = shared.opened.take() else {
-            let (link, address) = (
-                shared.draw_link(channel)?,
-                names.address_of(broker, shared, &source),
-            );
+            let link = shared.draw_link(channel)?;
+            let address = names.address_of(broker, shared, &source);
             let spec = source.consumer_spec(&filter_of(new.filter), new.browses, new.priority)?;
             return shared.begin_open(broker, link, Some(&address), None, spec);
         };
@@ -183,10 +181,9 @@ impl Consumers {
         shared: &mut Shared,
         names: &Destinations,
     ) {
-        self.all
-            .values_mut()
-            .filter(|it| !it.browses())
-            .for_each(|subscriber| subscriber.take_back_all(broker, shared));
+        for subscriber in self.all.values_mut().filter(|it| !it.browses()) {
+            subscriber.take_back_all(broker, shared);
+        }
         self.set_started(broker, shared, names, self.is_started);
     }
 }

@@ -333,10 +333,8 @@ impl Destinations {
         let (address, name) = text
             .split_once("::")
             .map_or((None, text), |(address, name)| (Some(address), name));
-        let (key, is_temporary) = (
-            key_of(name, true),
-            self.temporary(broker, shared, name).is_some(),
-        );
+        let key = key_of(name, true);
+        let is_temporary = self.temporary(broker, shared, name).is_some();
         let existing = broker.find_existing(&shared.session.peer.user, name, Some(&key));
         let queue = Source {
             name: name.into(),
@@ -386,10 +384,8 @@ impl Destinations {
         replies: &mut Replies,
         name: &str,
     ) -> Result<Reply, Stop> {
-        let ([a, b, c], source) = (
-            &mut <[Vec<u8>; 3]>::default(),
-            self.find(broker, shared, name)?,
-        );
+        let [a, b, c] = &mut <[Vec<u8>; 3]>::default();
+        let source = self.find(broker, shared, name)?;
         let auto_create = look_up(broker, shared, name).auto_creates;
         let mut info = QueueInfo {
             auto_create,
@@ -409,7 +405,8 @@ impl Destinations {
                 is_temporary,
                 ..
             } = source;
-            (info.exists, info.temporary) = (true, is_temporary);
+            info.exists = true;
+            info.temporary = is_temporary;
             info.durable = subscription
                 .as_ref()
                 .map_or(!is_temporary, |key| key.durable);
@@ -420,7 +417,8 @@ impl Destinations {
             };
             info.auto_created = info.durable && subscription.is_none() && auto_create;
             info.consumers = self.consumers.get(&name).copied().unwrap_or(0);
-            (info.address, info.name) = (Some(Text::new(&address, b)), Some(Text::new(&name, c)));
+            info.address = Some(Text::new(&address, b));
+            info.name = Some(Text::new(&name, c));
         }
         Ok(replies.give(shared, &Packet::QueueInfo { info }))
     }
@@ -488,7 +486,8 @@ impl Destinations {
         mut new: Declaration,
     ) -> Result<Reply, Stop> {
         if let Some((address, name)) = new.address.split_once("::").or(new.name.split_once("::")) {
-            (new.address, new.name) = (address.into(), name.into());
+            new.address = address.into();
+            new.name = name.into();
         }
         check_address(&new.address)?;
         if new.is_restored
@@ -506,7 +505,8 @@ impl Destinations {
         if shared.opened.is_none()
             && let Some(existing) = self.find(broker, shared, &new.name)?
         {
-            let (name, is_subscription) = (clip(&new.name), existing.subscription.is_some());
+            let name = clip(&new.name);
+            let is_subscription = existing.subscription.is_some();
             if new.is_restored {
                 return Ok(Reply::DONE);
             } else if is_subscription == is_queue && !existing.is_temporary {
@@ -568,10 +568,8 @@ impl Destinations {
         let may_wait = self.retries < MAX_RETRIES;
         if may_wait {
             shared.drop_opened(broker);
-            (self.retries, shared.wait) = (
-                self.retries + 1,
-                Some(Wait::Until(broker.env().mono_ms + RETRY_MS)),
-            );
+            self.retries = self.retries + 1;
+            shared.wait = Some(Wait::Until(broker.env().mono_ms + RETRY_MS));
         }
         may_wait
     }
@@ -659,10 +657,8 @@ impl Destinations {
                     format!("a connection may have {limit} non-durable queues (limits.max_links)"),
                 );
             }
-            let (link, address) = (
-                shared.draw_link(replies.receipt().link.link)?,
-                self.address_of(broker, shared, &source),
-            );
+            let link = shared.draw_link(replies.receipt().link.link)?;
+            let address = self.address_of(broker, shared, &source);
             return shared.begin_open(
                 broker,
                 link,
@@ -809,8 +805,8 @@ impl Destinations {
         let anchors = transients
             .into_values()
             .filter_map(|transient| transient.anchor);
-        anchors
-            .chain(temporaries.into_values().map(|own| own.owner))
-            .for_each(|link| shared.end_link(broker, link, CloseReason::Clean));
+        for link in anchors.chain(temporaries.into_values().map(|own| own.owner)) {
+            shared.end_link(broker, link, CloseReason::Clean);
+        }
     }
 }

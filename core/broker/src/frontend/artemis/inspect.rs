@@ -44,7 +44,8 @@ impl Inspect for Connection {
                 )
             });
             let links = relay.chain(channel.consumers.all.values().map(|it| {
-                let (end, name) = (LinkEnd::Consumer(&it.pump), clip(&it.source.name).into());
+                let end = LinkEnd::Consumer(&it.pump);
+                let name = clip(&it.source.name).into();
                 (
                     it.pump.consumer.state().link,
                     LinkPart {

@@ -69,7 +69,8 @@ impl Login {
         }
         // Newer clients do not try to reattach. They restore a session with the version that it had negotiated.
         shared.has_reconnected |= new.version < self.client_version;
-        let (user, password) = (new.user.as_deref(), new.password.as_deref());
+        let user = new.user.as_deref();
+        let password = new.password.as_deref();
         let credentials = Some(DuplicateId::of(format!("{user:?}{password:?}").as_bytes()));
         if !shared.session.peer.is_authenticated {
             self.credentials = credentials;
@@ -124,7 +125,8 @@ impl Login {
     }
 
     fn restart_timers(&self, broker: &Broker<'_>, shared: &mut Shared) {
-        let (timeout_ms, (least, most)) = (self.ttl_ms(), PING_INTERVAL_MS);
+        let timeout_ms = self.ttl_ms();
+        let (least, most) = PING_INTERVAL_MS;
         let send_ms = if timeout_ms == 0 {
             most
         } else {
@@ -153,7 +155,8 @@ impl Login {
     pub(super) fn on_subscribe(&mut self, broker: &Broker<'_>, shared: &mut Shared, version: i32) {
         self.client_version = version;
         let node = format!("{:032x}", u128::from_be_bytes(broker.env().id.0));
-        let (event, version) = (broker.env().wall_ms, version.min(VERSION));
+        let event = broker.env().wall_ms;
+        let version = version.min(VERSION);
         let member = Topology {
             node,
             event,
@@ -167,7 +170,8 @@ impl Login {
 
     /// Tells a client that has logged in of the best address to fail over to, if that has changed.
     pub(super) fn announce_backup(&mut self, broker: &Broker<'_>, shared: &mut Shared) {
-        let (env, is_trusted) = (broker.env(), shared.session.peer.is_authenticated);
+        let env = broker.env();
+        let is_trusted = shared.session.peer.is_authenticated;
         let server = env
             .network
             .failover_servers

@@ -98,9 +98,9 @@ impl Replies {
     }
 
     pub(super) fn answer(&mut self, shared: &mut Shared, tag: u64) {
-        self.entry(tag)
-            .into_iter()
-            .for_each(|entry| entry.unanswered -= 1);
+        for entry in self.entry(tag) {
+            entry.unanswered -= 1;
+        }
         self.write_due(shared);
     }
 
@@ -182,7 +182,8 @@ impl Confirmations {
             }
             _ => self.may_be_restoring = false,
         }
-        (self.last, self.bytes) = (self.last.wrapping_add(1), self.bytes + size);
+        self.last = self.last.wrapping_add(1);
+        self.bytes = self.bytes + size;
         (self.bytes >= self.window_bytes).then(|| {
             self.bytes = 0;
             Confirmed { command: self.last }

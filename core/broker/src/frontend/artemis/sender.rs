@@ -280,10 +280,8 @@ impl Sender {
             },
         );
         buffer.shrink_to(KEPT_BYTES);
-        (shared.content, shared.wait) = (
-            buffer,
-            relay.producer_state().has_backlog.then_some(Wait::Backlog),
-        );
+        shared.content = buffer;
+        shared.wait = relay.producer_state().has_backlog.then_some(Wait::Backlog);
         match result? {
             Published::Pending => Ok(Reply::After(confirm.is_some().into())),
             Published::Staged(..) => Ok(Reply::DONE),

@@ -128,7 +128,8 @@ impl Shared {
     ) -> Result<T, Stop> {
         self.open_links += 1;
         self.opened = Some(Link::Opening(link));
-        let (limit, peer) = (broker.env().config.max_links, &self.session.peer);
+        let limit = broker.env().config.max_links;
+        let peer = &self.session.peer;
         if self.open_links > limit as usize {
             let what = "consumers, sending sessions and temporary destinations";
             return refuse(

@@ -183,7 +183,8 @@ impl Subscriber {
             last_delivery,
             ..
         } = shared;
-        let (flow, source) = (&mut self.flow, &self.source);
+        let flow = &mut self.flow;
+        let source = &self.source;
         if flow.is_stopped {
             shared.excess_bytes += flow.end_forced(output);
         }
@@ -285,7 +286,8 @@ impl Subscriber {
         txn: Option<TxnHandle>,
         outcome: Option<&Outcome>,
     ) {
-        let (consumer, txns) = (&mut self.pump.consumer, &mut shared.session.txns);
+        let consumer = &mut self.pump.consumer;
+        let txns = &mut shared.session.txns;
         let txn = txn.filter(|_| !self.held.is_empty());
         let staged = txn.map_or(0, |handle| {
             consumer.accept_in(broker, txns, handle, self.held.iter().copied())
@@ -338,7 +340,8 @@ impl Subscriber {
         });
         self.held.clear();
         self.flow.sent.clear();
-        (self.flow.streaming, self.flow.must_finish) = (None, false);
+        self.flow.streaming = None;
+        self.flow.must_finish = false;
     }
 }
 
@@ -356,16 +359,14 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     fn write(&mut self, broker: &Broker<'_>, delivery: &Delivery, stored: Stored<'_>) {
-        let (
-            Deliver {
-                head,
-                deliveries,
-                overlay,
-                ..
-            },
-            env,
-            flow,
-        ) = (&delivery.message, broker.env(), &mut *self.flow);
+        let Deliver {
+            head,
+            deliveries,
+            overlay,
+            ..
+        } = &delivery.message;
+        let env = broker.env();
+        let flow = &mut *self.flow;
         *self.last_delivery += 1;
         let outgoing = Outgoing {
             delivery: stomp::Delivery {
@@ -396,10 +397,8 @@ impl Writer<'_> {
                 0,
             ),
             Stored::Outline(outline) => {
-                let (header, length) = (
-                    outgoing.streamed(outline, self.buffers),
-                    outline.length.cast_signed(),
-                );
+                let header = outgoing.streamed(outline, self.buffers);
+                let length = outline.length.cast_signed();
                 flow.streaming = delivery.id;
                 (
                     Packet::DeliverLarge {
@@ -500,7 +499,8 @@ impl Sink for Writer<'_> {
                 packet.encode(self.flow.channel.into(), self.output.next_frame()) as i64;
         }
         if is_last {
-            (self.flow.streaming, self.flow.must_finish) = (None, false);
+            self.flow.streaming = None;
+            self.flow.must_finish = false;
         }
         Ok(())
     }

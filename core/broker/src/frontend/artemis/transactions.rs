@@ -273,10 +273,8 @@ impl Transactor<'_, '_> {
         };
         let named = xid
             .map(|xid| Xid::new(xid.format, xid.global, xid.qualifier).map_err(|_| Code::Invalid));
-        let (ends, is_interrupted) = (
-            matches!(verb, Verb::End | Verb::Fail | Verb::Suspend),
-            matches!(self.work.state, State::Interrupted),
-        );
+        let ends = matches!(verb, Verb::End | Verb::Fail | Verb::Suspend);
+        let is_interrupted = matches!(self.work.state, State::Interrupted);
         if verb == Verb::Rollback {
             self.consumers
                 .halt(self.broker, self.shared, self.replies.receipt().link)?;
@@ -307,7 +305,7 @@ impl Transactor<'_, '_> {
             }
             Ok(xid) => {
                 self.leave_branch()?;
-                current.into_iter().for_each(|xid| {
+                for xid in current {
                     self.ask_as(
                         UNANSWERED,
                         TxnRequest::Branch {
@@ -315,7 +313,7 @@ impl Transactor<'_, '_> {
                             verb: Verb::Fail,
                         },
                     )
-                });
+                }
                 self.work.state = State::Starting(xid.clone());
                 let client = self.shared.session.peer.client_id.clone();
                 return Ok(self.ask(TxnRequest::Start {
@@ -363,7 +361,8 @@ impl Transactor<'_, '_> {
             .failed_commit
             .take_if(|(commit, _)| *commit == tag)
         {
-            (response, self.shared.wait) = (TxnResponse::Failed(error), None);
+            response = TxnResponse::Failed(error);
+            self.shared.wait = None;
         }
         if tag != UNANSWERED
             && let State::Starting(xid) = &self.work.state
@@ -374,13 +373,16 @@ impl Transactor<'_, '_> {
                 State::Idle
             };
         }
-        let (replies, shared) = (&mut *self.replies, &mut *self.shared);
+        let replies = &mut *self.replies;
+        let shared = &mut *self.shared;
         match response {
             TxnResponse::Begun(_, handle) if tag == DECLARE => {
-                (self.work.state, shared.wait) = (State::Local(handle), None)
+                self.work.state = State::Local(handle);
+                shared.wait = None;
             }
             TxnResponse::Failed(error) if tag == DECLARE => {
-                (shared.failure, shared.wait) = (Some(error.into()), None)
+                shared.failure = Some(error.into());
+                shared.wait = None;
             }
             TxnResponse::Begun(..) => replies.answer_with(shared, tag, |_| xa_result(Code::Ok)),
             TxnResponse::Failed(error) => {

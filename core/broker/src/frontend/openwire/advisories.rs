@@ -107,7 +107,9 @@ impl Listeners {
         only: Option<Key>,
         notice: &Notice<'_>,
     ) {
-        let (env, sender, mut properties) = (broker.env(), broker_id(broker), Vec::new());
+        let env = broker.env();
+        let sender = broker_id(broker);
+        let mut properties = Vec::new();
         let origin = [
             ("originBrokerId", &*sender),
             ("originBrokerName", &env.config.broker_name),
@@ -119,7 +121,9 @@ impl Listeners {
             .into_iter()
             .map(|(name, text)| (name, Primitive::String(text.into())))
             .chain(notice.property);
-        added.for_each(|(name, value)| writer.put(name, value));
+        for (name, value) in added {
+            writer.put(name, value);
+        }
         let listeners = self
             .0
             .range(only.map_or(Key::MIN..=Key::MAX, |key| key..=key));
@@ -210,17 +214,13 @@ fn presence<'a>(
     connection: &'a str,
     destination: Destination<'a>,
 ) -> Notice<'a> {
-    let (
-        connection_id,
-        Key {
-            session: session_id,
-            value,
-        },
-    ) = (connection.into(), about.link_id.into());
-    let (text, client_id) = (
-        |text: &'a Option<String>| text.as_deref().map(Into::into),
-        Some(about.client_id.as_str().into()),
-    );
+    let connection_id = connection.into();
+    let Key {
+        session: session_id,
+        value,
+    } = about.link_id.into();
+    let text = |text: &'a Option<String>| text.as_deref().map(Into::into);
+    let client_id = Some(about.client_id.as_str().into());
     let (start, object_id, counter): (Command<'_>, _, _) = match about.kind {
         AdvisoryKind::Producer => {
             let producer_id = ProducerId {
@@ -245,7 +245,8 @@ fn presence<'a>(
                 session_id,
                 value,
             };
-            let (selector, subscription_name) = (text(&about.selector), text(&about.subscription));
+            let selector = text(&about.selector);
+            let subscription_name = text(&about.subscription);
             let info = ConsumerInfo {
                 consumer_id,
                 destination,
@@ -261,12 +262,10 @@ fn presence<'a>(
             )
         }
         _ => {
-            let (connection_id, client_ip) = (
-                ConnectionId {
-                    value: connection_id,
-                },
-                Some(about.peer.as_str().into()),
-            );
+            let connection_id = ConnectionId {
+                value: connection_id,
+            };
+            let client_ip = Some(about.peer.as_str().into());
             let info = ConnectionInfo {
                 connection_id,
                 client_id,
@@ -345,39 +344,31 @@ impl Connection {
     }
 
     pub(super) fn on_advice(&mut self, broker: &mut Broker<'_>, advice: &Advice) {
-        let (
-            Advice {
-                about,
-                topic,
-                node,
-                only,
-                ..
-            },
-            env,
-            mut scratch,
-        ) = (advice, broker.env(), Scratch::default());
-        let (name, (kind, _)) = (
-            about.shown_destination(),
-            KINDS[usize::from(about.alias.is_some())][usize::from(about.is_topic)],
-        );
+        let Advice {
+            about,
+            topic,
+            node,
+            only,
+            ..
+        } = advice;
+        let env = broker.env();
+        let mut scratch = Scratch::default();
+        let name = about.shown_destination();
+        let (kind, _) = KINDS[usize::from(about.alias.is_some())][usize::from(about.is_topic)];
         if about.kind != AdvisoryKind::Connection && !is_safe(&name) {
             return;
         }
-        let (destination, generic_id) = (
-            Destination {
-                kind,
-                name: name.as_str().into(),
-            },
-            format!("ID:{}-{}", hex(*node), about.key.0),
-        );
-        let (entry, broker_ms, wall_ms) = (
-            EntryKey {
-                queue: QueueId(about.key.0),
-                sequence: about.key.1,
-            },
-            env.broker_ms,
-            env.wall_ms,
-        );
+        let destination = Destination {
+            kind,
+            name: name.as_str().into(),
+        };
+        let generic_id = format!("ID:{}-{}", hex(*node), about.key.0);
+        let entry = EntryKey {
+            queue: QueueId(about.key.0),
+            sequence: about.key.1,
+        };
+        let broker_ms = env.broker_ms;
+        let wall_ms = env.wall_ms;
         let message = about.message.as_ref().and_then(|(head, content)| {
             let source = Source {
                 head,

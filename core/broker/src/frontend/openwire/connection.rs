@@ -75,7 +75,8 @@ impl Connection {
         endpoint: &Endpoint,
         encrypted: bool,
     ) -> Connection {
-        let (origin, output) = (session.peer.origin, Output::new(buffer));
+        let origin = session.peer.origin;
+        let output = Output::new(buffer);
         let broker_url = format!(
             "{}://{}",
             if encrypted { "ssl" } else { "tcp" },
@@ -105,7 +106,8 @@ impl Connection {
     }
 
     pub(super) fn enter(&mut self, phase: Phase, deadline_ms: Option<u64>) {
-        (self.phase, self.phase_deadline_ms) = (phase, deadline_ms);
+        self.phase = phase;
+        self.phase_deadline_ms = deadline_ms;
     }
 
     pub(super) fn is_closing(&self) -> bool {
@@ -145,8 +147,11 @@ impl Connection {
 
     fn on_answer(&mut self, broker: &mut Broker<'_>, link: u32, answer: Answer) {
         match answer {
-            Answer::Confirmed { first, last } => (first..=last)
-                .for_each(|tag| self.replies.complete(broker, &mut self.output, tag, Ok(()))),
+            Answer::Confirmed { first, last } => {
+                for tag in first..=last {
+                    self.replies.complete(broker, &mut self.output, tag, Ok(()));
+                }
+            }
             Answer::Settled { tag } => self.replies.complete(broker, &mut self.output, tag, Ok(())),
             Answer::Rejected { tag, error } => {
                 self.replies
@@ -339,10 +344,8 @@ impl Frontend for Connection {
         if self.phase == Phase::Open && self.client.has_reconnected {
             self.output.send_probe();
         }
-        let (is_settled, buffered_bytes) = (
-            self.replies.is_empty() && !self.transactions.has_questions(),
-            self.input.buffered(),
-        );
+        let is_settled = self.replies.is_empty() && !self.transactions.has_questions();
+        let buffered_bytes = self.input.buffered();
         let by_broker =
             (self.is_stalled() && buffered_bytes > STALLED_BYTES).then_some(Pause::Broker);
         // Unread messages alone must not pause: the client's reading thread also writes acks, and would deadlock.

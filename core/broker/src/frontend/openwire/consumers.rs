@@ -183,7 +183,8 @@ impl Connection {
             "consumers (limits.max_links)",
         )?;
         let mut options = ConsumerOptions::default();
-        (options.priority, options.exclusive) = (info.priority.into(), info.exclusive);
+        options.priority = info.priority.into();
+        options.exclusive = info.exclusive;
         let selector = info
             .selector
             .map(Text::to_str)
@@ -217,10 +218,8 @@ impl Connection {
         info: &ConsumerInfo<'_>,
         options: ConsumerOptions,
     ) -> Result<(), Error> {
-        let (key, mut members) = (
-            info.consumer_id.into(),
-            without_overlaps(members::split(info.destination)?),
-        );
+        let key = info.consumer_id.into();
+        let mut members = without_overlaps(members::split(info.destination)?);
         let advisories: Vec<_> = members
             .extract_if(.., |member| member.is_advisory())
             .collect();
@@ -246,7 +245,8 @@ impl Connection {
             .unopened = members.len();
         // The order decides the names of a durable composite's subscriptions.
         sort_by(&mut members, |a, b| a.name.cmp(&b.name));
-        let (mut topics, mut preceding) = (0, Vec::new());
+        let mut topics = 0;
+        let mut preceding = Vec::new();
         for member in members {
             let topic = TopicSpec {
                 key: info
@@ -459,13 +459,11 @@ impl Connection {
             reason = CloseReason::Stolen;
         }
         let is_clients_doing = matches!(reason, CloseReason::Clean | CloseReason::Lost);
-        sources
-            .values_mut()
-            .for_each(|source| source.pump.consumer.revoke_credit(broker));
-        let (is_lost, mut served) = (
-            matches!(reason, CloseReason::Lost | CloseReason::Stolen),
-            SortedSet::new(),
-        );
+        for source in sources.values_mut() {
+            source.pump.consumer.revoke_credit(broker);
+        }
+        let is_lost = matches!(reason, CloseReason::Lost | CloseReason::Stolen);
+        let mut served = SortedSet::new();
         deliveries.update(deliveries::ALL, |delivery| {
             served.insert(delivery.link);
             // The oldest delivery of a lost consumer uses an attempt only if the client has reported none as seen.

@@ -60,10 +60,8 @@ impl Deliveries {
     ///
     /// The number in the id tells apart the copies from several queues, but may stem from an earlier connection.
     pub(super) fn find(&self, id: &MessageId<'_>) -> Option<i64> {
-        let (message, hint) = (
-            digest(id),
-            self.list.get(self.index_of(id.broker_sequence_id)),
-        );
+        let message = digest(id);
+        let hint = self.list.get(self.index_of(id.broker_sequence_id));
         let hint = hint.filter(|delivery| delivery.sequence == id.broker_sequence_id);
         hint.into_iter()
             .chain(&self.list)

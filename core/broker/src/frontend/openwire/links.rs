@@ -106,10 +106,8 @@ impl Connection {
             broker.env().config.max_links,
             "links (limits.max_links)",
         )?;
-        let (link, address) = (
-            self.links.draw(),
-            member.as_ref().map(|member| member.address(broker)),
-        );
+        let link = self.links.draw();
+        let address = member.as_ref().map(|member| member.address(broker));
         if let (Owner::Temporary(alias), Some(member)) = (&owner, &member) {
             broker.adopt_temporary(link, member.temporary_name(broker), alias.clone());
         }

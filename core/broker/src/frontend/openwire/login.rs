@@ -61,10 +61,8 @@ impl Connection {
             // A consumer remembers the last number that it saw on the old socket, which must cover nothing here.
             self.output.sequence = broker.env().wall_ms.saturating_mul(SEQUENCES_PER_MS);
         }
-        let (user, password) = (
-            info.user_name.map(Text::to_str),
-            info.password.map(|secret| secret.0.to_str()),
-        );
+        let user = info.user_name.map(Text::to_str);
+        let password = info.password.map(|secret| secret.0.to_str());
         let step = self.session.log_in(
             broker,
             Credentials::Password {

@@ -65,7 +65,8 @@ struct Sending {
 
 /// Returns a digest of the parts by which clients compare message ids.
 pub(super) fn digest(id: &MessageId<'_>) -> DuplicateId {
-    let (producer, mut bytes) = (id.producer_id, [0; 40]);
+    let producer = id.producer_id;
+    let mut bytes = [0; 40];
     bytes[..16].copy_from_slice(&DuplicateId::of(producer.connection_id.as_bytes()).0);
     bytes[16..].copy_from_slice(
         [producer.session_id, producer.value, id.producer_sequence_id]
@@ -314,7 +315,9 @@ impl Connection {
                 Body::Spooled(self.input.spool.open_reader(broker)?, Box::new(importer))
             }
         };
-        let (confirm, txn, pacing) = (self.replies.confirm(), sending.txn, sending.pacing);
+        let confirm = self.replies.confirm();
+        let txn = sending.txn;
+        let pacing = sending.pacing;
         let result = self.session.publish(
             broker,
             link,

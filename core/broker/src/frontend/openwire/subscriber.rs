@@ -81,7 +81,8 @@ impl Demand {
     }
 
     fn set_loading(&mut self, loading: Option<Loading>) {
-        (self.loading, self.grants_are_stale) = (loading, true);
+        self.loading = loading;
+        self.grants_are_stale = true;
     }
 }
 
@@ -170,10 +171,11 @@ impl Subscriber {
     }
 
     fn set_pull(&mut self, pull: Option<Pull>) {
-        (self.demand.pull, self.demand.grants_are_stale) = (pull, true);
-        self.sources
-            .values_mut()
-            .for_each(|source| source.is_exhausted &= self.browses);
+        self.demand.pull = pull;
+        self.demand.grants_are_stale = true;
+        for source in self.sources.values_mut() {
+            source.is_exhausted &= self.browses;
+        }
     }
 
     pub(super) fn credit(&self) -> u32 {
@@ -250,7 +252,8 @@ impl Subscriber {
         answer: Option<Answer>,
         may_send: bool,
     ) -> bool {
-        let (links, had_pull) = (self.sources.len() as u32, self.demand.pull.is_some());
+        let links = self.sources.len() as u32;
+        let had_pull = self.demand.pull.is_some();
         let Source {
             pump,
             member,
@@ -339,11 +342,9 @@ impl Subscriber {
             .get_or_insert(broker.env().mono_ms + SURPLUS_MS)
             <= broker.env().mono_ms
         {
-            (
-                self.surplus_until_ms,
-                self.demand.is_idle,
-                self.demand.grants_are_stale,
-            ) = (None, true, true);
+            self.surplus_until_ms = None;
+            self.demand.is_idle = true;
+            self.demand.grants_are_stale = true;
             for Source { pump, .. } in self.sources.values_mut() {
                 let state = pump.consumer.state();
                 if state.has_pending && !state.is_halted {
@@ -456,16 +457,12 @@ impl Dispatcher<'_> {
         delivery: &Delivery,
         stored: Stored<'_>,
     ) -> Result<(), Error> {
-        let (deliver, member, output, env) = (
-            &delivery.message,
-            self.member,
-            &mut *self.output,
-            broker.env(),
-        );
-        let (link, id) = (
-            self.link.generation,
-            delivery.id.expect("no delivery is pre-settled"),
-        );
+        let deliver = &delivery.message;
+        let member = self.member;
+        let output = &mut *self.output;
+        let env = broker.env();
+        let link = self.link.generation;
+        let id = delivery.id.expect("no delivery is pre-settled");
         let source = content::openwire::Source {
             head: &deliver.head,
             overlay: deliver.overlay.as_deref(),
@@ -504,7 +501,8 @@ impl Dispatcher<'_> {
             ));
         }
         if let Stored::Outline(&Outline { kind, length, .. }) = stored {
-            (message.kind, message.content) = (kind, None);
+            message.kind = kind;
+            message.content = None;
             if length > 0 {
                 output.begin_frame(self.key, message, length)
             } else {
@@ -518,11 +516,9 @@ impl Dispatcher<'_> {
         } else {
             output.dispatch(self.key, Some(message));
         }
-        let (sequence, duplicate, message) = (
-            output.sequence,
-            Duplicate::of(deliver),
-            digest(&message.message_id),
-        );
+        let sequence = output.sequence;
+        let duplicate = Duplicate::of(deliver);
+        let message = digest(&message.message_id);
         self.deliveries.push(deliveries::Delivery {
             sequence,
             link,

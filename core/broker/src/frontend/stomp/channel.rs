@@ -176,7 +176,8 @@ impl<E: Encoder> Channel<E> {
 
     #[inline]
     pub(crate) fn channel_state(&self) -> ChannelState {
-        let (is_waiting, has_relay) = (self.wait.is_some(), self.producers.relay.is_some());
+        let is_waiting = self.wait.is_some();
+        let has_relay = self.producers.relay.is_some();
         ChannelState {
             command: self.command,
             is_waiting,
@@ -324,10 +325,8 @@ impl<E: Encoder> Channel<E> {
             self.declare(broker, step);
             return Ok(());
         }
-        let (address, spec) = (
-            format!("queue://{}", unbound.queue),
-            LinkSpec::Consumer(unbound.spec.clone()),
-        );
+        let address = format!("queue://{}", unbound.queue);
+        let spec = LinkSpec::Consumer(unbound.spec.clone());
         self.next_link()
             .and_then(|link| self.open(broker, link, Some(&address), spec))
     }
@@ -534,7 +533,9 @@ impl<E: Encoder> Channel<E> {
                 }
             }
             Answer::Confirmed { first, last } => {
-                (first..=last).for_each(|command| self.receipts.on_answer(command))
+                for command in first..=last {
+                    self.receipts.on_answer(command);
+                }
             }
             Answer::Settled { tag } if link == self.session.peer.origin => {
                 self.receipts.on_barrier(tag);
@@ -679,14 +680,12 @@ impl<E: Encoder> Channel<E> {
             return;
         }
         if let Some(Failure { text, of_command }) = failure {
-            let (level, peer) = (
-                if reason == CloseReason::Shutdown {
-                    Level::Debug
-                } else {
-                    Level::Warn
-                },
-                &self.session.peer,
-            );
+            let level = if reason == CloseReason::Shutdown {
+                Level::Debug
+            } else {
+                Level::Warn
+            };
+            let peer = &self.session.peer;
             let line = format!(
                 "{} connection from {} closed: {text}",
                 E::PROTOCOL,

@@ -21,16 +21,14 @@ impl Encoder for ServerEncoder {
         heading: Heading<'_>,
         stored: Stored<'_>,
     ) -> (u64, u64) {
-        let (
-            Heading {
-                id,
-                terms,
-                delivery,
-                temporaries,
-                is_outstanding,
-            },
-            env,
-        ) = (heading, broker.env());
+        let Heading {
+            id,
+            terms,
+            delivery,
+            temporaries,
+            is_outstanding,
+        } = heading;
+        let env = broker.env();
         let Deliver {
             head,
             deliveries,
@@ -121,7 +119,8 @@ impl Encoder for ServerEncoder {
     }
 
     fn reply(&self, output: &mut Output, reply: &Reply, is_authenticated: bool) {
-        let (out, receipt) = (output.next_frame(), reply.receipt.as_deref());
+        let out = output.next_frame();
+        let receipt = reply.receipt.as_deref();
         match &reply.error {
             None => self
                 .frame(out, Command::Receipt)

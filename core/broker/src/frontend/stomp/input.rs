@@ -44,7 +44,8 @@ impl Input {
 
     /// Switches to the rules that apply after the login.
     pub(super) fn open(&mut self, config: &Config, version: Version) {
-        (self.decoder.version, self.decoder.limits) = (version, Limits::default());
+        self.decoder.version = version;
+        self.decoder.limits = Limits::default();
         self.decoder.limits.body_bytes = config.max_message_bytes.min(u32::MAX.into());
     }
 

@@ -45,12 +45,11 @@ impl Connection {
                 .map(|text| if is_padded { text.trim() } else { text })
         };
         let unescaped = |name| get(name).filter(|_| may_unescape).and_then(guess_unescaped);
-        let (user, password) = (unescaped("login"), unescaped("passcode"));
+        let user = unescaped("login");
+        let password = unescaped("passcode");
         self.handshake.tries_unescaped = user.is_some() || password.is_some();
-        let (user, password) = (
-            user.as_deref().or(get("login")),
-            password.as_deref().or(get("passcode")),
-        );
+        let user = user.as_deref().or(get("login"));
+        let password = password.as_deref().or(get("passcode"));
         let step = self
             .channel
             .session
@@ -113,25 +112,22 @@ impl Connection {
     }
 
     fn accept(&mut self, broker: &mut Broker<'_>) {
-        let (
-            channel,
-            Handshake {
-                session,
-                heart_beat,
-                ..
-            },
-        ) = (&mut self.channel, &self.handshake);
-        let (version, server) = (
-            channel.encoder.version,
-            concat!("Packhorse/", env!("CARGO_PKG_VERSION")),
-        );
+        let channel = &mut self.channel;
+        let Handshake {
+            session,
+            heart_beat,
+            ..
+        } = &self.handshake;
+        let version = channel.encoder.version;
+        let server = concat!("Packhorse/", env!("CARGO_PKG_VERSION"));
         self.phase = Phase::Open;
         self.input.open(broker.env().config, version);
         channel
             .encoder
             .connected(channel.output.next_frame(), server, session, *heart_beat);
         // The client may miss two heart-beats. A quarter of an interval allows for the network.
-        let (send_ms, timeout_ms) = (heart_beat.send_ms * 3 / 4, heart_beat.receive_ms * 9 / 4);
+        let send_ms = heart_beat.send_ms * 3 / 4;
+        let timeout_ms = heart_beat.receive_ms * 9 / 4;
         channel.session.start_heartbeats(
             broker,
             Intervals {
@@ -151,7 +147,8 @@ impl Connection {
     }
 
     pub(super) fn handle_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
-        let (channel, mut result) = (&mut self.channel, Ok(()));
+        let channel = &mut self.channel;
+        let mut result = Ok(());
         match notice {
             _ if channel.channel_state().is_closing => {}
             Notice::Login(step) => result = self.advance_login(broker, step),

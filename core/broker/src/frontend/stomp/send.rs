@@ -93,17 +93,17 @@ impl Connection {
         body: Body,
         transformed: Option<Result<(), String>>,
     ) -> Result<Arrival, Error> {
-        let (
-            Sender {
-                content,
-                address,
-                message_id,
-                ..
-            },
-            channel,
-        ) = (&mut self.sender, &mut self.channel);
-        let (number, env) = (channel.channel_state().command, broker.env());
-        let (mut members, mut others) = (members(&self.frame)?, Vec::new());
+        let Sender {
+            content,
+            address,
+            message_id,
+            ..
+        } = &mut self.sender;
+        let channel = &mut self.channel;
+        let number = channel.channel_state().command;
+        let env = broker.env();
+        let mut members = members(&self.frame)?;
+        let mut others = Vec::new();
         let to = destination(
             broker,
             &channel.temporaries,

@@ -82,10 +82,8 @@ impl Connection {
     }
 
     fn read_terms(&self, target: Target<'_>, options: &str) -> Result<Terms, Error> {
-        let (frame, id) = (
-            &self.frame,
-            self.frame.subscription_id(self.channel.encoder.version)?,
-        );
+        let frame = &self.frame;
+        let id = self.frame.subscription_id(self.channel.encoder.version)?;
         if self
             .channel
             .find_subscriber(SubscriberTarget::Name(id))
@@ -187,16 +185,16 @@ impl Connection {
             .members
             .iter_mut()
             .filter(|member| broker.options_in(&member.address).is_empty());
-        plain.for_each(|member| member.address.push_str(&sources.options));
+        for member in plain {
+            member.address.push_str(&sources.options);
+        }
         Ok((sources, target))
     }
 
     pub(super) fn subscribe(&self, broker: &Broker<'_>) -> Result<Command<'static>, Error> {
         let (sources, target) = self.read_sources(broker)?;
-        let (terms, key) = (
-            self.read_terms(target, &sources.options)?,
-            self.durable_key()?,
-        );
+        let terms = self.read_terms(target, &sources.options)?;
+        let key = self.durable_key()?;
         if (key.is_some() || terms.browses)
             && (sources.members.len() > 1 || !sources.patterns.is_empty())
         {
@@ -251,7 +249,8 @@ impl Connection {
 
     /// With the name of a durable subscription, this also removes that.
     pub(super) fn unsubscribe(&self) -> Result<Command<'static>, Error> {
-        let (durable, id) = (self.durable_key()?, self.frame.identifier("id")?);
+        let durable = self.durable_key()?;
+        let id = self.frame.identifier("id")?;
         let destination = self.frame.get("destination").unwrap_or_default().trim_end();
         let by_destination =
             SubscriberTarget::Destination(&[destination, split_options(destination).0]);
@@ -273,21 +272,17 @@ impl Connection {
 
     /// Outside a transaction, a delivery that may be over is not an error.
     pub(super) fn acknowledge(&self) -> Result<Command<'static>, Error> {
-        let (command, version, txn) = (
-            self.frame.command(),
-            self.channel.encoder.version,
-            self.transaction()?,
-        );
+        let command = self.frame.command();
+        let version = self.channel.encoder.version;
+        let txn = self.transaction()?;
         let rejects = command == packhorse_stomp::Command::Nack;
         if rejects && version == Version::V1_0 {
             return Err(invalid(
                 "NACK needs STOMP 1.1 or later; set accept-version in CONNECT",
             ));
         }
-        let (text, subscription) = (
-            self.frame.acknowledged(version)?,
-            self.frame.get("subscription"),
-        );
+        let text = self.frame.acknowledged(version)?;
+        let subscription = self.frame.get("subscription");
         let by_message = |id: &str| match self
             .channel
             .find_delivery(AckTarget::Message { id, subscription })
@@ -315,7 +310,8 @@ impl Connection {
             }
             Found::PossiblyLate if txn.is_none() => Ok(Command::Nothing),
             _ => {
-                let (command, text) = (command.name(), clip(text));
+                let command = command.name();
+                let text = clip(text);
                 Err(invalid(format!(
                     "{command} names \"{text}\", which is not an unacknowledged message"
                 )))

@@ -36,7 +36,8 @@ impl Roster {
 
     /// Returns the complete advisory, unless it is no news.
     fn update(&mut self, node: BrokerId, event: Advisory) -> Option<Arc<Advisory>> {
-        let (key, mut event) = ((node, event.key), Arc::new(event));
+        let key = (node, event.key);
+        let mut event = Arc::new(event);
         match event.kind {
             AdvisoryKind::NoConsumer if self.count(AdvisoryKind::Consumer, &event) > 0 => {
                 return None;
@@ -125,8 +126,8 @@ impl Advisories {
         let kinds = own | self.feeds.kinds(broker.mono_ms());
         if kinds != self.interest.kinds {
             if self.interest.kinds == 0 {
-                (self.interest.period, self.awaited_shards) =
-                    (self.interest.period + 1, broker.cx.config.shards);
+                self.interest.period = self.interest.period + 1;
+                self.awaited_shards = broker.cx.config.shards;
             } else if kinds == 0 {
                 (self.roster, self.gathered) = Default::default();
             }
@@ -246,7 +247,8 @@ impl Advisories {
         about: &Arc<Advisory>,
         only: Option<ConsumerKey>,
     ) {
-        let (topic, count) = (about.topic(), self.roster.count(about.kind, about));
+        let topic = about.topic();
+        let count = self.roster.count(about.kind, about);
         for (origin, Watcher { user, .. }) in
             watchers.filter(|(_, it)| it.topics.iter().any(|it| it.matches(&topic)))
         {

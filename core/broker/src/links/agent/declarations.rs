@@ -161,7 +161,8 @@ impl Task {
     }
 
     fn begin(&self, broker: &mut Broker<'_>, id: u64) -> Result<Step, Error> {
-        let (name, queue) = (self.name.as_str(), find(broker, &self.name));
+        let name = self.name.as_str();
+        let queue = find(broker, &self.name);
         let declared = broker.topology.exchanges().queues().get(name).cloned();
         if let QueueAction::Release(closed) = self.action {
             let is_over = |(node, (run, connection))| {
@@ -228,7 +229,8 @@ impl Task {
         new: &DeclaredQueue,
         own: &PolicyPatch,
     ) -> Result<Step, Error> {
-        let (Task { user, .. }, name) = (self, self.name.as_str());
+        let Task { user, .. } = self;
+        let name = self.name.as_str();
         broker.cx.access.authorize(user, Right::Create, name)?;
         if broker.topology.directory().by_name(name).is_some() {
             return Err(Error::new(
@@ -516,8 +518,9 @@ impl Declarations {
             .then(|| task.begin(broker, id));
         self.order.insert((task.name.clone(), id));
         self.tasks.insert(id, task);
-        step.into_iter()
-            .for_each(|step| self.advance(broker, id, step));
+        for step in step {
+            self.advance(broker, id, step);
+        }
     }
 
     /// Takes a step. When the task ends, the next one for its name begins.
@@ -549,15 +552,14 @@ impl Declarations {
                             .copied()
                             .chain([broker.env().id]),
                     );
-                    let (timeout_ms, payload) = (
-                        if call == Call::Count {
-                            CENSUS_TIMEOUT_MS
-                        } else {
-                            CHANGE_TIMEOUT_MS
-                        },
-                        (name, call).encode(),
-                    );
-                    (task.call, task.unanswered) = (call, nodes.len());
+                    let timeout_ms = if call == Call::Count {
+                        CENSUS_TIMEOUT_MS
+                    } else {
+                        CHANGE_TIMEOUT_MS
+                    };
+                    let payload = (name, call).encode();
+                    task.call = call;
+                    task.unanswered = nodes.len();
                     task.is_partial =
                         broker.cx.network.cluster.is_some() && !broker.cx.members.is_complete;
                     return nodes.into_iter().for_each(|node| {
@@ -584,7 +586,8 @@ impl Declarations {
             let Some(next) = self.first_of(&name) else {
                 return;
             };
-            (id, step) = (next, self.tasks[&next].begin(broker, next));
+            id = next;
+            step = self.tasks[&next].begin(broker, next);
         }
     }
 
@@ -637,7 +640,8 @@ impl Declarations {
             is_recent: self.leases.is_recent(broker, &name),
             ..Census::default()
         };
-        let (id, name) = (self.draw_id(), Address::Queue(name).qualified());
+        let id = self.draw_id();
+        let name = Address::Queue(name).qualified();
         let command = match call {
             Call::Count => {
                 return broker.cx.outbox.send(

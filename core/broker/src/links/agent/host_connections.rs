@@ -54,10 +54,8 @@ impl HostConnections {
             ErrorKind::Deleted,
             format!("vhost '{}' is deleted", host_of(prefix)),
         );
-        self.0
-            .remove(prefix)
-            .into_iter()
-            .flatten()
-            .for_each(|link| broker.cx.outbox.answer(link, Answer::Ended(error.clone())));
+        for link in self.0.remove(prefix).into_iter().flatten() {
+            broker.cx.outbox.answer(link, Answer::Ended(error.clone()));
+        }
     }
 }

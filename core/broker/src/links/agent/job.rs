@@ -206,15 +206,13 @@ impl Job {
     /// Returns the job after that delivery, unless it was the last. A late series keeps its period instead of catching
     /// up, and the times of a cron entry that have passed are skipped.
     pub(super) fn successor(self, now_ms: u64) -> Option<Job> {
-        let (
-            Schedule {
-                delay_ms,
-                period_ms,
-                repeat,
-                ..
-            },
-            delivered,
-        ) = (self.schedule.clone(), self.delivered.wrapping_add(1));
+        let Schedule {
+            delay_ms,
+            period_ms,
+            repeat,
+            ..
+        } = self.schedule.clone();
+        let delivered = self.delivered.wrapping_add(1);
         let due_ms = if repeat == u32::MAX || !delivered.is_multiple_of(u64::from(repeat) + 1) {
             let is_on_time = now_ms
                 .checked_sub(self.due_ms)

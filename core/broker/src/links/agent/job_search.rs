@@ -20,10 +20,8 @@ const DELAY_PREFIX: &str = "ID:packhorse-delay-";
 
 /// Lists the queues and topics of this shard that the request may concern.
 pub(super) fn add_queues(broker: &Broker<'_>, inventory: &mut Inventory) {
-    let (ids, id) = (
-        broker.queues.iter().map(|queue| queue.id()),
-        wanted_id(&inventory.query),
-    );
+    let ids = broker.queues.iter().map(|queue| queue.id());
+    let id = wanted_id(&inventory.query);
     let ids = match id.and_then(position) {
         Some((queue, _)) => vec![queue],
         None if id.is_some_and(|id| id.starts_with(ID_PREFIX)) => {
@@ -190,7 +188,8 @@ impl JobSearch {
         let (Query::BrowseJobs { due } | Query::RemoveJobs { due, .. }) = query else {
             return None;
         };
-        let ((queue, address), content) = (scheduled.last()?, message.content.as_ref()?);
+        let (queue, address) = scheduled.last()?;
+        let content = message.content.as_ref()?;
         (due.0..=due.1)
             .contains(&(broker.cx.wall_ms() + message.due_in_ms.unwrap_or(0)))
             .then_some(())?;
@@ -201,8 +200,9 @@ impl JobSearch {
             if destinations.is_empty() {
                 return None;
             }
-            (message.head, message.bytes, message.content) =
-                (job.head, job.content.len() as u64, Some(job.content));
+            message.head = job.head;
+            message.bytes = job.content.len() as u64;
+            message.content = Some(job.content);
             (job.id, is_own, destinations)
         } else if message.deliveries == 0
             && message.due_in_ms.is_some()
@@ -220,7 +220,8 @@ impl JobSearch {
         } else {
             return None;
         };
-        let (wanted, removes) = (wanted_id(query), matches!(query, Query::RemoveJobs { .. }));
+        let wanted = wanted_id(query);
+        let removes = matches!(query, Query::RemoveJobs { .. });
         if wanted.is_some_and(|wanted| wanted != id && message.jms_id().as_deref() != Some(wanted))
         {
             return None;

@@ -31,10 +31,8 @@ impl Leases {
             .queues()
             .get(name.as_str())
             .and_then(DeclaredQueue::expires_ms);
-        let (now, least) = (
-            broker.mono_ms(),
-            if had_consumers { MIN_INTERVAL_MS } else { 0 },
-        );
+        let now = broker.mono_ms();
+        let least = if had_consumers { MIN_INTERVAL_MS } else { 0 };
         self.set(
             broker,
             name,

@@ -59,13 +59,11 @@ impl Feeds {
     ) -> bool {
         let (kinds, continues): (u8, bool) = Wire::get(&mut poll).unwrap_or_default();
         let known = self.0.remove(&caller.node).filter(|_| continues);
-        let (mut batch, mut bytes) = (
-            Batch {
-                restarts: known.is_none(),
-                events: Vec::new(),
-            },
-            0,
-        );
+        let mut batch = Batch {
+            restarts: known.is_none(),
+            events: Vec::new(),
+        };
+        let mut bytes = 0;
         let mut feed = known.unwrap_or_else(|| Feed {
             events: present.cloned().collect(),
             ..Feed::default()

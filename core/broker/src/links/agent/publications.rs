@@ -52,7 +52,8 @@ impl Publications {
             generation: self.generation,
             ..SCHEDULER_LINK
         });
-        (sender.producer.user, sender.txns.user) = (user.clone(), user);
+        sender.producer.user = user.clone();
+        sender.txns.user = user;
         match publish(broker, &mut sender, to, message) {
             Ok(()) => drop(self.pending.insert(self.generation, (id, sender))),
             refused => reply(broker, id, refused),
@@ -83,14 +84,12 @@ fn publish(
     to: &str,
     message: &NewMessage,
 ) -> Result<(), Error> {
-    let (length, limit) = (
-        message.length(),
-        broker
-            .cx
-            .config
-            .max_message_bytes
-            .min(LARGE_FROM_BYTES as u64),
-    );
+    let length = message.length();
+    let limit = broker
+        .cx
+        .config
+        .max_message_bytes
+        .min(LARGE_FROM_BYTES as u64);
     if length > limit {
         return Err(Error::new(
             ErrorKind::Invalid,
@@ -103,7 +102,8 @@ fn publish(
     let (head, content) = message.split(broker.cx.broker_ms(), broker.cx.now.wall_ms);
     let id = stored_duplicate_id(&head, &content, content.len() as u64)
         .filter(|_| broker.cx.config.duplicate_ids.max > 0);
-    let (payload, identity) = (Payload::Shared(content), id.map(Identity::Id));
+    let payload = Payload::Shared(content);
+    let identity = id.map(Identity::Id);
     let message = Publish {
         head,
         payload,

@@ -58,10 +58,8 @@ pub(in crate::links) fn parse_request(
         Value::Integer(number) => Some(number.to_string()),
         other => Some(format!("{other:?}")),
     };
-    let (query, mut reply_to) = (
-        parse_query(to, |name| text(Field::Property(name)))?,
-        String::new(),
-    );
+    let query = parse_query(to, |name| text(Field::Property(name)))?;
+    let mut reply_to = String::new();
     if !matches!(query, Query::RemoveJobs { .. }) {
         let missing = || invalid(format!("a request to {} must have a reply-to", to.name()));
         reply_to = reply_address(&message.head, content).ok_or_else(missing)?;
@@ -203,7 +201,7 @@ impl Requests {
                 .copied()
                 .chain([broker.cx.storage.broker_id()]),
         );
-        nodes.iter().for_each(|node| {
+        for node in nodes.iter() {
             broker.cx.call(
                 *node,
                 Service::Requests,
@@ -211,7 +209,7 @@ impl Requests {
                 TIMEOUT_MS,
                 request.encode(),
             )
-        });
+        }
         self.calls.insert(
             self.last_call,
             Call {
@@ -282,10 +280,9 @@ impl Requests {
                 }
                 call.unanswered -= 1;
                 if call.unanswered == 0 {
-                    self.calls
-                        .remove(&token)
-                        .into_iter()
-                        .for_each(|call| self.conclude(broker, call));
+                    for call in self.calls.remove(&token) {
+                        self.conclude(broker, call);
+                    }
                 }
             }
             _ => {}
@@ -314,7 +311,8 @@ impl Requests {
 
     /// Each shard gets it twice, so that it first completes what was sent before the request.
     pub(super) fn on_inventory(&mut self, broker: &mut Broker<'_>, mut inventory: Inventory) {
-        let (shards, is_search) = (broker.cx.config.shards, is_about_jobs(&inventory.query));
+        let shards = broker.cx.config.shards;
+        let is_search = is_about_jobs(&inventory.query);
         if inventory.visited < 2 * shards {
             inventory.visited += 1;
             let next = ShardId(inventory.visited / 2 % shards);

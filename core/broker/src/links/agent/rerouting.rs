@@ -128,7 +128,8 @@ impl Rerouter {
         queue: QueueId,
         consumer: ConsumerId,
     ) {
-        (self.source, self.taken_before) = (Some((queue, Some(consumer))), self.taken);
+        self.source = Some((queue, Some(consumer)));
+        self.taken_before = self.taken;
         self.advance(broker);
     }
 
@@ -150,7 +151,9 @@ impl Rerouter {
                 self.pass_on(broker, chunk);
             }
             Answer::Confirmed { first, last } => {
-                (first..=last).for_each(|tag| self.settle(broker, tag, Ok(())))
+                for tag in first..=last {
+                    self.settle(broker, tag, Ok(()));
+                }
             }
             Answer::Rejected { tag, error } => self.settle(broker, tag, Err(error)),
             Answer::Producer(signal) => {
@@ -223,7 +226,8 @@ impl Rerouter {
         if let Some(Ok(None)) = result {
             return self.waiting.push_front(letter);
         }
-        (self.taken, self.copying.offset) = (self.taken + 1, 0);
+        self.taken = self.taken + 1;
+        self.copying.offset = 0;
         broker.abort_large(&mut self.sender.producer);
         let Some(result) = result else {
             return broker.request(queue, Request::Input(Input::Unreadable { key: letter.key }));
@@ -250,14 +254,15 @@ impl Rerouter {
                 && needs_conversion(&letter.head)
                 && let Ok(Some(converted)) = to_amqp10(&letter.head, &part)
             {
-                (part, letter.head.format) = (converted, ContentFormat::Amqp10);
+                part = converted;
+                letter.head.format = ContentFormat::Amqp10;
             }
             letter.head.arrived_ms = broker.cx.broker_ms();
             letter.head.flags = letter.head.flags.without(HeadFlags::DELAYED);
             part = self.address(broker, letter, part)?;
         }
-        let (Sender { producer, txns, .. }, mut payload) =
-            (&mut self.sender, Payload::Slice(&part));
+        let Sender { producer, txns, .. } = &mut self.sender;
+        let mut payload = Payload::Slice(&part);
         if !is_first || !is_last || part.len() > LARGE_FROM_BYTES {
             part.chunks(LARGE_FROM_BYTES)
                 .try_for_each(|chunk| broker.write_large(producer, part.slice_ref(chunk)))?;

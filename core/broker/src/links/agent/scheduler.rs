@@ -42,7 +42,8 @@ pub(super) struct Scheduler {
 
 impl Default for Scheduler {
     fn default() -> Scheduler {
-        let (sender, logged) = (Sender::new(SCHEDULER_LINK), Throttle::default());
+        let sender = Sender::new(SCHEDULER_LINK);
+        let logged = Throttle::default();
         Scheduler {
             source: None,
             received: 0,
@@ -88,7 +89,8 @@ impl Scheduler {
         queue: QueueId,
         consumer: ConsumerId,
     ) {
-        (self.source, self.received) = (Some((queue, Some(consumer))), 0);
+        self.source = Some((queue, Some(consumer)));
+        self.received = 0;
         self.ask_for_next(broker);
     }
 
@@ -166,9 +168,9 @@ impl Scheduler {
             _ => return,
         };
         if let Err(error) = result {
-            self.firing
-                .iter_mut()
-                .for_each(|firing| firing.has_failed = true);
+            for firing in self.firing.iter_mut() {
+                firing.has_failed = true;
+            }
             if self.logged.admit(error.kind, broker.mono_ms()) {
                 broker.cx.outbox.warn(format!(
                     "a scheduled message is due and will be tried again: {}",
@@ -279,11 +281,9 @@ impl Scheduler {
         let Some(next) = job.successor(broker.cx.wall_ms()) else {
             return Ok(());
         };
-        self.sender
-            .producer
-            .relay
-            .iter_mut()
-            .for_each(|relay| relay.next = Some(Addressee::Several(vec![Job::queue()])));
+        for relay in self.sender.producer.relay.iter_mut() {
+            relay.next = Some(Addressee::Several(vec![Job::queue()]));
+        }
         self.sender.send(broker, next.entry(broker.cx), txn)
     }
 
@@ -303,14 +303,12 @@ impl Scheduler {
         else {
             return;
         };
-        let (queue, key, part) = (
-            *queue,
-            *key,
-            Part {
-                removes: 1,
-                ..Part::default()
-            },
-        );
+        let queue = *queue;
+        let key = *key;
+        let part = Part {
+            removes: 1,
+            ..Part::default()
+        };
         if *has_failed
             || broker
                 .transactions

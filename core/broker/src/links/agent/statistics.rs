@@ -80,10 +80,8 @@ pub(super) fn add_rows(
         }
     };
     let row_of = |id: QueueId| {
-        let (name, is_topic) = (
-            broker.topology.directory().by_id(id)?.address(),
-            id.kind() != QueueKind::Queue,
-        );
+        let name = broker.topology.directory().by_id(id)?.address();
+        let is_topic = id.kind() != QueueKind::Queue;
         let is_wanted = wanted.as_ref().is_none_or(|(pattern, of_topics)| {
             *of_topics == is_topic
                 && pattern.matches(name)
@@ -205,14 +203,15 @@ pub(super) fn reply(
     rows: Vec<Row>,
 ) {
     let mut sums = SortedMap::new();
-    rows.into_iter().for_each(|row| add(&mut sums, row));
-    let (config, id, wall_ms) = (
-        broker.cx.config.clone(),
-        format!("ID:packhorse-{}", hex(broker.env().id)),
-        broker.cx.wall_ms(),
-    );
+    for row in rows {
+        add(&mut sums, row);
+    }
+    let config = broker.cx.config.clone();
+    let id = format!("ID:packhorse-{}", hex(broker.env().id));
+    let wall_ms = broker.cx.wall_ms();
     let mut send = |entries: Vec<(&str, Primitive<'_>)>| {
-        let (to, correlation_id) = (&request.reply_to, request.correlation_id.as_deref());
+        let to = &request.reply_to;
+        let correlation_id = request.correlation_id.as_deref();
         replies.reply(broker, to, |stamp| {
             Some(map_message(stamp, to, correlation_id, entries.into_iter()))
         });

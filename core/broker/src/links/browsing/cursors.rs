@@ -102,7 +102,8 @@ impl Cursors {
                 },
                 _,
             ) => {
-                let (link, length) = (self.draw_link(cx), length.min(CHUNK_BYTES as u32));
+                let link = self.draw_link(cx);
+                let length = length.min(CHUNK_BYTES as u32);
                 self.file_reads.insert(link, caller);
                 cx.storage
                     .large()
@@ -116,7 +117,8 @@ impl Cursors {
 
     fn draw_link(&mut self, cx: &Context) -> LinkRef {
         self.last_link += 1;
-        let (link, generation) = ((self.last_link >> 32) as u32, self.last_link as u32);
+        let link = (self.last_link >> 32) as u32;
+        let generation = self.last_link as u32;
         LinkRef {
             shard: cx.shard(),
             slot: u32::MAX,
@@ -146,8 +148,10 @@ impl Cursors {
             .map(|text| Selector::parse(&text))
             .transpose()
             .map_err(|why| why.to_string())?;
-        let (from, mut options) = (self.draw_link(cx), Box::<ConsumerOptions>::default());
-        (options.selector, options.sees_moving) = (selector.map(Into::into), true);
+        let from = self.draw_link(cx);
+        let mut options = Box::<ConsumerOptions>::default();
+        options.selector = selector.map(Into::into);
+        options.sees_moving = true;
         let subscription = Subscription {
             pre_settled: false,
             browses: true,
@@ -260,7 +264,8 @@ fn describe_limit() -> String {
 impl Cursor {
     fn new(key: Key, id: CursorId, queue: QueueId, used_ms: u64) -> Cursor {
         let (consumer, unread, offset, received, reader) = Default::default();
-        let (peak_bytes, phase) = (PAGE_BYTES, Phase::Idle);
+        let peak_bytes = PAGE_BYTES;
+        let phase = Phase::Idle;
         Cursor {
             key,
             id,
@@ -324,7 +329,8 @@ impl Cursor {
             )
         };
         self.phase = phase;
-        let (limit, drain) = (self.received + count, phase == Phase::Filling);
+        let limit = self.received + count;
+        let drain = phase == Phase::Filling;
         queues.request(
             cx,
             self.queue,
@@ -358,7 +364,8 @@ impl Cursor {
         let origin =
             origin.and_then(|origin| Some((Wire::decode(&origin.route).ok()?, origin.sequence)));
         let origin = origin.unwrap_or(((cx.storage.broker_id(), self.queue), key.sequence));
-        let (sequence, level) = (key.sequence, key.level);
+        let sequence = key.sequence;
+        let level = key.level;
         let shown = Shown {
             origin,
             sequence,

@@ -59,15 +59,17 @@ impl Browse {
         selector: Option<String>,
     ) -> Browse {
         for member in cx.members.others.values().filter(|member| member.is_legacy) {
-            let (queue, node) = (&cursor.queue, &member.name);
+            let queue = &cursor.queue;
+            let node = &member.name;
             let text = format!(
                 "a browser of queue \"{queue}\" cannot see node \"{node}\" until that is upgraded"
             );
             cx.outbox.log(Level::Warn, Some(link.connection), text);
         }
-        let (sources, phase) = (vec![Source::new(cx.storage.broker_id())], Phase::Opening);
-        let (renew_at_ms, (limit, given, drains, seen, timer_ms)) =
-            (cx.now.mono_ms() + RENEW_MS, Default::default());
+        let sources = vec![Source::new(cx.storage.broker_id())];
+        let phase = Phase::Opening;
+        let renew_at_ms = cx.now.mono_ms() + RENEW_MS;
+        let (limit, given, drains, seen, timer_ms) = Default::default();
         Browse {
             link,
             queue,
@@ -85,7 +87,8 @@ impl Browse {
     }
 
     pub(super) fn set_credit(&mut self, limit: u64, drain: bool) {
-        (self.limit, self.drains) = (limit, drain);
+        self.limit = limit;
+        self.drains = drain;
     }
 
     pub(super) fn holder(&self, cx: &Context, key: DeliveryKey) -> Option<Holder> {
@@ -101,9 +104,9 @@ impl Browse {
     }
 
     pub(super) fn on_wake(&mut self, node: BrokerId) {
-        self.sources
-            .iter_mut()
-            .for_each(|source| source.has_news |= source.node == node);
+        for source in self.sources.iter_mut() {
+            source.has_news |= source.node == node;
+        }
     }
 
     pub(super) fn on_timer(&mut self, cx: &mut Context) {
@@ -120,9 +123,9 @@ impl Browse {
             );
         }
         // A wake-up may have been lost, and a node without the queue sends none.
-        self.sources
-            .iter_mut()
-            .for_each(|source| source.has_news |= renews || !source.has_cursor);
+        for source in self.sources.iter_mut() {
+            source.has_news |= renews || !source.has_cursor;
+        }
     }
 
     pub(super) fn on_response(
@@ -244,15 +247,16 @@ impl Browse {
                     .get(&source.node)
                     .is_none_or(|member| member.is_legacy)
             {
-                (source.has_answered, source.is_at_end) = (true, true);
+                source.has_answered = true;
+                source.is_at_end = true;
             }
         }
     }
 
     fn on_end(&mut self, cx: &mut Context) {
-        self.sources
-            .iter_mut()
-            .for_each(|source| source.is_at_end = false);
+        for source in self.sources.iter_mut() {
+            source.is_at_end = false;
+        }
         self.update_sources(cx);
         if std::mem::replace(&mut self.phase, Phase::Confirming) == Phase::Confirming {
             self.phase = Phase::Reading;
@@ -271,10 +275,8 @@ impl Browse {
         if self.seen.len() > MAX_SEEN_RUNS {
             self.seen.pop_first();
         }
-        let (run, bit) = (
-            self.seen.entry((sequence / 64, queue)).or_default(),
-            1 << (sequence % 64),
-        );
+        let run = self.seen.entry((sequence / 64, queue)).or_default();
+        let bit = 1 << (sequence % 64);
         std::mem::replace(run, *run | bit) & bit == 0
     }
 
@@ -319,14 +321,12 @@ impl Browse {
                 Some(content),
             ),
         };
-        let (key, past) = (
-            DeliveryKey {
-                sequence,
-                epoch: index as u32,
-                level,
-            },
-            Past::default(),
-        );
+        let key = DeliveryKey {
+            sequence,
+            epoch: index as u32,
+            level,
+        };
+        let past = Past::default();
         self.given += 1;
         cx.outbox.answer(
             self.link,
@@ -344,11 +344,9 @@ impl Browse {
 
     /// Sends the request that a source needs, if any. Returns when to look at the source again.
     fn ask(&mut self, cx: &mut Context, index: usize) -> Option<u64> {
-        let (source, now_ms, has_credit) = (
-            &mut self.sources[index],
-            cx.now.mono_ms(),
-            self.given < self.limit,
-        );
+        let source = &mut self.sources[index];
+        let now_ms = cx.now.mono_ms();
+        let has_credit = self.given < self.limit;
         let wants_more = if self.phase == Phase::Opening {
             !source.has_answered
         } else {

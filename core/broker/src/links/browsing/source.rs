@@ -130,14 +130,17 @@ impl Source {
         cx: &Context,
         payload: &[u8],
     ) -> Result<Option<Option<Bytes>>, String> {
-        (self.has_answered, self.missed_ms) = (true, None);
+        self.has_answered = true;
+        self.missed_ms = None;
         match Response::decode(payload).map_err(|why| why.to_string())? {
             Response::Done => self.has_cursor = true,
             Response::Page(page) => self.on_page(cx, &page)?,
             Response::Chunk(bytes) => return Ok(self.chunk.take().map(|_| bytes)),
             Response::NoQueue => {
-                (self.has_cursor, self.is_at_end, self.offset, self.partial) =
-                    (false, true, 0, vec![])
+                self.has_cursor = false;
+                self.is_at_end = true;
+                self.offset = 0;
+                self.partial = vec![];
             }
             Response::NoCursor if self.offset == 0 => self.has_cursor = false,
             Response::NoCursor => {
@@ -149,8 +152,9 @@ impl Source {
     }
 
     fn on_page(&mut self, cx: &Context, page: &Page) -> Result<(), String> {
-        (self.queue, self.is_at_end, self.clock_ms) =
-            (page.queue, page.is_last, (page.broker_ms, cx.now.mono_ms()));
+        self.queue = page.queue;
+        self.is_at_end = page.is_last;
+        self.clock_ms = (page.broker_ms, cx.now.mono_ms());
         self.wall_offset_ms = i128::from(page.wall_ms) - i128::from(page.broker_ms);
         self.offset += page.stream.len() as u64;
         self.partial.extend_from_slice(&page.stream);
@@ -166,7 +170,8 @@ impl Source {
         if used > 0 {
             self.partial = self.partial.split_off(used);
         }
-        let (bytes, limit) = (self.partial.len() as u64, cx.config.max_message_bytes);
+        let bytes = self.partial.len() as u64;
+        let limit = cx.config.max_message_bytes;
         if bytes > limit.saturating_add(MAX_EXTRA_BYTES) {
             return Err(format!(
                 "it has a message of over {bytes} bytes, and limits.max_message_bytes is {limit}"

@@ -105,13 +105,13 @@ pub(super) fn on_committed(backlog: &mut VecDeque<Backlogged>, error: Option<Box
         .take_while(|it| it.state == State::Committing);
     let batch = Vec::from_iter(batch);
     let is_final = result.is_ok() || batch.len() == 1;
-    batch.into_iter().for_each(|it| {
+    for it in batch {
         it.state = if is_final {
             State::Ended(result.clone())
         } else {
             State::Alone
         }
-    });
+    }
 }
 
 impl Broker<'_> {
@@ -190,7 +190,8 @@ impl Producer {
         {
             let job = Job::new(broker, &self.user, &sources, schedule, message)?;
             let (head, content) = job.entry(broker.cx);
-            (message.head, message.payload) = (head, Payload::Shared(content.into()));
+            message.head = head;
+            message.payload = Payload::Shared(content.into());
             return self.plan_copies(broker, &sources, vec![Job::queue()], message);
         }
         let rules = broker.topology.forwarding();
@@ -258,9 +259,9 @@ impl Producer {
                     .checked_sub(targets.len() - 1)
                     .ok_or_else(changed)?,
             );
-            files
-                .iter()
-                .for_each(|file| broker.cx.storage.large().finish(*file));
+            for file in files.iter() {
+                broker.cx.storage.large().finish(*file);
+            }
         }
         message.identity = self.identify_copies(broker, &sources[0], message);
         if message.pacing == Pacing::Credit {
@@ -334,10 +335,8 @@ impl Producer {
         if copies.are_ready(message) && copies.state == State::New {
             return Poll::Ready(Ok(()));
         }
-        let (handle, mut backlog) = (
-            broker.begin_own(txns, "packhorse.forwarding")?,
-            std::mem::take(&mut self.backlog),
-        );
+        let handle = broker.begin_own(txns, "packhorse.forwarding")?;
+        let mut backlog = std::mem::take(&mut self.backlog);
         let count = backlog
             .iter()
             .take(BATCH)
@@ -419,7 +418,8 @@ impl Producer {
         message: &Publish<'_>,
         txn: Option<TxnHandle>,
     ) -> Published {
-        let (mut files, mut result) = (std::mem::take(&mut copies.files), Published::Pending);
+        let mut files = std::mem::take(&mut copies.files);
+        let mut result = Published::Pending;
         for route in copies.routes() {
             let length = message.payload.length();
             let payload = files.pop().map_or_else(

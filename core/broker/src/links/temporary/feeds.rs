@@ -79,7 +79,10 @@ impl Feeds {
     pub(super) fn on_response(&mut self, cx: &mut Context, node: BrokerId, is_ok: bool) {
         self.asked.remove(&node);
         match self.feeds.get_mut(&node) {
-            Some(feed) if is_ok => (feed.acknowledged, feed.is_late) = (feed.sent, false),
+            Some(feed) if is_ok => {
+                feed.acknowledged = feed.sent;
+                feed.is_late = false;
+            }
             Some(feed)
                 if feed.has_begun
                     && cx.members.others.get(&node).and_then(|it| it.path) == Some(feed.path) =>
@@ -136,7 +139,9 @@ impl Feeds {
             .iter_mut()
             .rev()
             .take_while(|waiter| waiter.version.is_none());
-        new.for_each(|waiter| waiter.version = Some(self.version));
+        for waiter in new {
+            waiter.version = Some(self.version);
+        }
         while let Some(&Waiter {
             caller,
             response,
@@ -167,7 +172,8 @@ pub(super) fn schedule(cx: &mut Context, after_ms: u64) {
 
 impl Feed {
     fn next_update(&mut self, index: &Index, version: u64) -> Update {
-        let (mut changes, mut bytes) = (Vec::new(), 0);
+        let mut changes = Vec::new();
+        let mut bytes = 0;
         while bytes < UPDATE_BYTES
             && let Some(name) = self.unsent.pop_first()
         {

@@ -15,10 +15,8 @@ const MAX_ENDED: usize = 4096;
 type Key = (bool, u128);
 
 fn split(name: &QueueName) -> Option<(Key, BrokerId)> {
-    let (parts, (_, nonce)) = (
-        Temporary::parse(name.as_str())?,
-        name.as_str().rsplit_once('.')?,
-    );
+    let parts = Temporary::parse(name.as_str())?;
+    let (_, nonce) = name.as_str().rsplit_once('.')?;
     Some((
         (parts.is_topic, u128::from_str_radix(nonce, 16).ok()?),
         parts.home,

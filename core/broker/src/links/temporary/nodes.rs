@@ -43,7 +43,8 @@ pub(super) struct Question {
 
 /// Returns the nodes that may have a destination. A name that a client has chosen seems to have this node as its home.
 pub(super) fn possible_homes(cx: &Context, name: &QueueName) -> impl Iterator<Item = BrokerId> {
-    let (home, own) = (home_of(name), cx.storage.broker_id());
+    let home = home_of(name);
+    let own = cx.storage.broker_id();
     let current = cx
         .members
         .others
@@ -70,15 +71,13 @@ impl TemporaryService<'_, '_> {
         } else {
             (Asker::Link(link), Waiter::Link(link))
         };
-        let (
-            Broker {
-                cx,
-                topology,
-                links,
-                ..
-            },
-            name,
-        ) = (&mut *self.0, address.name());
+        let Broker {
+            cx,
+            topology,
+            links,
+            ..
+        } = &mut *self.0;
+        let name = address.name();
         let homes = Vec::from_iter(possible_homes(cx, name));
         if links.temporaries.index.get(name).is_some() {
             // The proxy holds the replies of all users, so it does not belong to the first of them.
@@ -104,7 +103,8 @@ impl TemporaryService<'_, '_> {
     }
 
     fn ask(self, nodes: &[BrokerId], name: QueueName, asker: Asker) {
-        let (state, request) = (&mut self.0.links.temporaries, Request::Find(name.clone()));
+        let state = &mut self.0.links.temporaries;
+        let request = Request::Find(name.clone());
         state.last_question += 1;
         state.questions.insert(
             state.last_question,
@@ -159,7 +159,9 @@ impl TemporaryService<'_, '_> {
         event: ServiceEvent,
         mut deliver: impl FnMut(&mut Broker<'_>, ConnectionId, Event),
     ) {
-        let (cx, state, mut news) = (&mut *self.0.cx, &mut self.0.links.temporaries, Vec::new());
+        let cx = &mut *self.0.cx;
+        let state = &mut self.0.links.temporaries;
+        let mut news = Vec::new();
         match event {
             ServiceEvent::Request(caller, payload) => self.on_request(caller, payload, &mut news),
             ServiceEvent::Response {
@@ -207,12 +209,14 @@ impl TemporaryService<'_, '_> {
             }
             ServiceEvent::Started | ServiceEvent::Defined(..) => {}
         }
-        news.into_iter()
-            .for_each(|event| self.0.announce(Some(event), &mut deliver));
+        for event in news {
+            self.0.announce(Some(event), &mut deliver);
+        }
     }
 
     fn on_request(&mut self, caller: Caller, payload: Bytes, news: &mut Vec<DirectoryEvent>) {
-        let (cx, state) = (&mut *self.0.cx, &mut self.0.links.temporaries);
+        let cx = &mut *self.0.cx;
+        let state = &mut self.0.links.temporaries;
         let own = cx.storage.broker_id();
         match Request::decode(&payload) {
             Ok(Request::Find(name)) => {
@@ -327,15 +331,15 @@ impl TemporaryService<'_, '_> {
                 .current(&old.name)
                 .is_some_and(|new| new.name != old.name)
         };
-        index
-            .namesakes(name)
-            .filter(is_replaced)
-            .for_each(|old| end_proxy(self.0.cx, &old.name));
+        for old in index.namesakes(name).filter(is_replaced) {
+            end_proxy(self.0.cx, &old.name);
+        }
     }
 
     /// Handles the creation or the end of one of this node's destinations, which the index already shows.
     pub(in crate::links) fn on_changed(mut self, name: &QueueName) {
-        let (cx, state) = (&mut *self.0.cx, &mut self.0.links.temporaries);
+        let cx = &mut *self.0.cx;
+        let state = &mut self.0.links.temporaries;
         if cx.network.cluster.is_none() {
             return;
         }

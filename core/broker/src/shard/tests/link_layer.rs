@@ -67,7 +67,8 @@ fn a_settlement_that_writes_nothing_waits_for_earlier_batches() {
 #[test]
 fn a_large_message_streams_in_and_out_and_keeps_its_place() {
     each(|rig, connection| {
-        let (a, b) = ("a".repeat(700_000), "b".repeat(700_000));
+        let a = "a".repeat(700_000);
+        let b = "b".repeat(700_000);
         let answers = rig.say(
             connection,
             &format!("send before\nchunk {a}\nchunk {b}\nfinish\nsend after"),

@@ -112,7 +112,8 @@ impl Rig {
 
     fn replace(&mut self, memory: Memory) {
         memory.set_auto(true);
-        let (commands, questions) = (self.commands, self.questions);
+        let commands = self.commands;
+        let questions = self.questions;
         *self = Rig::over(
             self.config.clone(),
             memory,
@@ -121,7 +122,8 @@ impl Rig {
                 ..self.now
             },
         );
-        (self.commands, self.questions) = (commands, questions);
+        self.commands = commands;
+        self.questions = questions;
         self.run();
     }
 
@@ -147,9 +149,9 @@ impl Rig {
         for connection in self.connections.keys().copied().collect::<Vec<_>>() {
             let frontend = self.frontend(connection);
             received += frontend.got.iter().map(|got| got.text.len()).sum::<usize>();
-            std::mem::take(&mut frontend.foreign_answers)
-                .into_iter()
-                .for_each(|answer| self.hear(answer));
+            for answer in std::mem::take(&mut frontend.foreign_answers) {
+                self.hear(answer);
+            }
         }
         self.heard = received + self.replies.len() + self.statuses.len() + self.refused.len();
         for shard in &self.shards {

@@ -53,7 +53,8 @@ fn decide(rig: &mut Rig, name: &str, act: TxAct) -> Reply {
 #[test]
 fn what_is_committed_is_seen_and_nothing_before() {
     each(|rig, at| {
-        let (a, b) = (rig.declare("a"), rig.declare("b"));
+        let a = rig.declare("a");
+        let b = rig.declare("b");
         rig.send(a, "old");
         let consumer = rig.consumer(a);
         let old = rig.got(consumer).remove(0);
@@ -87,7 +88,8 @@ fn what_is_committed_is_seen_and_nothing_before() {
 /// One commit over two queues, with a crash after so many flushes. `None`: there are not so many.
 fn crash_after(flushes: usize, seed: u64, at: usize, large: bool) -> Option<()> {
     let mut rig = Rig::new(2);
-    let (a, b) = (rig.declare("a"), rig.declare("b"));
+    let a = rig.declare("a");
+    let b = rig.declare("b");
     rig.send(a, "old");
     let consumer = rig.consumer(a);
     let old = rig.got(consumer).remove(0);
@@ -122,7 +124,8 @@ fn crash_after(flushes: usize, seed: u64, at: usize, large: bool) -> Option<()> 
     rig.turn();
     let committed = rig.replies.get(&question).cloned();
     rig.crash(seed);
-    let (in_a, in_b) = (rig.texts(a), rig.texts(b));
+    let in_a = rig.texts(a);
+    let in_b = rig.texts(b);
     let short = |texts: &[String]| {
         texts
             .iter()
@@ -167,14 +170,16 @@ fn a_commit_over_two_shards_is_all_or_nothing_whatever_crashes_when() {
 #[test]
 fn a_lost_connection_rolls_back_and_what_it_acknowledged_comes_back_in_its_place() {
     each(|rig, at| {
-        let (a, b) = (rig.declare("a"), rig.declare("b"));
+        let a = rig.declare("a");
+        let b = rig.declare("b");
         for text in ["one", "two", "three"] {
             rig.send(a, text);
         }
         let consumer = rig.consumer(a);
         let got = rig.got(consumer);
         let control = rig.control(at);
-        let (txn, other) = (rig.begin(control), rig.begin(control));
+        let txn = rig.begin(control);
+        let other = rig.begin(control);
         rig.add(control, txn, b, "new");
         rig.add(control, other, b, "newer");
         rig.remove(control, txn, a, got[1].key);
@@ -194,7 +199,8 @@ fn a_lost_connection_rolls_back_and_what_it_acknowledged_comes_back_in_its_place
 
 /// A branch that adds to both queues and removes "old" from the first, prepared.
 fn prepared(rig: &mut Rig, control: Control, name: &str) -> (QueueId, QueueId) {
-    let (a, b) = (rig.declare("a"), rig.declare("b"));
+    let a = rig.declare("a");
+    let b = rig.declare("b");
     for text in ["older", "old", "young"] {
         rig.send(a, text);
     }
@@ -297,7 +303,8 @@ fn a_prepared_branch_is_rolled_back_and_everything_is_in_its_place() {
 #[test]
 fn a_stale_acknowledgement_poisons() {
     each(|rig, at| {
-        let (a, b) = (rig.declare("a"), rig.declare("b"));
+        let a = rig.declare("a");
+        let b = rig.declare("b");
         rig.send(a, "old");
         let consumer = rig.consumer(a);
         let old = rig.got(consumer).remove(0);
@@ -362,7 +369,8 @@ fn work_that_crosses_a_timeout_is_refused_and_leaves_nothing() {
         };
     };
     let test = |rig: &mut Rig, at: usize| {
-        let (a, b) = (rig.declare("a"), rig.declare("b"));
+        let a = rig.declare("a");
+        let b = rig.declare("b");
         let control = rig.control(at);
         let txn = rig.start(control, &xid("x"));
         for queue in [a, b] {
@@ -408,7 +416,8 @@ fn work_that_crosses_a_timeout_is_refused_and_leaves_nothing() {
 #[test]
 fn a_message_that_comes_after_the_rollback_is_dropped() {
     let mut rig = Rig::new(3);
-    let (_, b) = (rig.declare("a"), rig.declare("b"));
+    let _ = rig.declare("a");
+    let b = rig.declare("b");
     let control = rig.control(1);
     for persistent in [true, false] {
         let txn = rig.start(control, &xid("x"));
@@ -540,7 +549,8 @@ fn bodies_that_wait_in_many_transactions_have_a_limit_in_sum() {
 #[test]
 fn a_queue_that_is_deleted_rolls_back_what_is_open_in_it() {
     each(|rig, at| {
-        let (a, b) = (rig.declare("a"), rig.declare("b"));
+        let a = rig.declare("a");
+        let b = rig.declare("b");
         let control = rig.control(at);
         let txn = rig.begin(control);
         rig.add(control, txn, a, "one");
@@ -625,7 +635,8 @@ fn a_queue_with_work_in_doubt_is_deleted_only_with_a_name_and_a_reason() {
 fn a_queue_is_deleted_behind_the_record_of_a_commit_with_work_in_it() {
     for at in [0, 1] {
         let mut rig = Rig::new(2);
-        let (a, b) = (rig.declare("a"), rig.declare("b"));
+        let a = rig.declare("a");
+        let b = rig.declare("b");
         let control = rig.control(at);
         let txn = rig.begin(control);
         rig.add(control, txn, a, "one");
@@ -665,7 +676,8 @@ fn a_queue_is_deleted_behind_the_record_of_a_commit_with_work_in_it() {
 fn a_queue_is_not_deleted_while_a_prepare_is_on_its_way() {
     for at in [0, 1] {
         let mut rig = Rig::new(2);
-        let (a, b) = (rig.declare("a"), rig.declare("b"));
+        let a = rig.declare("a");
+        let b = rig.declare("b");
         let control = rig.control(at);
         let txn = rig.start(control, &xid("x"));
         rig.add(control, txn, a, "one");
@@ -938,7 +950,8 @@ fn a_lost_commit_reply_is_resolved() {
 #[test]
 fn what_is_large_goes_ahead_and_does_not_stay_in_memory() {
     each(|rig, at| {
-        let (a, b) = (rig.declare("a"), rig.declare("b"));
+        let a = rig.declare("a");
+        let b = rig.declare("b");
         let control = rig.control(at);
         for commits in [false, true] {
             let txn = rig.begin(control);
@@ -980,7 +993,8 @@ fn what_is_large_goes_ahead_and_does_not_stay_in_memory() {
 #[test]
 fn the_file_of_a_large_message_lives_as_long_as_the_message_may() {
     each(|rig, at| {
-        let (a, b) = (rig.declare("a"), rig.declare("b"));
+        let a = rig.declare("a");
+        let b = rig.declare("b");
         for persistent in [false, true] {
             for queue in [a, b] {
                 let control = rig.control(at);
@@ -1042,7 +1056,8 @@ fn what_is_not_persistent_is_whole_after_the_commit_though_memory_is_short() {
     each_with(
         |config| config.memory_bytes = 64 << 10,
         |rig, at| {
-            let (a, b) = (rig.declare("a"), rig.declare("b"));
+            let a = rig.declare("a");
+            let b = rig.declare("b");
             let control = rig.control(at);
             let text = |n: usize| format!("{n:03}{}", "x".repeat(2_000));
             let txn = rig.begin(control);

@@ -51,7 +51,8 @@ impl BridgeLink {
             self.rejections.saturating_add(1)
         };
         if self.rejections < MAX_REJECTIONS {
-            (self.stall, self.retry_delay_ms) = (None, 0);
+            self.stall = None;
+            self.retry_delay_ms = 0;
         } else {
             let text = "the peer rejects every message; the dead letters have its reason";
             self.back_off(Stall::new("rejected", text), now_ms);

@@ -22,7 +22,8 @@ impl Unbound {
         key: String,
         spec: ConsumerSpec,
     ) -> Result<Unbound, Error> {
-        let (prefix, nonce) = (split_host(&source).0, u128::from_be_bytes(broker.nonce()));
+        let prefix = split_host(&source).0;
+        let nonce = u128::from_be_bytes(broker.nonce());
         let queue = QueueName::new(&format!("{prefix}stomp-subscription.{nonce:032x}"))?;
         let owner = Some((
             broker.env().id,

@@ -85,14 +85,12 @@ impl Groups {
 
     /// Returns the terms and the receipt of a link that has opened, if it is a member.
     pub(super) fn on_opened(&mut self, generation: u32) -> Option<(Box<Terms>, u64)> {
-        let (
-            Member {
-                destination,
-                has_wildcards,
-                ..
-            },
-            group,
-        ) = (self.opening.remove(&generation)?, self.of_link(generation)?);
+        let Member {
+            destination,
+            has_wildcards,
+            ..
+        } = self.opening.remove(&generation)?;
+        let group = self.of_link(generation)?;
         Some((
             Box::new(Terms {
                 destination,
@@ -118,17 +116,16 @@ impl<E: Encoder> Channel<E> {
         receipt: u64,
     ) -> Result<(), Error> {
         self.check_link_limit(broker)?;
-        let (number, mut members) = (self.next_link()?.generation, sources.members.clone());
-        let (group, peer) = (
-            Group {
-                terms,
-                spec,
-                sources,
-                receipt,
-                links: SortedSet::new(),
-            },
-            &self.session.peer,
-        );
+        let number = self.next_link()?.generation;
+        let mut members = sources.members.clone();
+        let group = Group {
+            terms,
+            spec,
+            sources,
+            receipt,
+            links: SortedSet::new(),
+        };
+        let peer = &self.session.peer;
         if !group.sources.patterns.is_empty() {
             let watch = Watch::Queues {
                 patterns: &group.sources.patterns,
@@ -156,7 +153,8 @@ impl<E: Encoder> Channel<E> {
         number: u32,
         member: Member,
     ) -> Result<(), Error> {
-        let (link, spec) = (self.next_link()?, self.groups.all[&number].spec.clone());
+        let link = self.next_link()?;
+        let spec = self.groups.all[&number].spec.clone();
         self.begin_open(
             broker,
             link,
@@ -250,9 +248,8 @@ impl<E: Encoder> Channel<E> {
             return self.close_subscriber(broker, number, reason);
         };
         self.subscriptions.by_name.remove(&group.terms.name);
-        group
-            .links
-            .into_iter()
-            .for_each(|generation| self.close_member(broker, generation, reason));
+        for generation in group.links {
+            self.close_member(broker, generation, reason);
+        }
     }
 }

@@ -126,7 +126,8 @@ impl Prefetch {
     }
 
     fn charge(&mut self, bytes: u64) {
-        (self.unacked, self.unacked_bytes) = (self.unacked + 1, self.unacked_bytes + bytes);
+        self.unacked = self.unacked + 1;
+        self.unacked_bytes = self.unacked_bytes + bytes;
     }
 }
 
@@ -199,7 +200,8 @@ impl<E: Encoder> Channel<E> {
         });
         let subscribers = self.subscriptions.subscribers.iter().map(
             |(number, Subscriber { pump, prefetch, .. })| {
-                let (name, credit) = (clip(&prefetch.terms.name).into(), prefetch.window().credit);
+                let name = clip(&prefetch.terms.name).into();
+                let credit = prefetch.window().credit;
                 let link = LinkPart {
                     end: LinkEnd::Consumer(pump),
                     session: 0,
@@ -234,10 +236,9 @@ impl<E: Encoder> Channel<E> {
 
     pub(crate) fn free_spare(&mut self) {
         self.output.free_spare();
-        self.subscriptions
-            .subscribers
-            .values_mut()
-            .for_each(|subscriber| subscriber.pump.consumer.free_spare());
+        for subscriber in self.subscriptions.subscribers.values_mut() {
+            subscriber.pump.consumer.free_spare();
+        }
     }
 
     pub(crate) fn find_subscriber(&self, by: SubscriberTarget<'_>) -> Option<u32> {
@@ -617,7 +618,8 @@ impl<E: Encoder> Writer<'_, E> {
 
     /// A waiting command, receipts and the other subscribers all come before this one's next message.
     fn end_streaming(&mut self) {
-        (*self.streaming, self.may_write) = (None, false);
+        *self.streaming = None;
+        self.may_write = false;
     }
 }
 

@@ -14,7 +14,8 @@ pub(crate) struct AckId {
 
 /// Returns the ids of one subscriber, or of all.
 pub(super) fn all_of(subscriber: Option<u32>) -> RangeInclusive<AckId> {
-    let (first, last) = (subscriber.unwrap_or(0), subscriber.unwrap_or(u32::MAX));
+    let first = subscriber.unwrap_or(0);
+    let last = subscriber.unwrap_or(u32::MAX);
     AckId {
         subscriber: first,
         number: 0,
@@ -68,10 +69,8 @@ impl Unacked {
         message_id: &str,
         subscriber: Option<u32>,
     ) -> impl Iterator<Item = AckId> {
-        let (message, (first, last)) = (
-            stable_hash(message_id.as_bytes()),
-            all_of(subscriber).into_inner(),
-        );
+        let message = stable_hash(message_id.as_bytes());
+        let (first, last) = all_of(subscriber).into_inner();
         self.by_message
             .range((message, first)..=(message, last))
             .map(|(_, id)| *id)

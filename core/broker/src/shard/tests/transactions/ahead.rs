@@ -25,7 +25,9 @@ fn fill(rig: &mut Rig, control: Control, txn: TxnId, queues: [QueueId; 2]) {
     let text = "x".repeat(40_000);
     for queue in queues {
         rig.add_large(control, txn, queue, true);
-        (0..30).for_each(|_| rig.add(control, txn, queue, &text));
+        for _ in 0..30 {
+            rig.add(control, txn, queue, &text);
+        }
     }
     rig.run();
 }
@@ -44,7 +46,8 @@ fn nothing_that_went_ahead_of_a_rollback_is_kept() {
     };
     for ends in ALL {
         each_with(settings, |rig, at| {
-            let (a, b) = (rig.declare("a"), rig.declare("b"));
+            let a = rig.declare("a");
+            let b = rig.declare("b");
             for again in 0..2 {
                 let control = rig.control(at);
                 let txn = rig.begin(control);
@@ -101,7 +104,8 @@ fn nothing_that_went_ahead_of_a_rollback_is_kept() {
 #[test]
 fn nothing_that_went_ahead_is_kept_when_the_rollback_overtakes_the_rest() {
     let mut rig = Rig::new(3);
-    let (a, b) = (rig.declare("a"), rig.declare("b"));
+    let a = rig.declare("a");
+    let b = rig.declare("b");
     let control = rig.control(1);
     for _ in 0..2 {
         let txn = rig.start(control, &xid("x"));

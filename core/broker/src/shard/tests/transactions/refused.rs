@@ -4,12 +4,15 @@ use super::*;
 
 /// The branch, prepared, and what it has in its queues; then work of the same branch comes from another connection.
 fn prepared(rig: &mut Rig, late: Option<(usize, usize)>) {
-    let (a, b, c) = (rig.declare("a"), rig.declare("b"), rig.declare("c"));
+    let a = rig.declare("a");
+    let b = rig.declare("b");
+    let c = rig.declare("c");
     rig.send(a, "old");
     let consumer = rig.consumer(a);
     let old = rig.got(consumer).remove(0);
     rig.leave(consumer);
-    let (control, other) = (rig.control(0), rig.control(1));
+    let control = rig.control(0);
+    let other = rig.control(1);
     let consumer = rig.consumer(a);
     let txn = rig.start(control, &xid("x"));
     rig.add(control, txn, a, "one");
