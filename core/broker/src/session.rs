@@ -52,11 +52,12 @@ pub(crate) struct Peer {
     pub(crate) client_id: Arc<str>,
     /// What the client says about itself, such as its product and platform.
     pub(crate) properties: inspect::ClientProperties,
-    /// What the names in its virtual host begin with.
+    /// The prefix of all names in the peer's virtual host.
     pub(crate) host_prefix: Box<str>,
     pub(crate) is_authenticated: bool,
     /// The socket is gone. Commands that had arrived may still run.
     pub(crate) is_lost: bool,
+    /// Why the socket is not being read, if it is paused.
     pub(crate) pause: Option<Pause>,
 }
 
@@ -88,7 +89,9 @@ impl Peer {
         spec: LinkSpec,
     ) -> Result<(), Error> {
         let mut destination = self.link_to(address, link.id().to_string());
-        destination.client_id = client_id.map_or(destination.client_id, Into::into);
+        if let Some(client_id) = client_id {
+            destination.client_id = client_id.into();
+        }
         broker.open_link(link, &self.user, destination, spec)
     }
 }
@@ -111,7 +114,7 @@ pub(crate) enum Notice {
     LoginTimeout,
     /// The login is no longer valid, and the connection must close.
     Revoked(Error),
-    /// The latest claim was granted.
+    /// The client id that the connection has claimed last was granted.
     ClientIdGranted,
     /// The id of the latest claim is still in use after the grace period.
     ClientIdInUse,
@@ -262,7 +265,7 @@ impl Session {
         self.heartbeats.on_received(broker.mono_ms());
     }
 
-    /// Takes in the part of an event that concerns the session.
+    /// Handles the part of an event that concerns the session. If this returns a notice, the front end gets that in place of the event.
     pub(crate) fn on_event(
         &mut self,
         broker: &mut Broker<'_>,
@@ -329,10 +332,12 @@ impl Session {
         let connection = self.peer.origin.connection;
         let now_ms = broker.mono_ms();
         let has_socket = !self.peer.is_lost;
+
         let mut retry_ms = None;
         if !turn.is_finished && has_socket {
             let previous = self.peer.pause;
             (self.peer.pause, retry_ms) = self.reading.decide(broker, connection, &turn);
+            // The peer's silence during the broker's own pause must not count as idleness.
             if previous == Some(Pause::Broker) {
                 self.heartbeats.on_received(now_ms);
             }
@@ -343,10 +348,12 @@ impl Session {
                 });
             }
         }
+
         if turn.has_output && has_socket {
             self.heartbeats.on_sent(now_ms);
             broker.effect(Effect::Output { connection });
         }
+
         if turn.is_finished {
             broker.drop_spools(connection);
             self.log_out(broker);
@@ -355,6 +362,7 @@ impl Session {
             }
             return Status::Closed;
         }
+
         let own_ms = earliest(
             self.admission.deadline_ms(),
             self.heartbeats.deadline_ms(&self.peer),
@@ -365,7 +373,11 @@ impl Session {
     }
 }
 
+/// Returns the earlier of two optional deadlines.
 #[inline]
 pub(crate) fn earliest(a: Option<u64>, b: Option<u64>) -> Option<u64> {
-    a.zip(b).map(|(a, b)| a.min(b)).or(a).or(b)
+    match (a, b) {
+        (Some(a), Some(b)) => Some(a.min(b)),
+        _ => a.or(b),
+    }
 }

@@ -21,7 +21,7 @@ use crate::options::Options;
 use connections::Connections;
 use owners::Owners;
 use packhorse_model::{ConnectionId, Now, Pattern, Seed, ShardId};
-use packhorse_store::{MetaKind, Op, Recovered, Store};
+use packhorse_store::{Meta, MetaKind, Op, Recovered, Store};
 use std::sync::Arc;
 use store_events::StoreEvents;
 
@@ -95,11 +95,13 @@ impl<S: Store> Shard<S> {
         if self.id() == REGISTRY && *self.owners.cx.network != options.network {
             self.owners.peers.wake();
         }
-        self.owners.cx.javax_exceptions = options.javax_exceptions;
-        self.owners.cx.populates_user_id = options.populates_user_id;
-        self.owners.cx.crashed_queue = options.crashed_queue;
-        self.owners.cx.spans = options.tracing.then(Default::default);
-        self.owners.cx.network = Arc::new(options.network);
+
+        let cx = &mut self.owners.cx;
+        cx.javax_exceptions = options.javax_exceptions;
+        cx.populates_user_id = options.populates_user_id;
+        cx.crashed_queue = options.crashed_queue;
+        cx.spans = options.tracing.then(Default::default);
+        cx.network = Arc::new(options.network);
         self
     }
 
@@ -141,6 +143,7 @@ impl<S: Store> Shard<S> {
             ..
         } = self;
         owners.cx.now = now;
+
         match input {
             Input::Received { connection, bytes } => {
                 connections.receive(&mut owners.broker(), connection, bytes)
@@ -184,30 +187,21 @@ impl<S: Store> Shard<S> {
                     frontend.close(&mut owners.broker(), Closing::Lost(how));
                 }
             }
-            Input::Admin {
-                id,
-                command: Command::Status,
-            } => {
-                let report = Reply::Shard(Box::new(self.report()));
-                self.owners.cx.outbox.reply(id, report);
-            }
-            Input::Admin {
-                id,
-                command: Command::Blocked,
-            } => {
-                let blocked = owners.broker().blocked();
-                owners.cx.outbox.reply(id, Reply::Blocked(blocked));
-            }
-            Input::Admin {
-                id,
-                command: Command::Clients(command),
-            } => {
-                let reports = clients::execute(connections, &mut owners.broker(), command);
-                owners.cx.outbox.reply(id, Reply::Clients(reports));
-            }
-            Input::Admin { id, command } => {
-                owners.deliver(connections, CommandStep::Run(command).of(id))
-            }
+            Input::Admin { id, command } => match command {
+                Command::Status => {
+                    let report = Reply::Shard(Box::new(self.report()));
+                    self.owners.cx.outbox.reply(id, report);
+                }
+                Command::Blocked => {
+                    let blocked = owners.broker().blocked();
+                    owners.cx.outbox.reply(id, Reply::Blocked(blocked));
+                }
+                Command::Clients(command) => {
+                    let reports = clients::execute(connections, &mut owners.broker(), command);
+                    owners.cx.outbox.reply(id, Reply::Clients(reports));
+                }
+                command => owners.deliver(connections, CommandStep::Run(command).of(id)),
+            },
             Input::Mail(mail) => {
                 let is_steal = matches!(mail.0, Body::Frontend(FrontendMail::Steal { .. }));
                 owners.deliver(connections, mail.0);
@@ -216,22 +210,9 @@ impl<S: Store> Shard<S> {
                     owners.deliver_all(connections);
                 }
             }
-            Input::Stop => {
-                if self.phase == Phase::Running {
-                    self.phase = Phase::Closing {
-                        until_us: now.mono_us + CLOSE_TIMEOUT_US,
-                    };
-                    owners.peers.stop();
-                    owners.queues.excuse_rollbacks();
-                    connections.store_outbox.stop();
-                    connections.agent.stop(&mut owners.broker());
-                    owners.admin.stop(&mut owners.cx, &mut owners.queues);
-                }
-                connections.for_each(|_, frontend| {
-                    frontend.close(&mut owners.broker(), Closing::Shutdown)
-                });
-            }
+            Input::Stop => self.begin_shutdown(now),
         }
+
         self.owners.deliver_events(&mut self.connections);
         self.owners.take_effects(out);
     }
@@ -250,7 +231,7 @@ impl<S: Store> Shard<S> {
             .is_some_and(AnyFrontend::is_authenticated)
     }
 
-    /// Ends a turn: runs timers, takes the store's news, dispatches queues, submits one batch and completes the output.
+    /// Ends a turn: runs timers, handles the store's events, dispatches queues, submits one batch and completes the output.
     pub fn end_turn(&mut self, now: Now, out: &mut Vec<Effect>) {
         let Shard {
             store,
@@ -260,6 +241,8 @@ impl<S: Store> Shard<S> {
             ..
         } = self;
         owners.cx.now = now;
+
+        // Timers and the store's events can make entries ready.
         connections.tick(&mut owners.broker());
         owners.transactions.tick(&mut owners.cx, &mut owners.queues);
         owners.peers.tick(&mut owners.cx);
@@ -268,6 +251,8 @@ impl<S: Store> Shard<S> {
         owners
             .admin
             .resume_deletions(&mut owners.cx, &owners.queues);
+
+        // Links renew their credit between rounds of dispatch.
         for _ in 0..ROUNDS {
             owners.deliver_all(connections);
             owners.queues.dispatch(&mut owners.cx, &owners.topology);
@@ -277,6 +262,8 @@ impl<S: Store> Shard<S> {
             }
         }
         owners.deliver_all(connections);
+
+        // Other brokers get what local consumers have left.
         let Owners {
             cx,
             topology,
@@ -294,6 +281,7 @@ impl<S: Store> Shard<S> {
         lanes.end_turn(cx, queues);
         queues.consumers(cx).answer_drains();
         owners.deliver_all(connections);
+
         owners
             .cx
             .storage
@@ -301,14 +289,38 @@ impl<S: Store> Shard<S> {
         // Every delivery has reached its link by now, so no link still needs a body from the cache.
         owners.queues.evict_bodies(&mut owners.cx);
         owners.queues.send_to_shards(&mut owners.cx);
+
         owners.cx.storage.submit(store);
         connections.store_outbox.submit(store);
         connections.end_turn(&mut owners.broker());
         owners.deliver_events(connections);
+
         self.continue_shutdown();
         self.owners.take_effects(out);
     }
 
+    /// Stops the services and asks every connection to close.
+    fn begin_shutdown(&mut self, now: Now) {
+        let Shard {
+            owners,
+            connections,
+            ..
+        } = self;
+        if self.phase == Phase::Running {
+            self.phase = Phase::Closing {
+                until_us: now.mono_us + CLOSE_TIMEOUT_US,
+            };
+            owners.peers.stop();
+            owners.queues.excuse_rollbacks();
+            connections.store_outbox.stop();
+            connections.agent.stop(&mut owners.broker());
+            owners.admin.stop(&mut owners.cx, &mut owners.queues);
+        }
+
+        connections.for_each(|_, frontend| frontend.close(&mut owners.broker(), Closing::Shutdown));
+    }
+
+    /// Moves a graceful shutdown on to each phase whose predecessor is complete.
     fn continue_shutdown(&mut self) {
         let Owners {
             cx,
@@ -324,6 +336,7 @@ impl<S: Store> Shard<S> {
             self.connections
                 .for_each(|id, _| transactions.on_connection_closed(cx, queues, id));
         }
+
         // Messages may still arrive from other shards and from the backlogs of lost producers.
         if matches!(
             self.phase,
@@ -331,7 +344,8 @@ impl<S: Store> Shard<S> {
         ) {
             queues.publisher().store_waiting(cx);
         }
-        // What consumers return may die, and a non-persistent letter must reach its target to become persistent.
+
+        // A returned delivery may be dead-lettered, and a non-persistent dead letter becomes persistent only in its target queue.
         let has_letters = || {
             queues
                 .iter()
@@ -344,6 +358,7 @@ impl<S: Store> Shard<S> {
             self.phase = Phase::Flushing;
             queues.clear_marks(cx);
         }
+
         // Ready queues may still write what rolled-back transactions return.
         if self.phase == Phase::Flushing
             && !queues.has_ready()
@@ -361,6 +376,7 @@ impl<S: Store> Shard<S> {
         if self.owners.has_work() || self.connections.has_work() {
             return Some(0);
         }
+
         let shutdown = match self.phase {
             Phase::Closing { until_us } | Phase::Returning { until_us } => Some(until_us),
             _ => None,
@@ -421,25 +437,18 @@ impl<S: Store> Shard<S> {
             .iter()
             .map(|blocked| blocked.links.len() as u64)
             .sum();
-        report
-            .alarms
-            .splice(..0, self.store_events.alarm(&self.owners.cx));
-        report.alarms.extend(self.owners.queues.overflow_alarms());
-        report
-            .alarms
-            .extend(self.owners.names.alarms(self.owners.cx.now.mono_ms()));
-        report
-            .alarms
-            .extend(self.owners.peers.alarms(&self.owners.cx));
-        report.alarms.extend(
-            self.owners
-                .lanes
-                .alarms(&self.owners.cx, &self.owners.queues),
-        );
-        report.alarms.extend(self.owners.cluster.alarms());
-        report
-            .alarms
-            .extend(crate::definitions::alarm(&self.owners.cx));
+
+        let owners = &self.owners;
+        let cx = &owners.cx;
+        let alarms = &mut report.alarms;
+        alarms.splice(..0, self.store_events.alarm(cx));
+        alarms.extend(owners.queues.overflow_alarms());
+        alarms.extend(owners.names.alarms(cx.now.mono_ms()));
+        alarms.extend(owners.peers.alarms(cx));
+        alarms.extend(owners.lanes.alarms(cx, &owners.queues));
+        alarms.extend(owners.cluster.alarms());
+        alarms.extend(crate::definitions::alarm(cx));
+
         for connection in self.connections.reports() {
             report.connections += 1;
             report.sessions += connection.sessions as u64;
@@ -509,9 +518,6 @@ impl Recovery {
                 queues,
                 transactions,
                 lanes,
-                peers,
-                cluster,
-                links,
                 ..
             } = owners;
             self.entries += match &item {
@@ -519,7 +525,9 @@ impl Recovery {
                 Recovered::Page(page) => page.count(),
                 _ => 0,
             };
+
             match item {
+                // A transient queue does not survive a restart.
                 Recovered::Queue { id, .. } if id.is_transient() => {
                     if cx.owns(id) {
                         cx.storage.batch().push(Op::QueueDelete { id });
@@ -544,42 +552,7 @@ impl Recovery {
                     }
                     owners.deliver_events(connections);
                 }
-                Recovered::Meta(meta) => match MetaKind::from_number(meta.kind) {
-                    Some(MetaKind::Creator) => topology.recover_creator(cx, &meta),
-                    Some(MetaKind::QueueSettings) => topology.recover_own_settings(cx, &meta),
-                    Some(MetaKind::Subscription) => topology.recover_subscription(cx, &meta),
-                    Some(MetaKind::Backoff) => queues.recover_backoff(cx, &meta),
-                    Some(MetaKind::CommitTime) => queues.recover_commit_time(cx, &meta),
-                    Some(MetaKind::Publisher) => queues.topics_mut().recover_publisher(&meta),
-                    Some(MetaKind::ForgottenIds) => {
-                        queues.topics_mut().recover_forgotten_ids(&meta)
-                    }
-                    Some(MetaKind::Paused) => queues.operator(cx).recover_paused(&meta),
-                    Some(MetaKind::Interests | MetaKind::Forwarder) => {
-                        lanes.recover_topics(cx, queues, &meta)
-                    }
-                    Some(MetaKind::Loan) => lanes.recover_loan(cx, &meta),
-                    Some(MetaKind::OrderedSession) => links.recover_ordered_session(&meta),
-                    Some(MetaKind::Catalog) => {
-                        if let Some((kind, name, value)) =
-                            cx.catalog.recover(&meta, cx.shard() == REGISTRY)
-                        {
-                            topology.apply_route(kind, &name, value.as_deref());
-                            if kind == crate::mail::Kind::DeclaredQueue {
-                                topology.on_redeclared(cx, &name);
-                            }
-                        }
-                    }
-                    Some(MetaKind::KeptRoute) if cx.shard() == REGISTRY => {
-                        cx.catalog.recover_kept_route(&meta)
-                    }
-                    Some(MetaKind::ReservedId) if cx.shard() == REGISTRY => {
-                        queues.recover_reserved_id(&meta)
-                    }
-                    Some(MetaKind::CatalogCursor) => cluster.recover_cursor(&meta),
-                    Some(kind) => peers.recover(cx, kind, &meta),
-                    None => {}
-                },
+                Recovered::Meta(meta) => restore_meta(owners, &meta),
                 Recovered::NextQueueId(id) => topology.recover_next_id(id),
                 Recovered::Lane(lane) => lanes.recover(
                     &mut Host {
@@ -600,34 +573,82 @@ impl Recovery {
                 }
             }
         }
+
         if self.done {
-            let Owners {
-                cx,
-                topology,
-                queues,
-                lanes,
-                ..
-            } = owners;
-            lanes.configure_topics(cx, topology);
-            topology.resolve_default_dead_letter_queue(cx);
-            queues.subscriptions(cx, topology).restore_subscriptions();
-            lanes.route_topics(
-                &mut Host {
-                    cx,
-                    topology,
-                    queues,
-                },
-                &Pattern::any(),
-            );
-            owners.deliver_events(connections);
-            connections
-                .agent
-                .on_mail(&mut owners.broker(), AgentMail::Start);
-            connections
-                .agent
-                .on_mail(&mut owners.broker(), AgentMail::Recovered);
-            owners.peers.update_join(&mut owners.cx);
-            owners.deliver_events(connections);
+            finish_recovery(owners, connections);
         }
     }
+}
+
+/// Gives a recovered metadata record to the owner of its kind.
+fn restore_meta(owners: &mut Owners, meta: &Meta) {
+    let Owners {
+        cx,
+        topology,
+        queues,
+        lanes,
+        peers,
+        cluster,
+        links,
+        ..
+    } = owners;
+
+    match MetaKind::from_number(meta.kind) {
+        Some(MetaKind::Creator) => topology.recover_creator(cx, meta),
+        Some(MetaKind::QueueSettings) => topology.recover_own_settings(cx, meta),
+        Some(MetaKind::Subscription) => topology.recover_subscription(cx, meta),
+        Some(MetaKind::Backoff) => queues.recover_backoff(cx, meta),
+        Some(MetaKind::CommitTime) => queues.recover_commit_time(cx, meta),
+        Some(MetaKind::Publisher) => queues.topics_mut().recover_publisher(meta),
+        Some(MetaKind::ForgottenIds) => queues.topics_mut().recover_forgotten_ids(meta),
+        Some(MetaKind::Paused) => queues.operator(cx).recover_paused(meta),
+        Some(MetaKind::Interests | MetaKind::Forwarder) => lanes.recover_topics(cx, queues, meta),
+        Some(MetaKind::Loan) => lanes.recover_loan(cx, meta),
+        Some(MetaKind::OrderedSession) => links.recover_ordered_session(meta),
+        Some(MetaKind::Catalog) => {
+            if let Some((kind, name, value)) = cx.catalog.recover(meta, cx.shard() == REGISTRY) {
+                topology.apply_route(kind, &name, value.as_deref());
+                if kind == crate::mail::Kind::DeclaredQueue {
+                    topology.on_redeclared(cx, &name);
+                }
+            }
+        }
+        Some(MetaKind::KeptRoute) if cx.shard() == REGISTRY => cx.catalog.recover_kept_route(meta),
+        Some(MetaKind::ReservedId) if cx.shard() == REGISTRY => queues.recover_reserved_id(meta),
+        Some(MetaKind::CatalogCursor) => cluster.recover_cursor(meta),
+        Some(kind) => peers.recover(cx, kind, meta),
+        None => {}
+    }
+}
+
+/// Rebuilds the routes between the recovered queues, and starts the services.
+fn finish_recovery(owners: &mut Owners, connections: &mut Connections) {
+    let Owners {
+        cx,
+        topology,
+        queues,
+        lanes,
+        ..
+    } = owners;
+    lanes.configure_topics(cx, topology);
+    topology.resolve_default_dead_letter_queue(cx);
+    queues.subscriptions(cx, topology).restore_subscriptions();
+    lanes.route_topics(
+        &mut Host {
+            cx,
+            topology,
+            queues,
+        },
+        &Pattern::any(),
+    );
+    owners.deliver_events(connections);
+
+    connections
+        .agent
+        .on_mail(&mut owners.broker(), AgentMail::Start);
+    connections
+        .agent
+        .on_mail(&mut owners.broker(), AgentMail::Recovered);
+    owners.peers.update_join(&mut owners.cx);
+    owners.deliver_events(connections);
 }

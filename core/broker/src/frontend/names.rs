@@ -47,6 +47,7 @@ impl LinkNames {
                         peer: peer.clone(),
                     })
                 });
+
                 self.steal(outbox, &name, link, &peer);
                 self.holders.insert(name.clone(), link);
                 self.claims.insert(
@@ -77,7 +78,7 @@ impl LinkNames {
                     self.holders.remove(&claim.name);
                 }
                 for successor in claim.successors {
-                    vacated(outbox, successor);
+                    report_vacated(outbox, successor);
                 }
             }
             FrontendMail::Takeover {
@@ -97,15 +98,17 @@ impl LinkNames {
             .get(name)
             .and_then(|old| Some((*old, self.claims.get_mut(old)?)))
         else {
-            return vacated(outbox, by);
+            return report_vacated(outbox, by);
         };
+
         // If claims of two shards have crossed, the newer connection wins. Otherwise both links would end.
         if by.shard != old.shard
             && claim.awaited_shards & bit(by.shard) != 0
             && old.connection > by.connection
         {
-            return vacated(outbox, by);
+            return report_vacated(outbox, by);
         }
+
         claim.successors.push(by);
         if claim.successors.len() == 1 {
             let text = format!(
@@ -130,7 +133,8 @@ impl LinkNames {
     }
 }
 
-fn vacated(outbox: &mut Outbox, by: LinkRef) {
+/// Tells the link `by` that this shard has no older link of its name any more.
+fn report_vacated(outbox: &mut Outbox, by: LinkRef) {
     outbox.send(
         by.shard,
         Body::Frontend(FrontendMail::Vacated {

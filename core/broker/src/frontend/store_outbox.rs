@@ -103,9 +103,8 @@ impl StoreOutbox {
         match event {
             Event::ProducerOpened { producer, .. } => {
                 self.update(broker, producer.producer_state().link, |feed, broker| {
-                    feed.credit = broker
-                        .renew_credit(feed.producer.insert(producer), 0)
-                        .unwrap_or(0);
+                    let producer = feed.producer.insert(producer);
+                    feed.credit = broker.renew_credit(producer, 0).unwrap_or(0);
                 })
             }
             Event::Link(link, answer) => {
@@ -151,6 +150,7 @@ impl StoreOutbox {
             link_name: address.clone(),
             peer: "database".into(),
         };
+
         if let Err(error) =
             broker.open_link(link, &Principal::System, destination, LinkSpec::PRODUCER)
         {
@@ -158,6 +158,7 @@ impl StoreOutbox {
                 .requests
                 .push_back((address, OutboxRequest::Close(refusal(error))));
         }
+
         self.links.insert(address.clone(), link);
         self.feeds.insert(
             link,
@@ -182,6 +183,7 @@ impl StoreOutbox {
             return;
         };
         change(feed, broker);
+
         let mut request = |request| self.requests.push_back((feed.address.clone(), request));
         match &mut feed.state {
             State::Publishing {
@@ -191,6 +193,7 @@ impl StoreOutbox {
             State::Publishing { .. } | State::Fetching => return,
             State::Idle => {}
         }
+
         feed.state = State::Idle;
         if let Some(error) = feed.end.take() {
             request(OutboxRequest::Close(error));
@@ -203,16 +206,14 @@ impl StoreOutbox {
             self.links.remove(&feed.address);
             self.feeds.remove(&link);
         } else if feed.credit > 0 {
-            request(
-                match feed
-                    .producer
-                    .as_ref()
-                    .and_then(|producer| broker.topic_of(producer))
-                {
-                    Some(topic) => OutboxRequest::FetchForTopic(feed.credit, topic.to_string()),
-                    None => OutboxRequest::Fetch(feed.credit),
-                },
-            );
+            let topic = feed
+                .producer
+                .as_ref()
+                .and_then(|producer| broker.topic_of(producer));
+            request(match topic {
+                Some(topic) => OutboxRequest::FetchForTopic(feed.credit, topic.to_string()),
+                None => OutboxRequest::Fetch(feed.credit),
+            });
             feed.state = State::Fetching;
         }
     }
@@ -220,11 +221,15 @@ impl StoreOutbox {
 
 impl Feed {
     fn publish(&mut self, broker: &mut Broker<'_>, rows: Vec<OutboxRow>) {
-        let (Some(producer), None, false) = (&mut self.producer, &self.end, rows.is_empty()) else {
-            self.state = State::Idle;
-            self.end.get_or_insert(None);
-            return;
+        let producer = match &mut self.producer {
+            Some(producer) if self.end.is_none() && !rows.is_empty() => producer,
+            _ => {
+                self.state = State::Idle;
+                self.end.get_or_insert(None);
+                return;
+            }
         };
+
         let mut unanswered = 0;
         let mut refused = Vec::new();
         for (row, encoded) in rows {
@@ -237,6 +242,7 @@ impl Feed {
                 .renew_credit(producer, self.credit)
                 .unwrap_or(self.credit);
         }
+
         self.state = State::Publishing {
             unanswered,
             refused,
@@ -290,6 +296,7 @@ fn publish_row(
 ) -> Result<(), Error> {
     let message = encoded.and_then(|encoded| NewMessage::new(encoded, 0));
     let message = message.map_err(|text| Error::new(ErrorKind::Invalid, text))?;
+
     let length = message.length();
     let limit = broker.env().config.max_message_bytes;
     if length > limit {
@@ -298,6 +305,7 @@ fn publish_row(
             format!("the message has {length} bytes; the limit is {limit}"),
         ));
     }
+
     let (head, content) = message.split(broker.env().broker_ms, broker.env().wall_ms);
     let message = Publish {
         head,

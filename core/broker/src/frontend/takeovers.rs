@@ -46,6 +46,7 @@ impl Takeovers {
             Ok(index) => (index, self.contests.remove(index).1.count + 1),
             Err(index) => (index, 1),
         };
+
         let contest = Contest {
             count,
             last_ms: now_ms,
@@ -73,14 +74,9 @@ impl Takeovers {
     }
 }
 
-fn describe(
-    name: &LinkName,
-    Contest {
-        count,
-        peers: [loser, winner],
-        ..
-    }: &Contest,
-) -> String {
+fn describe(name: &LinkName, contest: &Contest) -> String {
+    let count = contest.count;
+    let [loser, winner] = &contest.peers;
     format!(
         "link {:?} of container {:?} was taken over {count} times, last by {winner} from {loser}; \
          give each client its own container id or link name",

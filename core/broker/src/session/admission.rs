@@ -77,10 +77,10 @@ impl Admission {
     }
 
     pub(super) fn deadline_ms(&self) -> Option<u64> {
-        earliest(
-            self.deadline_ms.filter(|_| self.wait != Wait::Verdict),
-            self.expires_ms,
-        )
+        if self.wait == Wait::Verdict {
+            return self.expires_ms;
+        }
+        earliest(self.deadline_ms, self.expires_ms)
     }
 
     pub(super) fn end_handshake(&mut self) {
@@ -89,11 +89,15 @@ impl Admission {
     }
 
     pub(super) fn poll_timeout(&mut self, now_ms: u64) -> Option<Notice> {
-        self.deadline_ms().filter(|at_ms| *at_ms <= now_ms)?;
+        if now_ms < self.deadline_ms()? {
+            return None;
+        }
+
         if self.expires_ms.is_some_and(|at_ms| at_ms <= now_ms) {
             self.expires_ms = Some(now_ms + EXPIRY_REPEAT_MS);
             return Some(Notice::Revoked(expired()));
         }
+
         self.deadline_ms = None;
         Some(if self.wait == Wait::ClientId {
             Notice::ClientIdInUse
@@ -140,7 +144,7 @@ impl Session {
         Mechanism::SUPPORTED
             .iter()
             .copied()
-            .filter(|m| broker.access().offers(*m, &self.login.channel))
+            .filter(|mechanism| broker.access().offers(*mechanism, &self.login.channel))
             .collect()
     }
 
@@ -166,6 +170,7 @@ impl Session {
                 Ok(login.throttle_node_login(broker, node.check_node(proof)))
             }
         };
+
         if std::mem::take(&mut self.admission.is_logged_out) {
             self.txns.reset();
         }
@@ -177,8 +182,11 @@ impl Session {
         broker: &mut Broker<'_>,
         verdict: Verdict,
     ) -> Option<Notice> {
-        let step = (self.admission.wait == Wait::Verdict)
-            .then(|| self.login.finish_login(broker, verdict))?;
+        if self.admission.wait != Wait::Verdict {
+            return None;
+        }
+
+        let step = self.login.finish_login(broker, verdict);
         Some(Notice::Login(self.advance_login(step)))
     }
 
@@ -198,18 +206,20 @@ impl Session {
     ///
     /// After an error, [`Notice::LoginTimeout`] follows unless the connection is admitted or closed before that.
     pub(crate) fn admit(&mut self, broker: &mut Broker<'_>, xa_mode: XaMode) -> Result<(), Error> {
-        let left_ms = self
+        let token_life_ms = self
             .peer
             .user
             .expires_ms()
             .map(|at| (at - broker.env().wall_ms).clamp(0, MAX_TOKEN_LIFE_MS));
-        let result = if left_ms == Some(0) {
+        let result = if token_life_ms == Some(0) {
             Err(expired())
         } else {
             self.txns.admit(broker, &self.peer.user, xa_mode)
         };
-        self.admission.expires_ms = left_ms.map(|ms| broker.mono_ms() + ms as u64);
+
+        self.admission.expires_ms = token_life_ms.map(|ms| broker.mono_ms() + ms as u64);
         self.peer.is_authenticated |= result.is_ok();
+
         // AMQP states the client id after the login, and is then admitted again.
         if result.is_ok() && self.peer.user != Principal::System && !self.peer.client_id.is_empty()
         {
@@ -227,9 +237,11 @@ impl Session {
                 user.clone(),
             );
         }
-        self.admission.deadline_ms = result
-            .is_err()
-            .then(|| broker.mono_ms() + u64::from(broker.config().sasl_timeout_ms));
+
+        self.admission.deadline_ms = match result {
+            Ok(()) => None,
+            Err(_) => Some(broker.mono_ms() + u64::from(broker.config().sasl_timeout_ms)),
+        };
         result
     }
 
@@ -270,7 +282,7 @@ impl Session {
 
     /// Withdraws all claims, granted or not, and ends any wait. Call it after the connection's links were closed.
     ///
-    /// The newest goes first, so that it is free when a successor gets the one before it.
+    /// The newest claim is released first, so that its id is free by the time a successor gets an older one.
     pub(crate) fn release_client_ids(&mut self, broker: &mut Broker<'_>) {
         let connection = self.peer.origin.connection;
         for id in self.admission.claims.drain(..).rev() {

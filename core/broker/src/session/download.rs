@@ -63,6 +63,7 @@ impl Download {
             }
             Content::Large { id, .. } => Source::File(id),
         };
+
         let converter = target.map(|target| Converter::new(&message.head, length, target));
         Download {
             link,
@@ -77,9 +78,10 @@ impl Download {
 
     /// Returns whether more chunks follow.
     pub(super) fn has_unread(&self) -> bool {
-        self.converter
-            .as_ref()
-            .map_or(self.offset < self.length, |converter| !converter.is_done())
+        match &self.converter {
+            Some(converter) => !converter.is_done(),
+            None => self.offset < self.length,
+        }
     }
 
     /// Returns whether the read in progress begins at the start of the content.
@@ -98,9 +100,11 @@ impl Download {
 
     /// Requests the next chunk, unless a read is in progress.
     pub(super) fn read(&mut self, broker: &mut Broker<'_>) {
-        if std::mem::replace(&mut self.is_reading, true) {
+        if self.is_reading {
             return;
         }
+        self.is_reading = true;
+
         let Range { start, end } = self.next_read();
         match &self.source {
             Source::Memory(content) => {
@@ -131,6 +135,7 @@ impl Download {
             }
             return Err(Failure::Unreadable);
         };
+
         self.is_reading = false;
         self.offset += chunk.len() as u64;
         if let Source::Preloading(_, content) = &mut self.source {
@@ -140,6 +145,7 @@ impl Download {
             }
             return Ok(Progress::Preparing);
         }
+
         match &mut self.converter {
             Some(converter) => converter
                 .push(&chunk)
@@ -148,7 +154,7 @@ impl Download {
         }
     }
 
-    /// Returns the download's share of the budget. Returns whether the answer to a read is still to come.
+    /// Frees the download's share of the memory for whole reads. Returns whether the answer to a read is still to come.
     pub(super) fn release(self, broker: &mut Broker<'_>) -> bool {
         broker.end_whole_read(self.link);
         self.is_reading

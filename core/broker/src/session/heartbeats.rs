@@ -13,7 +13,7 @@ pub(crate) struct Intervals {
     pub(crate) initial_delay_ms: u64,
 }
 
-/// All times are monotonic.
+/// The heartbeat timers of one connection. All times are monotonic.
 #[derive(Debug, Default)]
 pub(super) struct Heartbeats {
     send_ms: u64,
@@ -23,19 +23,11 @@ pub(super) struct Heartbeats {
 }
 
 impl Heartbeats {
-    pub(super) fn start(
-        &mut self,
-        Intervals {
-            send_ms,
-            timeout_ms,
-            initial_delay_ms,
-        }: Intervals,
-        now_ms: u64,
-    ) {
+    pub(super) fn start(&mut self, intervals: Intervals, now_ms: u64) {
         *self = Heartbeats {
-            send_ms,
-            timeout_ms,
-            received_ms: now_ms + initial_delay_ms,
+            send_ms: intervals.send_ms,
+            timeout_ms: intervals.timeout_ms,
+            received_ms: now_ms + intervals.initial_delay_ms,
             sent_ms: now_ms,
         };
     }
@@ -66,7 +58,10 @@ impl Heartbeats {
             *self = Heartbeats::default();
             return Some(Notice::IdleTimeout);
         }
-        self.send_at_ms(peer).filter(|at_ms| *at_ms <= now_ms)?;
+
+        if now_ms < self.send_at_ms(peer)? {
+            return None;
+        }
         self.sent_ms = now_ms;
         Some(Notice::HeartbeatDue)
     }

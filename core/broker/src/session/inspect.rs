@@ -7,7 +7,7 @@ use packhorse_model::sort_by_key;
 
 const KEPT_PROPERTIES: usize = 16;
 
-/// The first of a client's properties, shortened. Viewers see them.
+/// The first few properties that a client has stated, shortened for reports. Users with the viewer role can see them.
 #[derive(Default)]
 pub(crate) struct ClientProperties(Box<[(String, String)]>);
 
@@ -40,7 +40,7 @@ pub(crate) struct LinkPart<'a> {
 }
 
 pub(crate) enum LinkEnd<'a> {
-    /// With the number of confirms that the peer waits for.
+    /// A producer, and the number of confirms that the peer waits for.
     Producer(&'a Producer, u32),
     Consumer(&'a Pump),
     Coordinator,
@@ -56,76 +56,83 @@ impl Session {
         mut parts: Vec<Part<'a>>,
         filter: &'a ClientFilter,
     ) -> impl Iterator<Item = ClientReport> {
-        let peer = &self.peer;
-        let id = move |number| ClientId {
-            number,
-            ..peer.origin.id()
-        };
+        let matches_user = filter
+            .user
+            .as_deref()
+            .is_none_or(|user| user == self.peer.user.name());
         parts.retain(|part| {
-            filter
-                .user
-                .as_deref()
-                .is_none_or(|user| user == peer.user.name())
-                && filter.after < Some(id(part.number))
-                && (filter.ids.is_empty() || filter.ids.contains(&id(part.number)))
+            let id = self.part_id(part.number);
+            let is_selected = filter.ids.is_empty() || filter.ids.contains(&id);
+            matches_user && is_selected && filter.after < Some(id)
         });
         sort_by_key(&mut parts, |part| part.number);
-        let describe_link = move |LinkPart {
-                                      end,
-                                      session,
-                                      name,
-                                      credit,
-                                  }| {
-            let report = match end {
-                LinkEnd::Producer(producer, unconfirmed) => LinkReport {
-                    unsettled: unconfirmed.into(),
-                    ..broker.producer_report(producer)
-                },
-                LinkEnd::Consumer(pump) => pump.consumer.consumer_report(broker),
-                LinkEnd::Coordinator => LinkReport {
-                    role: "coordinator",
-                    ..LinkReport::default()
-                },
-            };
-            LinkReport {
-                session: id(session),
-                name,
-                credit: credit.into(),
-                ..report
+
+        parts.into_iter().filter_map(move |part| {
+            let link = part.link.map(|link| self.describe_link(broker, link));
+            if let Some(link) = &link
+                && filter.queue.is_some()
+                && link.queue != filter.queue
+            {
+                return None;
             }
-        };
-        parts.into_iter().filter_map(
-            move |Part {
-                      number,
-                      links,
-                      link,
-                  }| {
-                let link = link.map(describe_link);
-                link.as_ref()
-                    .is_none_or(|link| filter.queue.is_none() || link.queue == filter.queue)
-                    .then(|| {
-                        let connection = ConnectionReport {
-                            peer: peer.address.to_string(),
-                            user: clip(peer.user.name()).into(),
-                            container: clip(&peer.client_id).into(),
-                            properties: peer.properties.0.to_vec(),
-                            virtual_host: packhorse_model::host_of(&peer.host_prefix).into(),
-                            protocol,
-                            encrypted: self.login.channel.encrypted,
-                            age_ms: broker.mono_ms().saturating_sub(self.began_ms),
-                            sessions: sessions as u64,
-                            published_total: self.txns.published,
-                            delivered_total: self.txns.delivered,
-                        };
-                        ClientReport {
-                            id: id(number),
-                            connection,
-                            links: links as u64,
-                            link,
-                        }
-                    })
+
+            Some(ClientReport {
+                id: self.part_id(part.number),
+                connection: self.describe_connection(broker, protocol, sessions),
+                links: part.links as u64,
+                link,
+            })
+        })
+    }
+
+    fn part_id(&self, number: u32) -> ClientId {
+        ClientId {
+            number,
+            ..self.peer.origin.id()
+        }
+    }
+
+    fn describe_link(&self, broker: &Broker<'_>, link: LinkPart<'_>) -> LinkReport {
+        let report = match link.end {
+            LinkEnd::Producer(producer, unconfirmed) => LinkReport {
+                unsettled: unconfirmed.into(),
+                ..broker.producer_report(producer)
             },
-        )
+            LinkEnd::Consumer(pump) => pump.consumer.consumer_report(broker),
+            LinkEnd::Coordinator => LinkReport {
+                role: "coordinator",
+                ..LinkReport::default()
+            },
+        };
+
+        LinkReport {
+            session: self.part_id(link.session),
+            name: link.name,
+            credit: link.credit.into(),
+            ..report
+        }
+    }
+
+    fn describe_connection(
+        &self,
+        broker: &Broker<'_>,
+        protocol: &'static str,
+        sessions: usize,
+    ) -> ConnectionReport {
+        let peer = &self.peer;
+        ConnectionReport {
+            peer: peer.address.to_string(),
+            user: clip(peer.user.name()).into(),
+            container: clip(&peer.client_id).into(),
+            properties: peer.properties.0.to_vec(),
+            virtual_host: packhorse_model::host_of(&peer.host_prefix).into(),
+            protocol,
+            encrypted: self.is_encrypted(),
+            age_ms: broker.mono_ms().saturating_sub(self.began_ms),
+            sessions: sessions as u64,
+            published_total: self.txns.published,
+            delivered_total: self.txns.delivered,
+        }
     }
 }
 

@@ -68,11 +68,13 @@ impl Login {
         if !access.offers(mechanism, &self.channel) {
             return Err(not_offered(access, mechanism, &self.channel));
         }
+
         if response.is_none() && matches!(mechanism, Mechanism::Plain | Mechanism::ScramSha256) {
             // RFC 4422, section 5: an empty challenge asks for the missing initial response.
             self.state = State::AwaitsFirstMessage(mechanism);
             return Ok(LoginStep::Challenge(Vec::new()));
         }
+
         let claim = packhorse_sasl::parse(mechanism, response.unwrap_or_default());
         let principal = match claim.map_err(|malformed| refusal(malformed.to_string()))? {
             Claim::Anonymous => Principal::Guest(None),
@@ -93,6 +95,7 @@ impl Login {
                     &self.secret.to_le_bytes(),
                     &broker.env().wall_ms.to_le_bytes(),
                 );
+
                 let (server, challenge) = first.challenge(attempt.hash.scram.clone(), &nonce[..18]);
                 self.state = State::AwaitsProof(Box::new((server, attempt)));
                 return Ok(LoginStep::Challenge(challenge));
@@ -224,7 +227,7 @@ impl Login {
     }
 }
 
-/// The text is for the log only: it tells unknown users from known ones.
+/// Returns the error of a failed login. Its text is for the log only, because it reveals whether a user exists.
 pub(super) fn refusal(text: impl Into<String>) -> Error {
     Error::new(ErrorKind::Unauthorized, text)
 }

@@ -37,15 +37,14 @@ impl NodeLogin {
     pub(super) fn new(broker: &mut Broker<'_>, dials: bool) -> Option<NodeLogin> {
         let nonce = broker.nonce();
         let env = broker.env();
-        let id = env.id;
-        let incarnation = env.incarnation;
         let cluster = env.network.cluster.as_ref()?;
         let own = Introduction {
             cluster: QueueName::new(&cluster.name).ok()?,
-            broker: id,
-            incarnation,
+            broker: env.id,
+            incarnation: env.incarnation,
             nonce,
         };
+
         Some(NodeLogin {
             secret: cluster.secret.clone(),
             dials,
@@ -59,8 +58,10 @@ impl NodeLogin {
     }
 
     /// Takes in the peer's introduction. Only the first valid one counts.
-    pub(super) fn meet(&mut self, introduction: &[u8]) {
-        self.peer = self.peer.take().or(Introduction::decode(introduction).ok());
+    pub(super) fn on_introduction(&mut self, introduction: &[u8]) {
+        if self.peer.is_none() {
+            self.peer = Introduction::decode(introduction).ok();
+        }
     }
 
     pub(super) fn proof(&self) -> Result<Key, Stall> {
@@ -72,9 +73,10 @@ impl NodeLogin {
         let peer = self.peer()?;
         let is_valid = Key::try_from(proof)
             .is_ok_and(|proof| keys_equal(&proof, &self.sign(!self.dials, peer, &self.own)));
-        is_valid
-            .then_some(peer.broker)
-            .ok_or_else(NodeLogin::wrong_secret)
+        if !is_valid {
+            return Err(NodeLogin::wrong_secret());
+        }
+        Ok(peer.broker)
     }
 
     pub(super) fn wrong_secret() -> Stall {

@@ -70,6 +70,7 @@ impl Output {
         if let Some(trailer) = &mut self.trailer {
             return trailer;
         }
+
         if let Some(boundaries) = self.boundaries.as_mut().filter(|_| !self.bytes.is_empty()) {
             boundaries.push_back(self.bytes.len());
         }
@@ -81,8 +82,9 @@ impl Output {
             Piece::Open { trailer } => self.trailer = Some(trailer),
             Piece::Chunk { bytes, is_last } => {
                 self.bytes.extend_from_slice(bytes);
-                self.bytes
-                    .extend(self.trailer.take_if(|_| is_last).unwrap_or_default());
+                if is_last && let Some(trailer) = self.trailer.take() {
+                    self.bytes.extend(trailer);
+                }
             }
         }
     }
@@ -100,6 +102,8 @@ impl Output {
         if let Some(boundaries) = &mut self.boundaries {
             boundaries.pop_front_if(|end| *end <= self.written);
         }
+
+        // Compact only when half is written, so that no more bytes are moved than dropped.
         if self.written * 2 >= self.bytes.len() {
             let dropped = std::mem::take(&mut self.written);
             self.bytes.drain(..dropped);
@@ -108,6 +112,7 @@ impl Output {
                 *end -= dropped;
             }
         }
+
         was_full && self.fill().has_space
     }
 

@@ -10,14 +10,14 @@ use crate::options::{Bridge, BridgeProtocol};
 use packhorse_model::BrokerId;
 use packhorse_sasl::{Credentials, Negotiator};
 
-/// SCRAM runs on the shard's thread, so a peer must not make it long.
+/// The most SCRAM iterations that a peer may ask for. They run on the shard's thread.
 const MAX_ITERATIONS: u32 = 100_000;
 
 /// What a broker that this one has dialed says during the login.
 pub(crate) enum DialStep<'a> {
     Mechanisms(&'a DialPlan, Vec<&'a str>),
     Challenge(&'a [u8]),
-    /// With the mechanism's final data.
+    /// The login has succeeded, with the mechanism's final data.
     Accepted(Option<&'a [u8]>),
     Refused,
     /// The peer cannot check logins now.
@@ -57,20 +57,22 @@ impl PeerLogin {
                     broker.nonce(),
                 );
                 let (negotiator, response) = started.map_err(login_refused)?;
-                Ok(DialReply::Begin(
-                    self.bridge.insert(negotiator).mechanism().name(),
-                    response,
-                ))
+                let mechanism = negotiator.mechanism().name();
+                self.bridge = Some(negotiator);
+                Ok(DialReply::Begin(mechanism, response))
             }
             (DialStep::Mechanisms(DialPlan::Node(..), offered), node) => {
-                let login = NodeLogin::new(broker, true)
-                    .filter(|_| offered.contains(&NodeLogin::MECHANISM));
-                let text = "the peer is in no cluster; start it with --cluster";
-                let login = login.ok_or_else(|| Stall::new("wrong-cluster", text))?;
-                Ok(DialReply::Begin(
-                    NodeLogin::MECHANISM,
-                    node.insert(login).introduction(),
-                ))
+                let login = match NodeLogin::new(broker, true) {
+                    Some(login) if offered.contains(&NodeLogin::MECHANISM) => login,
+                    _ => {
+                        let text = "the peer is in no cluster; start it with --cluster";
+                        return Err(Stall::new("wrong-cluster", text));
+                    }
+                };
+
+                let introduction = login.introduction();
+                *node = Some(login);
+                Ok(DialReply::Begin(NodeLogin::MECHANISM, introduction))
             }
             (DialStep::Challenge(challenge), Some(login)) => {
                 login.meet(challenge);
@@ -86,6 +88,7 @@ impl PeerLogin {
                     Some(login) => self.member = Some(login.verify(data.unwrap_or_default())?),
                     None => self.negotiator()?.finish(data).map_err(login_refused)?,
                 }
+
                 // Some brokers refuse a second connection with the same client id, even while the first is half-open.
                 let unique = u128::from_be_bytes(broker.nonce()) as u32;
                 let node = &broker.env().config.broker_name;
@@ -118,7 +121,10 @@ impl PeerLogin {
             NodeLogin::new(broker, false).ok_or_else(|| refusal("this broker is in no cluster"))?;
         // Even an unsuitable node gets the challenge, from which it can tell its operator what is wrong.
         login.meet(introduction);
-        Ok(LoginStep::Challenge(self.node.insert(login).introduction()))
+
+        let challenge = login.introduction();
+        self.node = Some(login);
+        Ok(LoginStep::Challenge(challenge))
     }
 
     /// Checks a node's response to the challenge.
@@ -128,9 +134,11 @@ impl PeerLogin {
             .take()
             .ok_or_else(|| refusal("a response without a challenge"))?;
         self.member = Some(login.verify(proof).map_err(|why| refusal(why.text))?);
+
+        let own_proof = login.proof().map_err(|why| refusal(why.text))?;
         Ok(LoginStep::Accepted(
             Principal::System,
-            Some(login.proof().map_err(|why| refusal(why.text))?.into()),
+            Some(own_proof.into()),
         ))
     }
 }

@@ -52,35 +52,38 @@ pub(crate) enum Upload {
 }
 
 impl Session {
-    /// An error discards the message.
+    /// Extends or discards the large message that a producer is receiving. An error discards it too.
     pub(crate) fn upload(
         &mut self,
         broker: &mut Broker<'_>,
-        from: &mut Producer,
+        producer: &mut Producer,
         step: Upload,
     ) -> Result<(), Error> {
         let written = match &step {
             Upload::Append(bytes) if bytes.len() <= LARGE_FROM_BYTES => {
-                broker.write_large(from, bytes.clone())
+                broker.write_large(producer, bytes.clone())
             }
             Upload::Append(bytes) => bytes
                 .chunks(LARGE_FROM_BYTES)
-                .try_for_each(|chunk| broker.write_large(from, bytes.slice_ref(chunk))),
+                .try_for_each(|chunk| broker.write_large(producer, bytes.slice_ref(chunk))),
             Upload::Abort => Ok(()),
         };
+
         if written.is_err() || matches!(step, Upload::Abort) {
-            broker.abort_large(from);
+            broker.abort_large(producer);
         }
-        self.reading.observe(from, self.uses_credit);
+        self.reading.observe(producer, self.uses_credit);
         written
     }
 
+    /// Passes a complete message to the link layer.
+    ///
     /// Fails only if a [`Body::Large`] cannot be written, in which case the link layer has not seen the message.
     #[inline]
     pub(crate) fn publish(
         &mut self,
         broker: &mut Broker<'_>,
-        from: &mut Producer,
+        producer: &mut Producer,
         message: Message<'_>,
     ) -> Result<Published, Error> {
         let Message {
@@ -91,14 +94,15 @@ impl Session {
             txn,
             pacing,
         } = message;
-        let identity = identity.map(|identity| self.identify(broker, from, identity, txn));
+        let identity = identity.map(|identity| self.identify(broker, producer, identity, txn));
+
         let payload = match body {
             Body::Small(payload) => payload,
             Body::Large(content) => {
-                self.upload(broker, from, Upload::Append(content))?;
-                broker.finish_large(from)
+                self.upload(broker, producer, Upload::Append(content))?;
+                broker.finish_large(producer)
             }
-            Body::Uploaded => broker.finish_large(from),
+            Body::Uploaded => broker.finish_large(producer),
             Body::Spooled(body, importer) => {
                 let message = Publish {
                     head,
@@ -108,23 +112,27 @@ impl Session {
                     txn,
                     pacing,
                 };
-                self.reading.observe(from, self.uses_credit);
-                return Ok(broker.publish_spooled(from, &mut self.txns, message, body, *importer));
+                self.reading.observe(producer, self.uses_credit);
+                return Ok(broker.publish_spooled(
+                    producer,
+                    &mut self.txns,
+                    message,
+                    body,
+                    *importer,
+                ));
             }
         };
-        let result = broker.publish(
-            from,
-            &mut self.txns,
-            Publish {
-                head,
-                payload,
-                confirm,
-                identity,
-                txn,
-                pacing,
-            },
-        );
-        self.reading.observe(from, self.uses_credit);
+
+        let message = Publish {
+            head,
+            payload,
+            confirm,
+            identity,
+            txn,
+            pacing,
+        };
+        let result = broker.publish(producer, &mut self.txns, message);
+        self.reading.observe(producer, self.uses_credit);
         Ok(result)
     }
 
@@ -132,13 +140,13 @@ impl Session {
     fn identify(
         &self,
         broker: &Broker<'_>,
-        from: &Producer,
+        producer: &Producer,
         identity: Identity,
         txn: Option<TxnHandle>,
     ) -> Identity {
-        let identity = from.scope(identity);
+        let identity = producer.scope(identity);
         // A failed commit leaves a dead letter where it is, so the letter needs no new id.
-        if txn.is_some() && from.transacted_duplicates == OnDuplicate::FailTransaction {
+        if txn.is_some() && producer.transacted_duplicates == OnDuplicate::FailTransaction {
             return identity;
         }
         broker.identify_letter(&self.txns, identity, txn.is_some())
@@ -150,13 +158,14 @@ impl Session {
     pub(crate) fn on_signal(
         &mut self,
         broker: &mut Broker<'_>,
-        of: &mut Producer,
+        producer: &mut Producer,
         signal: ProducerSignal,
         credit: u32,
     ) -> (Vec<Resumed>, Option<u32>) {
-        let credit = broker.on_signal(of, &self.txns, signal, credit);
-        let resumed = std::iter::from_fn(|| broker.publish_backlog(of, &mut self.txns)).collect();
-        self.reading.observe(of, self.uses_credit);
+        let credit = broker.on_signal(producer, &self.txns, signal, credit);
+        let resumed =
+            std::iter::from_fn(|| broker.publish_backlog(producer, &mut self.txns)).collect();
+        self.reading.observe(producer, self.uses_credit);
         (resumed, credit)
     }
 }

@@ -25,7 +25,7 @@ pub(crate) struct Delivery {
     pub(crate) txn: Option<(TxnId, TxnHandle)>,
     pub(crate) queue: QueueId,
     pub(crate) message: Deliver,
-    /// Only for a browser in a cluster.
+    /// The node that has the message, if the consumer browses a whole cluster.
     pub(crate) holder: Option<Holder>,
 }
 
@@ -122,6 +122,17 @@ struct Streaming {
 /// The sink has failed, and its link is about to be closed.
 struct Stopped;
 
+/// The result of converting a message to AMQP in memory.
+enum Conversion {
+    /// The message now has its converted body.
+    Done,
+    /// The message is too large, and must be converted in chunks.
+    InChunks,
+    /// The message cannot be converted, and was dead-lettered.
+    Rejected,
+}
+
+/// Sends the deliveries of one consumer through a [`Sink`], one at a time.
 #[derive(Debug)]
 pub(crate) struct Pump {
     pub(crate) consumer: Box<Consumer>,
@@ -174,6 +185,7 @@ impl Pump {
         if let Some(message) = self.consumer.on_deliver(broker, message, can_send) {
             self.send(broker, txns, message, sink)?;
         }
+
         let is_blocked = self.is_blocked(sink);
         if self.consumer.set_blocked(is_blocked) {
             self.consumer.pass_credit(broker, sink.window());
@@ -198,11 +210,11 @@ impl Pump {
                 }
                 return Ok(self.is_blocked(sink));
             }
-            Some(Answer::LargeLoaded(chunk)) if !std::mem::take(&mut self.has_stale_read) => {
-                self.on_large_loaded(broker, txns, chunk, sink)?
-            }
+            Some(Answer::LargeLoaded(_)) if self.has_stale_read => self.has_stale_read = false,
+            Some(Answer::LargeLoaded(chunk)) => self.on_large_loaded(broker, txns, chunk, sink)?,
             _ => {}
         }
+
         self.continue_streaming(broker, txns, sink)?;
         while self.streaming.is_none()
             && self.consumer.has_pending()
@@ -212,6 +224,7 @@ impl Pump {
             self.send(broker, txns, message, sink)?;
         }
         self.finish_drain(sink);
+
         let is_blocked = self.is_blocked(sink);
         if self.consumer.set_blocked(is_blocked) || !is_blocked {
             self.consumer.pass_credit(broker, sink.window());
@@ -256,14 +269,16 @@ impl Pump {
         }
 
         let target = sink.target();
-        let mut is_converted = false;
+        let mut converts_in_chunks = false;
         // The OpenWire encoder converts a body in memory itself.
         if !matches!(target, Target::OpenWire(_)) && content::needs_conversion(&message.head) {
-            let Some(is_whole) = self.convert(broker, &mut message) else {
-                return Ok(());
-            };
-            is_converted = !is_whole;
+            match self.convert(broker, &mut message) {
+                Conversion::Done => {}
+                Conversion::InChunks => converts_in_chunks = true,
+                Conversion::Rejected => return Ok(()),
+            }
         }
+
         let (id, txn) = self.consumer.register_delivery(txns, &message);
         let mut delivery = Delivery {
             id,
@@ -281,48 +296,46 @@ impl Pump {
                     holder.localize(delivery.message.head, broker.env().broker_ms);
             }
         }
-        let (Content::Body(place), false) = (delivery.message.content, is_converted) else {
+
+        let (Content::Body(place), false) = (delivery.message.content, converts_in_chunks) else {
             return self.announce(
                 broker,
                 txns,
                 delivery,
-                is_converted || target != Target::Amqp10,
+                converts_in_chunks || target != Target::Amqp10,
                 sink,
             );
         };
+
         if u64::from(place.length) >= S::SHARE_FROM_BYTES && delivery.message.body.is_none() {
             delivery.message.body = Some(broker.share_body(place));
         }
         let shared = delivery.message.body.clone();
-        let sent = sink.send(
-            broker,
-            &mut delivery,
-            shared.as_deref().unwrap_or_else(|| broker.body(place)),
-        );
+        let content = shared.as_deref().unwrap_or_else(|| broker.body(place));
+        let sent = sink.send(broker, &mut delivery, content);
         self.end(broker, txns, &delivery, sent, sink)
     }
 
     /// Replaces a body in memory with its AMQP form.
-    ///
-    /// Returns false if the message must be converted in chunks, and `None` if it was dead-lettered instead.
     #[inline(never)]
-    fn convert(&mut self, broker: &mut Broker<'_>, message: &mut Deliver) -> Option<bool> {
+    fn convert(&mut self, broker: &mut Broker<'_>, message: &mut Deliver) -> Conversion {
         let Content::Body(place) = &mut message.content else {
-            return Some(false);
+            return Conversion::InChunks;
         };
-        let converted = content::to_amqp10(
-            &message.head,
-            message
-                .body
-                .as_deref()
-                .unwrap_or_else(|| broker.body(*place)),
-        );
-        let converted = converted
-            .map_err(|why| self.reject(broker, message.key, None, &why.into()))
-            .ok()?;
-        let Some(body) = converted else {
-            return Some(false);
+
+        let stored = message
+            .body
+            .as_deref()
+            .unwrap_or_else(|| broker.body(*place));
+        let body = match content::to_amqp10(&message.head, stored) {
+            Ok(Some(body)) => body,
+            Ok(None) => return Conversion::InChunks,
+            Err(why) => {
+                self.reject(broker, message.key, None, &why.into());
+                return Conversion::Rejected;
+            }
         };
+
         // The queue has kept even a pre-settled message, in case the conversion fails.
         if self.consumer.state().subscription.pre_settled {
             self.consumer
@@ -330,9 +343,10 @@ impl Pump {
         }
         place.length = body.len() as u32;
         message.body = Some(body);
-        Some(true)
+        Conversion::Done
     }
 
+    /// Tells the sink of a large message, and begins to read it.
     #[cold]
     fn announce(
         &mut self,
@@ -345,6 +359,7 @@ impl Pump {
         if let Err(why) = sink.announce(broker, &mut delivery, is_converted) {
             return self.refuse(broker, &delivery, why);
         }
+
         let target = is_converted.then(|| sink.target());
         let state = self.consumer.state();
         let download = Download::new(
@@ -380,6 +395,7 @@ impl Pump {
         else {
             return Ok(());
         };
+
         if download.reads_first_chunk()
             && let Some(start) = &chunk
             && let Some(ids) = LetterIds::of(&delivery.message, start)
@@ -428,27 +444,37 @@ impl Pump {
         else {
             return Ok(());
         };
-        if let Some(outline) = outline.take_if(|_| sink.can_continue()) {
+
+        if outline.is_some()
+            && sink.can_continue()
+            && let Some(outline) = outline.take()
+        {
             match sink.begin(broker, delivery, &outline) {
                 Ok(false) => *has_begun = true,
                 sent => return self.end_streaming(broker, txns, sent.map(drop), sink),
             }
         }
-        if outline.is_none() && (!*has_begun || sink.can_continue()) {
-            if !download.has_unread() {
-                return self.end_streaming(broker, txns, Ok(()), sink);
-            } else if !self.has_stale_read {
-                download.read(broker);
-            }
+
+        let waits_for_sink = outline.is_some() || (*has_begun && !sink.can_continue());
+        if waits_for_sink {
+            return Ok(());
+        }
+
+        if !download.has_unread() {
+            return self.end_streaming(broker, txns, Ok(()), sink);
+        }
+        if !self.has_stale_read {
+            download.read(broker);
         }
         Ok(())
     }
 
     /// Gives up the large message, if there is one. Returns whether the answer to a read is still to come.
     fn drop_streaming(&mut self, broker: &mut Broker<'_>) -> bool {
-        self.streaming
-            .take()
-            .is_some_and(|streaming| streaming.download.release(broker))
+        match self.streaming.take() {
+            Some(streaming) => streaming.download.release(broker),
+            None => false,
+        }
     }
 
     fn end_streaming(
@@ -465,6 +491,7 @@ impl Pump {
             .take()
             .expect("a large message is being sent");
         download.release(broker);
+
         if sent.is_ok() && delivery.id.is_none() {
             self.consumer
                 .end_with(broker, delivery.message.key, None, Outcome::Acknowledge);
@@ -472,6 +499,7 @@ impl Pump {
         self.end(broker, txns, &delivery, sent, sink)
     }
 
+    /// Acts on the sink's result for a delivery that is complete or has failed.
     #[inline]
     fn end(
         &mut self,
@@ -484,6 +512,7 @@ impl Pump {
         if let Err(why) = sent {
             return self.refuse(broker, delivery, why);
         }
+
         if let Some(delivery) = delivery.id.filter(|_| sink.settles_when_written()) {
             self.consumer.settle(
                 broker,

@@ -27,7 +27,7 @@ impl Reading {
         self.credited_producers -= u32::from(was_credited);
     }
 
-    /// Takes in a change of what a producer buffers.
+    /// Notes whether a producer now buffers so much that reading must pause.
     #[inline]
     pub(super) fn observe(&mut self, producer: &Producer, uses_credit: bool) {
         self.is_uncredited |= !uses_credit;
@@ -51,9 +51,13 @@ impl Reading {
             || !self.congested.is_empty()
             || self.credited_producers > 0 && broker.pressure().pauses_reading
             || self.is_uncredited && broker.pauses_connection(connection);
-        (
-            by_broker.then_some(Pause::Broker).or(turn.pause),
-            lacks_memory.then(|| broker.mono_ms() + MEMORY_RETRY_MS),
-        )
+
+        let pause = if by_broker {
+            Some(Pause::Broker)
+        } else {
+            turn.pause
+        };
+        let retry_ms = lacks_memory.then(|| broker.mono_ms() + MEMORY_RETRY_MS);
+        (pause, retry_ms)
     }
 }

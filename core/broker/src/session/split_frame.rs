@@ -1,6 +1,6 @@
 //! Takes the body out of a frame that is too large to buffer. What remains is the same frame with an empty body.
 
-/// The most that a frame may have besides its body. The fields of a message can take two bytes for each letter.
+/// The most bytes that a frame may have besides its body. The fields of a message can take two bytes per character.
 pub(crate) const MAX_FIELDS_BYTES: usize = 4 * crate::content::FIELDS_BYTES as usize;
 
 #[derive(Debug)]
@@ -22,6 +22,7 @@ impl SplitFrame {
             *length = shortened.to_be_bytes();
             shortened as usize
         };
+
         shorten(
             frame
                 .last_chunk_mut()

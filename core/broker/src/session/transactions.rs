@@ -33,7 +33,7 @@ pub(crate) enum TxnCommand {
     Request(Asker, TxnRequest),
     /// Makes a transaction take no more work, ahead of [`TxnCommand::RollBackStopped`].
     Stop(TxnHandle),
-    /// This command never fails.
+    /// Rolls back a transaction that was stopped. This command never fails.
     RollBackStopped(Asker, TxnHandle),
 }
 
@@ -74,14 +74,16 @@ impl Session {
             TxnCommand::Stop(handle) => Some((*handle, true)),
             TxnCommand::RollBackStopped(..) => None,
         };
-        match ends {
-            Some((handle, false)) if links.has_partial_delivery(handle) => {
+        if let Some((handle, fails)) = ends {
+            if !fails && links.has_partial_delivery(handle) {
                 return Err(Unfinished::PartialDelivery);
             }
-            Some((handle, _)) if self.txns.has_backlog(handle) => return Err(Unfinished::Backlog),
-            Some((handle, _)) => self.stop_acquirers(broker, handle, links),
-            None => {}
+            if self.txns.has_backlog(handle) {
+                return Err(Unfinished::Backlog);
+            }
+            self.stop_acquirers(broker, handle, links);
         }
+
         match command {
             TxnCommand::Request(asker, request) => self.txns.transact(broker, asker, request),
             TxnCommand::Stop(handle) => _ = self.txns.deactivate(handle),
@@ -121,36 +123,35 @@ impl Session {
         links: &mut impl TxnLinks,
     ) -> Concluded {
         let mut concluded = Concluded::default();
-        let (deliveries, committed);
-        match event {
+        let Ended {
+            deliveries,
+            committed,
+        } = match event {
             TxnEvent::Answer(answer) => {
-                (
-                    Ended {
-                        deliveries,
-                        committed,
-                    },
-                    concluded.response,
-                ) = self.txns.on_txn_answer(broker, answer)
+                let (ended, response) = self.txns.on_txn_answer(broker, answer);
+                concluded.response = response;
+                ended
             }
             TxnEvent::ControlClosed(link) => {
                 for handle in self.txns.begun_by(link.control()).collect::<Vec<_>>() {
                     self.stop_acquirers(broker, handle, links);
                 }
-                (
-                    Ended {
-                        deliveries,
-                        committed,
-                    },
-                    concluded.abandoned,
-                ) = self.txns.close_control(broker, link);
+                let (ended, abandoned) = self.txns.close_control(broker, link);
+                concluded.abandoned = abandoned;
+                ended
             }
-        }
+        };
+
         for delivery in deliveries {
             let link = delivery.link;
             let has_failed = concluded.failed.iter().any(|(failed, _)| *failed == link);
-            let Some(end) = links.consumer_end(link).filter(|_| !has_failed) else {
+            if has_failed {
+                continue;
+            }
+            let Some(end) = links.consumer_end(link) else {
                 continue;
             };
+
             match end
                 .pump
                 .consumer

@@ -13,15 +13,11 @@ pub(super) fn execute(
     match command {
         ClientCommand::List(kind, filter) => list(connections, broker, kind, &filter),
         ClientCommand::Close(kind, id, reason) => {
-            let found = list(
-                connections,
-                broker,
-                kind,
-                &ClientFilter {
-                    ids: vec![id],
-                    ..ClientFilter::default()
-                },
-            );
+            let filter = ClientFilter {
+                ids: vec![id],
+                ..ClientFilter::default()
+            };
+            let found = list(connections, broker, kind, &filter);
             if let Some(frontend) = connections
                 .by_id(ConnectionId(id.connection))
                 .filter(|_| !found.is_empty())
@@ -51,6 +47,7 @@ fn list(
     ids.retain(|id| filter.after.is_none_or(|after| id.0 >= after.connection));
     sort_by(&mut ids, ConnectionId::cmp);
     ids.dedup();
+
     let limit = filter.limit.unwrap_or(usize::MAX);
     let frontends = ids.into_iter().filter_map(|id| connections.get(id));
     frontends

@@ -40,9 +40,10 @@ pub(super) struct Connections {
     touched: Vec<usize>,
     /// Closed connections. They stay until the next turn, so that the shell can write their last bytes.
     closed: Vec<usize>,
+    /// Monotonic deadlines in milliseconds, each with the slot of its connection.
     timers: SortedSet<(u64, usize)>,
     idle: IdleSlots,
-    /// Has links like a connection, but no socket.
+    /// The store's outbox has links like a connection, but no socket.
     pub(super) store_outbox: StoreOutbox,
     pub(super) agent: Agent,
 }
@@ -76,6 +77,7 @@ impl Connections {
             link: 0,
             generation: 0,
         };
+
         let frontend = create(origin, self.by_id.hasher().hash_one(id));
         self.slots.insert(ConnectionSlot {
             id,
@@ -154,15 +156,15 @@ impl Connections {
                 self.timers.remove(&(at, slot));
             }
         }
+
         self.idle.sweep(broker.mono_ms() * 1000, |slot| {
             if let Some(connection) = self.slots.get_mut(slot) {
                 connection.frontend.shrink();
             }
         });
-        while let Some(&(_, slot)) = self
-            .timers
-            .first()
-            .filter(|(at, _)| *at <= broker.mono_ms())
+
+        while let Some(&(at_ms, slot)) = self.timers.first()
+            && at_ms <= broker.mono_ms()
         {
             self.timers.pop_first();
             if let Some(connection) = self.touch(slot) {
@@ -216,18 +218,21 @@ impl Connections {
             return;
         };
         self.note_traffic(broker, slot, bytes.len());
-        if let Some(connection) = self.touch(slot) {
-            let Some(held) = connection.header_bytes.take() else {
-                return connection.frontend.receive(broker, bytes);
-            };
-            let bytes = &[&SHARED_HEADER[..held.into()], bytes].concat();
-            if SHARED_HEADER.starts_with(bytes) && connection.frontend.expects_amqp() {
-                connection.header_bytes = Some(bytes.len() as u8);
-                return;
-            }
-            connection.frontend.check_greeting(broker, bytes);
-            connection.frontend.receive(broker, bytes);
+        let Some(connection) = self.touch(slot) else {
+            return;
+        };
+        let Some(held) = connection.header_bytes.take() else {
+            return connection.frontend.receive(broker, bytes);
+        };
+
+        // These are the first bytes. They are held back while they fit both versions of AMQP.
+        let bytes = &[&SHARED_HEADER[..held.into()], bytes].concat();
+        if SHARED_HEADER.starts_with(bytes) && connection.frontend.expects_amqp() {
+            connection.header_bytes = Some(bytes.len() as u8);
+            return;
         }
+        connection.frontend.check_greeting(broker, bytes);
+        connection.frontend.receive(broker, bytes);
     }
 
     fn note_traffic(&mut self, broker: &Broker<'_>, slot: usize, bytes: usize) {

@@ -65,8 +65,10 @@ impl Owners {
             outbox: Outbox::new(id, shards),
             config,
         };
+
         let mut queues = QueueSet::new(seed);
         queues.configure_paging(&cx, None);
+
         Owners {
             topology: Topology::new(shards, seed),
             definitions: Definitions::default(),
@@ -238,6 +240,7 @@ impl Owners {
                 }
             }
             self.cx.outbox.recycle_answers(answers);
+
             while let Some(answer) = self.cx.outbox.next_txn_answer() {
                 match answer.control().connection {
                     CALLING_NODES => ClusterXa::of(&mut self.broker()).answer_caller(&answer),
@@ -249,6 +252,7 @@ impl Owners {
                         }),
                 }
             }
+
             self.deliver_events(connections);
         }
     }

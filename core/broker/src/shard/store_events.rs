@@ -46,11 +46,13 @@ impl StoreEvents {
             owners.deliver_events(connections);
         }
         self.events = events;
+
         owners
             .cx
             .storage
             .large()
             .answer_deferred(&mut owners.cx.outbox);
+
         owners.cx.storage.update_pressure(store);
         let pressure = owners.cx.storage.pressure();
         if pressure != before {
@@ -70,7 +72,8 @@ impl StoreEvents {
             links,
             ..
         } = owners;
-        let shortage = self.shortage(cx);
+        let previous = self.shortage(cx);
+
         match event {
             // In this order, what is committed or enqueued is visible before it is confirmed.
             Event::Durable { up_to } => {
@@ -113,26 +116,31 @@ impl StoreEvents {
                 cx.outbox.effect(Effect::StoreFailed { what: failure.what });
             }
         }
-        match self.shortage(cx) {
-            unchanged if unchanged == shortage => {}
-            Some(text) => cx.outbox.warn(text.into()),
-            None => cx.outbox.info(SPACE_AGAIN.into()),
+
+        let shortage = self.shortage(cx);
+        if shortage != previous {
+            match shortage {
+                Some(text) => cx.outbox.warn(text.into()),
+                None => cx.outbox.info(SPACE_AGAIN.into()),
+            }
         }
     }
 
     /// Describes a lack of disk space. All shards share the disk, so only one of them reports it.
     fn shortage(&self, cx: &Context) -> Option<&'static str> {
-        let full = if self.has_reserve {
-            NO_SPACE
+        if cx.shard() != REGISTRY {
+            return None;
+        }
+
+        if self.no_space && self.has_reserve {
+            Some(NO_SPACE)
+        } else if self.no_space {
+            Some(STORE_FULL)
+        } else if cx.storage.pressure().low_space {
+            Some(LOW_SPACE)
         } else {
-            STORE_FULL
-        };
-        let text = if self.no_space {
-            Some(full)
-        } else {
-            cx.storage.pressure().low_space.then_some(LOW_SPACE)
-        };
-        text.filter(|_| cx.shard() == REGISTRY)
+            None
+        }
     }
 
     pub(super) fn alarm(&self, cx: &Context) -> Option<Alarm> {
