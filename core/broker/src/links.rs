@@ -91,14 +91,14 @@ pub(crate) enum Event {
     Login(Verdict),
     /// The users have changed, so [`Broker::check_login`] is due.
     AccessChanged,
-    /// For a numbered producer, `floor` is the lowest number that the queue still remembers.
+    /// A producer has opened. If it numbers its messages, `floor` is the lowest number that the queue still remembers.
     ProducerOpened {
         producer: Box<Producer>,
         floor: Option<u64>,
     },
     ConsumerOpened(Box<Consumer>),
     Link(LinkRef, Answer),
-    /// To be passed to [`TxnWork::on_txn_answer`].
+    /// An answer of a transaction's home, for [`TxnWork::on_txn_answer`].
     Transaction(TxnAnswer),
     /// Another connection of the same client session has taken over, and this one must close.
     Superseded,
@@ -129,13 +129,13 @@ pub(crate) struct Links {
     whole_reads: large::WholeReads,
     client_sessions: SortedSet<(ClientSession, ConnectionId)>,
     ordered_sessions: ack_modes::OrderedSessions,
-    /// Registry only.
+    /// The client ids in use. Only the registry's shard has any.
     client_ids: client_ids::ClientIds,
     searches: cluster_xa::Searches,
     temporaries: Temporaries,
     browsers: browsing::Browsers,
     cursors: browsing::Cursors,
-    /// Those of all connections of all shards.
+    /// The dead letters that connections of any shard have received.
     received_letters: received_letters::ReceivedLetters,
 }
 
@@ -150,19 +150,19 @@ impl Links {
         if !pressure.low_space {
             self.pauses.on_space_freed(cx);
         }
-        let signal = |link| {
+
+        let mut signal = |link| {
             cx.outbox
                 .answer(link, Answer::Producer(ProducerSignal::StoreChanged))
         };
         if pressure.low_space {
-            self.producers
-                .iter()
-                .map(|(_, link)| *link)
-                .for_each(signal);
+            for (_, link) in self.producers.iter() {
+                signal(*link);
+            }
         } else if !pressure.withholds_credit {
-            std::mem::take(&mut self.starved)
-                .into_iter()
-                .for_each(signal);
+            for link in std::mem::take(&mut self.starved) {
+                signal(link);
+            }
         }
     }
 
@@ -178,14 +178,14 @@ impl Links {
         if self.has_producer(queue) {
             return;
         }
-        match cx.shard().0 + 1 {
-            next if next < cx.config.shards => cx
-                .outbox
-                .send(ShardId(next), Body::Links(LinksMail::Probe(queue))),
-            _ => cx.outbox.send(
-                cx.outbox.owner(queue),
-                Body::Queues(QueuesMail::NoProducers(queue)),
-            ),
+
+        let next = cx.shard().0 + 1;
+        if next < cx.config.shards {
+            cx.outbox
+                .send(ShardId(next), Body::Links(LinksMail::Probe(queue)));
+        } else {
+            let mail = Body::Queues(QueuesMail::NoProducers(queue));
+            cx.outbox.send(cx.outbox.owner(queue), mail);
         }
     }
 
@@ -249,7 +249,7 @@ pub(crate) struct Environment<'a> {
 /// 3. **Publishing**, for each message in this order: [`Broker::check_message`], [`Broker::write_large`] and
 ///    [`Broker::finish_large`] if it is large, [`Broker::publish`], and [`Broker::renew_credit`]. After
 ///    [`Broker::on_signal`], call [`Broker::publish_backlog`] until it returns `None`.
-/// 4. **Requests that need no link**, such as [`Broker::operate`], [`Broker::watch_directory`] and
+/// 4. **Requests that need no link**, such as [`Broker::barrier`], [`Broker::watch_directory`] and
 ///    [`Broker::claim_client_id`].
 /// 5. **Inputs from the shard**: [`Broker::on_mail`] and [`Broker::set_access`].
 ///
@@ -430,11 +430,8 @@ impl<'a> Broker<'a> {
             } => self.branches().on_implicit(&user, *input, replays),
             LinksMail::Barrier(receipt) => self.cx.when_durable(Due::Settled(receipt)),
             LinksMail::QueueCreated(queue) => {
-                if self
-                    .topology
-                    .directory()
-                    .by_id(queue)
-                    .is_some_and(|it| is_system_queue(it.name.as_str()))
+                if let Some(created) = self.topology.directory().by_id(queue)
+                    && is_system_queue(created.name.as_str())
                 {
                     self.cx.outbox.post(AgentMail::Start.into());
                 }
@@ -458,11 +455,11 @@ impl<'a> Broker<'a> {
             LinksMail::LetterReceived(ids) => self.on_letter_received(ids),
             LinksMail::Probe(queue) => self.links.pass_probe(self.cx, queue),
             LinksMail::CloseOthers { session, but } => {
-                let all = self
+                let members = self
                     .links
                     .client_sessions
                     .range((session, ConnectionId(0))..=(session, ConnectionId(u64::MAX)));
-                let others: Vec<_> = all
+                let others: Vec<_> = members
                     .map(|(_, id)| *id)
                     .filter(|id| *id != but.control.connection)
                     .collect();

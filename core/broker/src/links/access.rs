@@ -41,6 +41,7 @@ pub(crate) fn check_no_virtual_host(broker: &Broker<'_>, host: Option<&str>) -> 
     if prefix.is_empty() || !broker.topology.hosts().by_prefix().contains_key(&prefix) {
         return Ok(());
     }
+
     let text = format!(
         "only AMQP 0-9-1 can enter a virtual host; connect to /, and use names such as \"{prefix}orders\""
     );
@@ -57,6 +58,7 @@ impl Addresses<'_> {
         if self.cx.may_use_temporary(user, queue) {
             return Ok(());
         }
+
         if right == Right::Send {
             let is_topic = || {
                 self.topology
@@ -83,7 +85,8 @@ impl Broker<'_> {
         if let Some(closure) = self.cx.closure.filter(|_| *user != Principal::System) {
             return Err(Error::new(ErrorKind::NotJoined, closure.refusal().detail));
         }
-        Ok(self.cx.access.effective_account(user).map(drop)?)
+        self.cx.access.effective_account(user)?;
+        Ok(())
     }
 
     /// Authorizes a link until its name is released. A guest's rights end only with its connection.
@@ -94,21 +97,21 @@ impl Broker<'_> {
         right: Right,
         queue: Option<QueueName>,
     ) -> Result<(), Error> {
-        if user.user().is_some() && !self.links.grants.contains_key(&link) {
-            queue
-                .iter()
-                .try_for_each(|queue| self.addresses().authorize(&user, right, queue))?;
-            let _permit = self.cx.access.acquire(&user, Resource::Link)?;
-            self.links.grants.insert(
-                link,
-                Grant {
-                    user,
-                    right,
-                    queue,
-                    _permit,
-                },
-            );
+        if user.user().is_none() || self.links.grants.contains_key(&link) {
+            return Ok(());
         }
+
+        if let Some(queue) = &queue {
+            self.addresses().authorize(&user, right, queue)?;
+        }
+        let _permit = self.cx.access.acquire(&user, Resource::Link)?;
+        let grant = Grant {
+            user,
+            right,
+            queue,
+            _permit,
+        };
+        self.links.grants.insert(link, grant);
         Ok(())
     }
 
@@ -119,22 +122,18 @@ impl Broker<'_> {
         mut deliver: impl FnMut(&mut Self, ConnectionId, Event),
     ) {
         let before = std::mem::replace(&mut self.cx.access, access);
-        let check = |(link, grant): (&LinkRef, &Grant)| {
-            Some((
-                *link,
-                self.addresses()
-                    .authorize(&grant.user, grant.right, grant.queue.as_ref()?)
-                    .err()?,
-            ))
-        };
-        // These do not wait for the end of the turn, so that no further message gets through.
-        for (link, error) in self
-            .links
-            .grants
-            .iter()
-            .filter_map(check)
-            .collect::<Vec<_>>()
-        {
+
+        let mut revoked = Vec::new();
+        for (link, grant) in self.links.grants.iter() {
+            if let Some(queue) = &grant.queue
+                && let Err(error) = self.addresses().authorize(&grant.user, grant.right, queue)
+            {
+                revoked.push((*link, error));
+            }
+        }
+
+        // The links end now and not with the turn, so that no further message gets through.
+        for (link, error) in revoked {
             deliver(
                 self,
                 link.connection,

@@ -20,13 +20,12 @@ fn slot(session: DuplicateId) -> u16 {
 
 impl Links {
     pub(crate) fn recover_ordered_session(&mut self, meta: &Meta) {
-        let session = meta
-            .value
-            .as_deref()
-            .and_then(|value| value.try_into().ok())
-            .map(DuplicateId);
-        self.ordered_sessions
-            .extend(session.map(|session| (slot(session), session)));
+        if let Some(value) = meta.value.as_deref()
+            && let Ok(digest) = value.try_into()
+        {
+            let session = DuplicateId(digest);
+            self.ordered_sessions.insert(slot(session), session);
+        }
     }
 
     pub(super) fn note_ordered_session(&mut self, cx: &mut Context, session: DuplicateId) {

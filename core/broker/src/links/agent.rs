@@ -131,14 +131,11 @@ impl Agent {
                     .consumers(broker.cx)
                     .census(queue)
                     .unwrap_or_default();
-                broker.cx.respond(
-                    caller,
-                    Census {
-                        is_recent,
-                        ..census
-                    }
-                    .encode(),
-                );
+                let census = Census {
+                    is_recent,
+                    ..census
+                };
+                broker.cx.respond(caller, census.encode());
             }
             AgentMail::Trail { task, next } => self.declarations.on_trail(broker, task, next),
             AgentMail::LetterProbe(probe) => self.declarations.on_letter_probe(broker, probe),
@@ -168,8 +165,9 @@ impl Agent {
                 self.advisories.watch(broker, origin, watcher, new)
             }
             AgentMail::Interest(interest) => {
-                if std::mem::replace(&mut broker.cx.advisories, interest).period != interest.period
-                {
+                let is_new_period = broker.cx.advisories.period != interest.period;
+                broker.cx.advisories = interest;
+                if is_new_period {
                     let all = broker.links.presence.all().collect();
                     broker.cx.outbox.send(
                         REGISTRY,
@@ -184,6 +182,7 @@ impl Agent {
                 self.advisories.read(broker, advisory, queue, sequence)
             }
         }
+
         self.requests.advance(broker, &mut self.scheduler);
     }
 
@@ -201,10 +200,11 @@ impl Agent {
             _ if link == REROUTING_LINK => self.dead_letters.on_answer(broker, answer),
             _ if link == DELAY_LINK => self.delayed.on_answer(broker, answer),
             _ if link == DECLARATION_LINK => self.declarations.on_created(broker, answer),
-            // The requester may have left.
+            // A reply may be refused, because the requester may have left.
             Answer::Producer(signal) => drop(self.requests.replies.resume(broker, signal)),
             _ => {}
         }
+
         self.requests.advance(broker, &mut self.scheduler);
     }
 
@@ -214,13 +214,14 @@ impl Agent {
         service: Service,
         event: ServiceEvent,
     ) {
-        if service == Service::Advisories {
-            return self.advisories.serve(broker, event);
-        } else if service == Service::Declarations {
-            return self.declarations.serve(broker, event);
+        match service {
+            Service::Advisories => self.advisories.serve(broker, event),
+            Service::Declarations => self.declarations.serve(broker, event),
+            _ => {
+                self.requests.serve(broker, event);
+                self.requests.advance(broker, &mut self.scheduler);
+            }
         }
-        self.requests.serve(broker, event);
-        self.requests.advance(broker, &mut self.scheduler);
     }
 
     pub(crate) fn stop(&mut self, broker: &mut Broker<'_>) {
@@ -298,6 +299,7 @@ impl Sender {
             broker_ms: broker.cx.broker_ms(),
             wall_ms: broker.cx.now.wall_ms,
         };
+
         if let Some(message) = write(stamp)
             && broker
                 .check_message(&mut self.producer, Some((to, Some(false))), || None)
@@ -310,11 +312,11 @@ impl Sender {
     /// Publishes what has waited for a signal. Returns the first refusal.
     fn resume(&mut self, broker: &mut Broker<'_>, signal: ProducerSignal) -> Result<(), Error> {
         broker.on_signal(&mut self.producer, &self.txns, signal, 0);
-        let results =
-            std::iter::from_fn(|| broker.publish_backlog(&mut self.producer, &mut self.txns));
-        Vec::from_iter(results)
-            .into_iter()
-            .try_for_each(|resumed| check(resumed.result))
+        let mut result = Ok(());
+        while let Some(resumed) = broker.publish_backlog(&mut self.producer, &mut self.txns) {
+            result = result.and(check(resumed.result));
+        }
+        result
     }
 
     fn has_backlog(&self) -> bool {
@@ -322,6 +324,7 @@ impl Sender {
     }
 }
 
+/// Turns a refused publish into its error.
 fn check(result: Published) -> Result<(), Error> {
     if let Published::Refused(error) = result {
         Err(error)

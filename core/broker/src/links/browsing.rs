@@ -74,6 +74,7 @@ impl Browsers {
             .selector
             .as_ref()
             .map(|selector| selector.text().to_owned());
+
         self.numbers.insert(link, self.last_number);
         self.by_number
             .entry(self.last_number)
@@ -182,8 +183,8 @@ impl Browsing<'_, '_> {
             ServiceEvent::Timer(NO_BROWSER) => links.cursors.expire(cx, queues),
             ServiceEvent::Timer(number) => links.browsers.change(cx, number, Browse::on_timer),
             ServiceEvent::MembersChanged(_) => {
-                for it in links.browsers.by_number.values_mut() {
-                    it.advance(cx);
+                for browse in links.browsers.by_number.values_mut() {
+                    browse.advance(cx);
                 }
             }
             ServiceEvent::Started | ServiceEvent::Defined(..) => {}
@@ -202,6 +203,7 @@ impl Browsing<'_, '_> {
         let Ok(request) = Request::decode(&payload) else {
             return cx.respond(caller, Vec::new());
         };
+
         let (queue, shard) = match &request {
             Request::Open { cursor, .. }
             | Request::Read { cursor, .. }
@@ -227,6 +229,7 @@ impl Browsing<'_, '_> {
                 Service::Browsing.event(ServiceEvent::Request(caller, payload)),
             );
         }
+
         if let Request::Wake(cursor) = &request {
             links
                 .browsers

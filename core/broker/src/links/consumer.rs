@@ -53,7 +53,7 @@ enum Acquisition {
     Plain,
     /// Deliveries return to the queue if this transaction rolls back.
     In(TxnHandle),
-    /// That transaction has ended, and the credit is void until the peer renews it.
+    /// The transaction that the credit was for has ended. The credit is void until the peer renews it.
     Suspended,
 }
 
@@ -83,7 +83,7 @@ pub(crate) struct Consumer {
     bridge_window: Option<u32>,
     /// A rollback is in progress, and the queue gets no credit.
     halted: bool,
-    /// Its queue or topic did not exist before.
+    /// Opening this link has created its queue or topic.
     pub(crate) has_created: bool,
 }
 
@@ -224,7 +224,7 @@ impl Consumer {
         broker.topology.policy(self.queue)?.queue_type
     }
 
-    /// The keys of a browser of all nodes mean nothing to the local queue.
+    /// Gives an input to the queue, unless this is a browser of all nodes, whose keys mean nothing to the local queue.
     fn tell_queue(&self, broker: &mut Broker<'_>, input: Input<'static>) {
         if self.id != ALL_NODES {
             broker.request(self.queue, Request::Input(input));
@@ -295,15 +295,16 @@ impl Consumer {
     ) -> (Option<DeliveryId>, Option<(TxnId, TxnHandle)>) {
         let key = deliver.key;
         txns.delivered += 1;
-        let delivery = (!self.spec.subscription.pre_settled).then(|| self.unsettled.insert(key));
-        let (Acquisition::In(handle), Some(id)) = (self.acquisition, delivery) else {
-            return (delivery, None);
+        if self.spec.subscription.pre_settled {
+            return (None, None);
+        }
+
+        let id = self.unsettled.insert(key);
+        let Acquisition::In(handle) = self.acquisition else {
+            return (Some(id), None);
         };
-        (
-            delivery,
-            self.acquire_in(txns, handle, id, key)
-                .map(|txn| (txn, handle)),
-        )
+        let txn = self.acquire_in(txns, handle, id, key);
+        (Some(id), txn.map(|txn| (txn, handle)))
     }
 
     /// Returns the total of deliveries that `credit` covers.
@@ -324,17 +325,19 @@ impl Consumer {
         if self.halted {
             return;
         }
+
         let ahead = self.received + self.read_ahead(broker.config());
         let mut covered = if self.blocked {
             self.received
         } else {
             self.covered(window.credit)
         };
-        if let Some(window) = self.bridge_window {
+        if let Some(limit) = self.bridge_window {
             covered =
-                covered.min(self.received + u64::from(window).saturating_sub(self.in_flight()));
+                covered.min(self.received + u64::from(limit).saturating_sub(self.in_flight()));
         }
         self.granted = covered.min(ahead);
+
         if self.id == ALL_NODES {
             return broker.links.browsers.set_credit(
                 broker.cx,
@@ -401,7 +404,10 @@ impl Consumer {
     pub(crate) fn on_drained(&mut self, broker: &mut Broker<'_>, limit: u64, window: Window) {
         if self.granted != limit {
             // The answer crossed a newer grant, which is answered too.
-        } else if limit >= self.covered(window.credit) || self.received < limit {
+            return;
+        }
+
+        if limit >= self.covered(window.credit) || self.received < limit {
             self.drained = true;
         } else if !self.blocked {
             self.pass_credit(broker, window);
@@ -421,10 +427,12 @@ impl Consumer {
             self.settle_key(broker, deliver.key, Outcome::ReturnUnseen, None);
             return None;
         }
+
         self.mean_bytes = (self.mean_bytes * 7 + deliver.content.length()) / 8;
         if can_send && self.pending.is_empty() {
             return Some(deliver);
         }
+
         // The cache may evict the body after this turn.
         if let (Content::Body(place), None) = (deliver.content, &deliver.body) {
             deliver.body = Some(broker.share_body(place));
@@ -520,17 +528,14 @@ impl Consumer {
             .chain(self.pending.drain(..).map(|deliver| (deliver.key, false)))
             .collect();
         deliveries.sort_unstable();
+
         for (key, seen) in deliveries {
-            self.settle_key(
-                broker,
-                key,
-                if seen {
-                    RETURN_SEEN
-                } else {
-                    Outcome::ReturnUnseen
-                },
-                None,
-            );
+            let outcome = if seen {
+                RETURN_SEEN
+            } else {
+                Outcome::ReturnUnseen
+            };
+            self.settle_key(broker, key, outcome, None);
         }
     }
 
@@ -554,6 +559,7 @@ impl Consumer {
             );
             self.return_pending(broker);
         }
+
         broker.request(
             self.queue,
             Request::Unsubscribe {

@@ -50,6 +50,7 @@ impl CreditPolicy {
         self.last_bytes = bytes;
     }
 
+    /// Returns the credit that the link should have.
     #[inline]
     fn target(&self, config: &Config) -> u32 {
         let by_size = config.link_credit_bytes / self.mean_bytes.max(1);
@@ -71,15 +72,18 @@ impl Producer {
     pub(super) fn renew(&mut self, broker: &mut Broker<'_>, credit: u32) -> Option<u32> {
         let target = self.credit.target(broker.config());
         let pressure = broker.cx.storage.pressure();
-        if credit > target / 2 && credit / 2 <= target && !pressure.low_space
-            || self.credit.window == 0
-        {
+        let is_near_target = credit > target / 2 && credit / 2 <= target;
+        if (is_near_target && !pressure.low_space) || self.credit.window == 0 {
             return None;
         }
+
         if pressure.withholds_credit || pressure.low_space {
             broker.links.starved.insert(self.link);
-            return (pressure.low_space && credit > 0).then_some(0);
+            // A full disk also revokes the credit that the peer still has.
+            let revokes = pressure.low_space && credit > 0;
+            return if revokes { Some(0) } else { None };
         }
+
         if broker.links.tallies.awaits(self.link, CREDIT_TAG) {
             return None;
         }
@@ -90,6 +94,7 @@ impl Producer {
         Some(target)
     }
 
+    /// Asks a queue with limits for the link's share of its capacity, unless an answer is outstanding.
     fn ask_queue(&mut self, broker: &mut Broker<'_>, credit: u32) {
         if self.credit.asked_with.is_none() {
             self.credit.asked_with = Some(credit);
@@ -137,6 +142,7 @@ impl Producer {
         if credit > 0 || pressure.withholds_credit || pressure.low_space {
             return None;
         }
+
         self.credit.share = if txns.works_in_any(&offer.failed) {
             FAILED_TXN_CREDIT
         } else if txns.may_deadlock(offer.work) || txns.works_in_any(&offer.fillers) {
@@ -154,6 +160,7 @@ impl Producer {
         } else {
             return None;
         };
+
         let granted = self.credit.target(broker.config());
         self.credit.asked_with = Some(asked_with.saturating_add(granted));
         Some(granted)
@@ -174,6 +181,7 @@ impl Producer {
         if self.credit.registered {
             broker.request(self.route.queue, Request::CloseProducer { from: self.link });
         }
+
         let CreditPolicy {
             mean_bytes, window, ..
         } = self.credit;

@@ -81,27 +81,29 @@ impl Broker<'_> {
         user: &Principal,
         address: &str,
     ) -> Result<(), Error> {
-        let address = self
-            .addresses()
-            .parse_address(self.addresses().split_address(address, false).0, false)?;
+        let (name, _options) = self.addresses().split_address(address, false);
+        let address = self.addresses().parse_address(name, false)?;
         if self.cx.hides(user, address.name().as_str()) {
             // Success would show that the destination exists.
             self.addresses()
                 .authorize(user, Right::Create, address.name())?;
         }
 
-        let route = self.topology.resolve(&address)?;
-        if let Some(route) = route.filter(|route| self.cx.must_propagate(route.queue)) {
-            self.cx
-                .when_propagated(route.queue, None, Due::Settled(receipt));
-        } else if route.is_some() {
-            self.cx
-                .outbox
-                .answer(receipt.link, Answer::Settled { tag: receipt.tag });
-        } else {
-            self.addresses().check_auto_create(user, &address)?;
-            self.topology
-                .require_address(self.cx, user, address, Waiter::Receipt(receipt));
+        match self.topology.resolve(&address)? {
+            Some(route) if self.cx.must_propagate(route.queue) => {
+                self.cx
+                    .when_propagated(route.queue, None, Due::Settled(receipt));
+            }
+            Some(_) => {
+                self.cx
+                    .outbox
+                    .answer(receipt.link, Answer::Settled { tag: receipt.tag });
+            }
+            None => {
+                self.addresses().check_auto_create(user, &address)?;
+                self.topology
+                    .require_address(self.cx, user, address, Waiter::Receipt(receipt));
+            }
         }
         Ok(())
     }
@@ -123,6 +125,7 @@ impl Broker<'_> {
             self.addresses()
                 .check_not_exclusive(receipt.link, address.name().as_str())?;
         }
+
         match self.topology.resolve(&address)? {
             Some(route) => {
                 let mail = AdminMail::DeleteUnused {

@@ -16,7 +16,7 @@ pub(crate) struct TemporaryInfo {
     pub(super) name: QueueName,
     /// `None` for a client without an account.
     pub(super) creator: Option<Arc<str>>,
-    /// Wall-clock time, but later than that of its known namesakes.
+    /// The wall-clock time of its creation, raised above that of any known destination with the same name on another node.
     pub(super) created_ms: u64,
 }
 
@@ -92,49 +92,79 @@ impl Broker<'_> {
         user: &Principal,
         what: Watch<'_>,
     ) -> Result<Vec<DirectoryEvent>, Error> {
-        if let Watch::Ordinary = what {
-            self.links
-                .directory
-                .of_ordinary
-                .insert(connection, user.clone());
-            let directory = self.topology.directory();
-            let all = directory
-                .queues()
-                .chain(directory.topics(None))
-                .filter_map(existing);
-            return Ok(all.filter(|event| self.may_see(user, event)).collect());
+        match what {
+            Watch::Ordinary => Ok(self.watch_ordinary(connection, user)),
+            Watch::Temporaries => Ok(self.watch_temporaries(connection, user)),
+            Watch::Queues { patterns, browses } => {
+                self.watch_queues(connection, user, patterns, browses)
+            }
         }
-        let Watch::Queues { patterns, browses } = what else {
-            self.links
-                .directory
-                .of_temporaries
-                .insert(connection, user.clone());
-            let elsewhere = self
-                .links
-                .temporaries
-                .index
-                .except(self.cx.storage.broker_id());
-            let all = self.links.directory.temporaries.values().chain(elsewhere);
-            let events = all.cloned().map(|about| DirectoryEvent::Temporary {
-                about,
-                exists: true,
-            });
-            return Ok(events.filter(|event| self.may_see(user, event)).collect());
-        };
+    }
+
+    fn watch_ordinary(
+        &mut self,
+        connection: ConnectionId,
+        user: &Principal,
+    ) -> Vec<DirectoryEvent> {
+        self.links
+            .directory
+            .of_ordinary
+            .insert(connection, user.clone());
+
+        let directory = self.topology.directory();
+        let all = directory
+            .queues()
+            .chain(directory.topics(None))
+            .filter_map(existing);
+        all.filter(|event| self.may_see(user, event)).collect()
+    }
+
+    fn watch_temporaries(
+        &mut self,
+        connection: ConnectionId,
+        user: &Principal,
+    ) -> Vec<DirectoryEvent> {
+        self.links
+            .directory
+            .of_temporaries
+            .insert(connection, user.clone());
+
+        let elsewhere = self
+            .links
+            .temporaries
+            .index
+            .except(self.cx.storage.broker_id());
+        let all = self.links.directory.temporaries.values().chain(elsewhere);
+        let events = all.cloned().map(|about| DirectoryEvent::Temporary {
+            about,
+            exists: true,
+        });
+        events.filter(|event| self.may_see(user, event)).collect()
+    }
+
+    fn watch_queues(
+        &mut self,
+        connection: ConnectionId,
+        user: &Principal,
+        patterns: &[Pattern],
+        browses: bool,
+    ) -> Result<Vec<DirectoryEvent>, Error> {
         let right = if browses {
             Right::Browse
         } else {
             Right::Receive
         };
-        patterns
-            .iter()
-            .try_for_each(|pattern| self.addresses().authorize(user, right, pattern.as_name()))?;
+        for pattern in patterns {
+            self.addresses().authorize(user, right, pattern.as_name())?;
+        }
+
         if !browses {
             self.links
                 .directory
                 .of_ordinary
                 .insert(connection, user.clone());
         }
+
         let queues = self.topology.directory().queues();
         let matching = queues.filter(|queue| {
             patterns
@@ -172,8 +202,9 @@ impl Broker<'_> {
             let mut namesakes = self.links.temporaries.index.namesakes(name);
             self.addresses()
                 .locate_temporary(name)
-                .filter(|it| namesakes.all(|other| other.creator == it.creator))?
+                .filter(|found| namesakes.all(|other| other.creator == found.creator))?
         };
+
         let user = || self.links.grants.get(&consumer)?.user.user();
         (self.cx.access.is_open() || temporary.creator.as_ref() == user()).then_some(temporary)
     }
@@ -204,6 +235,7 @@ impl Broker<'_> {
             creator,
             created_ms,
         };
+
         self.links.temporaries.index.insert(info.clone());
         TemporaryService(self).on_changed(&info.name);
         self.links.directory.temporaries.insert(id, info.clone());
@@ -225,20 +257,25 @@ impl Broker<'_> {
         if self.topology.temporary(&info.name).is_some() {
             return None;
         }
+
         self.links.temporaries.index.remove(&info.name);
         TemporaryService(self).on_changed(&info.name);
-        let exists = self
+        let has_moved = self
             .links
             .temporaries
             .index
             .namesakes(&info.name)
             .any(|other| other.creator == info.creator);
-        (!exists).then_some(DirectoryEvent::Temporary {
+        if has_moved {
+            return None;
+        }
+        Some(DirectoryEvent::Temporary {
             about: info,
-            exists,
+            exists: false,
         })
     }
 
+    /// Passes an event to the connections that watch such destinations and may see this one.
     pub(super) fn announce(
         &mut self,
         event: Option<DirectoryEvent>,
@@ -249,6 +286,7 @@ impl Broker<'_> {
             DirectoryEvent::Ordinary { .. } => &self.links.directory.of_ordinary,
             DirectoryEvent::Temporary { .. } => &self.links.directory.of_temporaries,
         };
+
         let told = watchers
             .iter()
             .filter(|(_, user)| self.may_see(user, &event));

@@ -31,6 +31,7 @@ impl TxnWork {
         if !broker.cx.network.shares_database {
             return None;
         }
+
         // These verbs concern only prepared branches, all of which the database knows.
         let may_be_unprepared = !matches!(
             request,
@@ -47,6 +48,7 @@ impl TxnWork {
                 text,
             })
         };
+
         Some(Box::new(match request {
             TxnRequest::Branch { xid, verb } => {
                 let (verb, _) = VERBS.iter().find(|(_, known)| known == verb)?;
@@ -156,17 +158,18 @@ impl Branches<'_> {
 
 /// Takes the question's fallback, if `answer` calls for it.
 pub(super) fn take_fallback(txns: &mut TxnWork, answer: &TxnAnswer) -> Option<Box<Forward>> {
-    let (TxnAnswer::Reply {
-        to,
-        reply: Reply::Code(Code::NotThere | Code::ResourceFailure) | Reply::Xids(_),
-    }
-    | TxnAnswer::Status {
-        to,
-        status: TxStatus::NotMine,
-    }) = answer
-    else {
-        return None;
+    let to = match answer {
+        TxnAnswer::Reply {
+            to,
+            reply: Reply::Code(Code::NotThere | Code::ResourceFailure) | Reply::Xids(_),
+        } => to,
+        TxnAnswer::Status {
+            to,
+            status: TxStatus::NotMine,
+        } => to,
+        _ => return None,
     };
+
     let mut forward = txns.questions.get_mut(&to.question)?.fallback.take()?;
     match (&mut *forward, answer) {
         (

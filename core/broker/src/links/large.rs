@@ -25,8 +25,8 @@ impl WholeReads {
 impl Broker<'_> {
     /// Reserves memory for all of a file, and returns whether there was enough.
     pub(crate) fn try_read_whole(&mut self, link: LinkRef, length: u64) -> bool {
-        let fits = self.links.whole_reads.from_files.values().sum::<u64>() + length
-            <= self.whole_read_limit();
+        let reserved: u64 = self.links.whole_reads.from_files.values().sum();
+        let fits = reserved + length <= self.whole_read_limit();
         if fits {
             self.links.whole_reads.from_files.insert(link, length);
         }

@@ -46,7 +46,7 @@ pub(crate) struct Existing<'a> {
     pub(crate) is_here: bool,
     /// The creator's name for it, if it is a temporary destination of the asking user on any node.
     pub(crate) own_alias: Option<&'a str>,
-    /// An error if the user may not receive from its topic.
+    /// The durable subscription that was asked for, or an error if the user may not receive from its topic.
     pub(crate) subscription: Option<Result<FoundSubscription, Error>>,
 }
 
@@ -74,12 +74,12 @@ impl Broker<'_> {
             let exists = is_here || !addresses.has_temporary_ended(&name);
             let own = addresses
                 .locate_temporary(&name)
-                .filter(|it| it.creator.as_ref() == user.user());
+                .filter(|temporary| temporary.creator.as_ref() == user.user());
             return Existing {
                 is_queue: exists && !is_topic,
                 is_topic: exists && is_topic,
                 is_here,
-                own_alias: own.map(|it| &*it.alias),
+                own_alias: own.map(|temporary| &*temporary.alias),
                 ..Existing::default()
             };
         }
@@ -94,6 +94,7 @@ impl Broker<'_> {
                     is_configured,
                 })
             });
+
         if self.cx.hides(user, name) {
             // The client goes on to create the destination, and so learns which right it lacks.
             return Existing {
@@ -163,6 +164,7 @@ impl Broker<'_> {
                         }
                         topic => format!("topic://{topic}"),
                     });
+
                 let text = || {
                     format!(
                         "the attach has no source, and there is no durable subscription {:?}",

@@ -14,7 +14,8 @@ use crate::mail::{
 };
 use crate::topology::{Route, ServiceName, check_new_name, check_not_service};
 use packhorse_access::Right;
-use packhorse_model::{Address, Outcome, Pattern, ProducerId, Temporary, is_system_queue};
+use packhorse_model::{Address, Outcome, Pattern, ProducerId, QueueId, Temporary, is_system_queue};
+use packhorse_queue::ConsumerId;
 use packhorse_queue::ConsumerOptions;
 use std::sync::Arc;
 
@@ -161,19 +162,27 @@ impl Broker<'_> {
             link_name,
             peer,
         } = destination;
-        let exchange = address
-            .filter(|_| spec.right() == Right::Send)
-            .map(|it| self.addresses().find_exchange_address(user, it));
-        let exchange = exchange.transpose()?.flatten();
-        let (address, options) = address
-            .filter(|_| exchange.is_none())
-            .map(|address| self.addresses().split_address(address, bare_is_topic))
-            .unzip();
-        // Applications often use one destination object for both sending and receiving.
-        let options = AddressOptions::from_query(options.unwrap_or_default())?;
+
+        let exchange = match address {
+            Some(address) if spec.right() == Right::Send => {
+                self.addresses().find_exchange_address(user, address)?
+            }
+            _ => None,
+        };
+        let (address, options) = match address {
+            Some(address) if exchange.is_none() => {
+                let (name, options) = self.addresses().split_address(address, bare_is_topic);
+                (Some(name), options)
+            }
+            _ => (None, ""),
+        };
+
+        // A producer may have a consumer's options, because applications often use one destination object for both.
+        let options = AddressOptions::from_query(options)?;
         if let LinkSpec::Consumer(spec) = &mut spec {
             options.apply(spec, &client_id);
         }
+
         let role = if let LinkSpec::Producer(_) = spec {
             LinkRole::Producer
         } else {
@@ -182,28 +191,12 @@ impl Broker<'_> {
         let address = address
             .map(|address| self.addresses().parse_address(address, bare_is_topic))
             .transpose()?;
+
         // A link that cannot open must not take over another one.
         if let Some(address) = &address {
-            let name = address.name().as_str();
-            let is_usable = match role {
-                LinkRole::Producer => is_service(address),
-                LinkRole::Consumer => {
-                    !is_system_queue(name)
-                        && self.topology.directory().by_address(address).is_some()
-                }
-            };
-            if !is_usable {
-                check_not_service(name)?;
-            }
-            self.addresses()
-                .authorize(user, spec.right(), address.name())?;
-            if role == LinkRole::Consumer {
-                self.check_temporary_consumer(link, address.name())?;
-                if address.kind() == packhorse_model::QueueKind::Queue {
-                    self.addresses().check_not_exclusive(link, name)?;
-                }
-            }
+            self.check_link_address(link, user, address, role, spec.right())?;
         }
+
         let name = Arc::new(LinkName {
             name: link_name,
             container: client_id,
@@ -222,9 +215,40 @@ impl Broker<'_> {
                 has_created: false,
             },
         );
+
         // The claim visits every shard, so all know a new temporary destination before the peer learns its name.
         if !self.create_temporary(link, user) {
             self.claim_name(link);
+        }
+        Ok(())
+    }
+
+    /// Checks that a link of this user and role may attach to an address.
+    fn check_link_address(
+        &self,
+        link: LinkRef,
+        user: &Principal,
+        address: &Address,
+        role: LinkRole,
+        right: Right,
+    ) -> Result<(), Error> {
+        let name = address.name().as_str();
+        let is_usable = match role {
+            LinkRole::Producer => is_service(address),
+            LinkRole::Consumer => {
+                !is_system_queue(name) && self.topology.directory().by_address(address).is_some()
+            }
+        };
+        if !is_usable {
+            check_not_service(name)?;
+        }
+
+        self.addresses().authorize(user, right, address.name())?;
+        if role == LinkRole::Consumer {
+            self.check_temporary_consumer(link, address.name())?;
+            if address.kind() == packhorse_model::QueueKind::Queue {
+                self.addresses().check_not_exclusive(link, name)?;
+            }
         }
         Ok(())
     }
@@ -239,52 +263,19 @@ impl Broker<'_> {
         }
     }
 
+    /// Takes the next step of an open. Returns the event for the front end, if that step was the last.
     pub(super) fn continue_opening(&mut self, link: LinkRef, step: OpenStep) -> Option<Event> {
-        let ended = |error| Some(Event::Link(link, Answer::Ended(error)));
         match step {
             OpenStep::TemporaryCreated => {
                 self.announce_temporary(link);
                 None
             }
-            OpenStep::Resolve => self.resolve(link).err().and_then(ended),
+            OpenStep::Resolve => match self.resolve(link) {
+                Ok(()) => None,
+                Err(error) => Some(Event::Link(link, Answer::Ended(error))),
+            },
             OpenStep::ProducerRegistered { queue, floor } => {
-                let Opening {
-                    user,
-                    mut address,
-                    exchange,
-                    spec: LinkSpec::Producer(spec),
-                    name,
-                    ..
-                } = self.links.opening.remove(&link)?
-                else {
-                    return None;
-                };
-                let service = address.take_if(|address| is_service(address));
-                let route = if address.is_some() {
-                    self.topology.route(queue)
-                } else {
-                    Some(Route::NONE)
-                };
-                let Some(route) = route else {
-                    return ended(Error::deleted_while_opening());
-                };
-                self.links.producers.insert((queue, link));
-                let mut producer = Box::new(Producer::new(
-                    link,
-                    user,
-                    ClientKey::of(&name.container),
-                    route,
-                    spec,
-                ));
-                for relay in producer.relay.iter_mut() {
-                    relay.fixed = service.clone().map(Addressee::Service).or(exchange.clone())
-                }
-                if let Some(address) = address.filter(|_| !self.links.temporaries.is_owner(link)) {
-                    self.links
-                        .presence
-                        .open_link(self.cx, link, name, address, None);
-                }
-                Some(Event::ProducerOpened { producer, floor })
+                self.finish_producer(link, queue, floor)
             }
             OpenStep::Subscribed { queue, consumer } if link.connection == AGENT => {
                 self.cx
@@ -292,40 +283,99 @@ impl Broker<'_> {
                     .post(AgentMail::Subscribed(link, queue, consumer).into());
                 None
             }
-            OpenStep::Subscribed { queue, consumer } => {
-                let Some(Opening {
-                    spec: LinkSpec::Consumer(spec),
-                    name,
-                    address: Some(address),
-                    has_created,
-                    ..
-                }) = self.links.opening.remove(&link)
-                else {
-                    if !self
-                        .links
-                        .cursors
-                        .on_subscribed(self.cx, self.queues, link, consumer)
-                    {
-                        self.request(
-                            queue,
-                            Request::Unsubscribe {
-                                consumer,
-                                reason: CloseReason::Clean,
-                            },
-                        );
-                    }
-                    return None;
-                };
-                self.links
-                    .presence
-                    .open_link(self.cx, link, name, address, Some(&spec));
-                let mut consumer = Box::new(Consumer::new(link, queue, consumer, spec));
-                consumer.has_created = has_created;
-                Some(Event::ConsumerOpened(consumer))
-            }
+            OpenStep::Subscribed { queue, consumer } => self.finish_consumer(link, queue, consumer),
         }
     }
 
+    fn finish_producer(
+        &mut self,
+        link: LinkRef,
+        queue: QueueId,
+        floor: Option<u64>,
+    ) -> Option<Event> {
+        let Opening {
+            user,
+            mut address,
+            exchange,
+            spec: LinkSpec::Producer(spec),
+            name,
+            ..
+        } = self.links.opening.remove(&link)?
+        else {
+            return None;
+        };
+
+        let service = address.take_if(|address| is_service(address));
+        let route = if address.is_some() {
+            self.topology.route(queue)
+        } else {
+            Some(Route::NONE)
+        };
+        let Some(route) = route else {
+            let error = Error::deleted_while_opening();
+            return Some(Event::Link(link, Answer::Ended(error)));
+        };
+
+        self.links.producers.insert((queue, link));
+        let mut producer = Box::new(Producer::new(
+            link,
+            user,
+            ClientKey::of(&name.container),
+            route,
+            spec,
+        ));
+        if let Some(relay) = &mut producer.relay {
+            relay.fixed = service.map(Addressee::Service).or(exchange);
+        }
+
+        if let Some(address) = address.filter(|_| !self.links.temporaries.is_owner(link)) {
+            self.links
+                .presence
+                .open_link(self.cx, link, name, address, None);
+        }
+        Some(Event::ProducerOpened { producer, floor })
+    }
+
+    fn finish_consumer(
+        &mut self,
+        link: LinkRef,
+        queue: QueueId,
+        consumer: ConsumerId,
+    ) -> Option<Event> {
+        let Some(Opening {
+            spec: LinkSpec::Consumer(spec),
+            name,
+            address: Some(address),
+            has_created,
+            ..
+        }) = self.links.opening.remove(&link)
+        else {
+            // The link belongs to a browser's cursor, or else its open was cancelled.
+            if !self
+                .links
+                .cursors
+                .on_subscribed(self.cx, self.queues, link, consumer)
+            {
+                self.request(
+                    queue,
+                    Request::Unsubscribe {
+                        consumer,
+                        reason: CloseReason::Clean,
+                    },
+                );
+            }
+            return None;
+        };
+
+        self.links
+            .presence
+            .open_link(self.cx, link, name, address, Some(&spec));
+        let mut consumer = Box::new(Consumer::new(link, queue, consumer, spec));
+        consumer.has_created = has_created;
+        Some(Event::ConsumerOpened(consumer))
+    }
+
+    /// Admits a link that has its name, and registers it with its queue. If the queue must be created first, this runs again.
     fn resolve(&mut self, link: LinkRef) -> Result<(), Error> {
         let Some(Opening {
             user,
@@ -336,10 +386,15 @@ impl Broker<'_> {
         else {
             return Ok(());
         };
+
         // The node of a temporary destination may have become known meanwhile. A consumer stays with its own.
-        let to_locate = address.as_ref().filter(|_| spec.right() == Right::Send);
-        let located =
-            to_locate.and_then(|address| self.addresses().temporary_address(address.name()));
+        let located = match address {
+            Some(address) if spec.right() == Right::Send => {
+                self.addresses().temporary_address(address.name())
+            }
+            _ => None,
+        };
+
         // The link that this one took over has closed by now, and no longer counts against the user's limit.
         self.admit_link(
             link,
@@ -347,31 +402,33 @@ impl Broker<'_> {
             spec.right(),
             address.as_ref().map(Address::name).cloned(),
         )?;
-        if located.is_some() {
-            self.links
-                .opening
-                .entry(link)
-                .and_modify(|opening| opening.address = located);
+        if located.is_some()
+            && let Some(opening) = self.links.opening.get_mut(&link)
+        {
+            opening.address = located;
         }
+
         let Opening {
             user,
             address,
             spec,
             ..
         } = &self.links.opening[&link];
-        let Some(address) = address
-            .as_ref()
-            .filter(|it| spec.right() != Right::Send || !is_service(it))
-        else {
-            self.cx.outbox.post(
-                OpenStep::ProducerRegistered {
-                    queue: Route::NONE.queue,
-                    floor: None,
-                }
-                .of(link),
-            );
-            return Ok(());
+        let address = match address {
+            Some(address) if spec.right() != Right::Send || !is_service(address) => address,
+            // A producer for a service or without an address has no queue to register with.
+            _ => {
+                self.cx.outbox.post(
+                    OpenStep::ProducerRegistered {
+                        queue: Route::NONE.queue,
+                        floor: None,
+                    }
+                    .of(link),
+                );
+                return Ok(());
+            }
         };
+
         if let (Address::Topic(name), LinkSpec::Consumer(spec)) = (address, spec)
             && (self.topology.directory().by_address(address).is_some()
                 || Pattern::of_topic(name).has_wildcards())
@@ -381,25 +438,28 @@ impl Broker<'_> {
                 .send(REGISTRY, spec.join(link, user, name).into());
             return Ok(());
         }
+
         let Some(route) = self.topology.resolve(address)? else {
             self.addresses().check_auto_create(user, address)?;
             if spec.right() != Right::Send && address.name().is_temporary() {
                 return Err(Error::temporary_missing(address.name()));
             }
+
             let user = user.clone();
             let address = address.clone();
-            self.links
-                .opening
-                .entry(link)
-                .and_modify(|opening| opening.has_created = true);
+            if let Some(opening) = self.links.opening.get_mut(&link) {
+                opening.has_created = true;
+            }
             TemporaryService(self).require(&user, address, link, false);
             return Ok(());
         };
+
         // The link may have waited while another connection created the queue.
         if spec.right() != Right::Send && matches!(address, Address::Queue(_)) {
             self.addresses()
                 .check_not_exclusive(link, address.name().as_str())?;
         }
+
         match *spec {
             LinkSpec::Producer(ProducerSpec {
                 numbering: None, ..

@@ -56,6 +56,7 @@ impl AddressOptions {
                     .parse()
                     .map_err(|_| invalid("must be true or false"))
             };
+
             match key {
                 _ if PRIORITY.contains(&key) => {
                     options.priority = Some(
@@ -76,14 +77,11 @@ impl AddressOptions {
                 }
                 "consumer.selector" if value.is_empty() => {}
                 "consumer.selector" => {
-                    let selector = Selector::parse(
-                        &percent_decode_str(&value.replace('+', " ")).decode_utf8_lossy(),
-                    );
-                    options.selector = Some(
-                        selector
-                            .map_err(|error| invalid(&format!("is invalid: {error}")))?
-                            .into(),
-                    );
+                    let spaced = value.replace('+', " ");
+                    let decoded = percent_decode_str(&spaced).decode_utf8_lossy();
+                    let selector = Selector::parse(&decoded)
+                        .map_err(|error| invalid(&format!("is invalid: {error}")))?;
+                    options.selector = Some(selector.into());
                 }
                 _ if IGNORED.contains(&key) => {}
                 _ => {
@@ -103,10 +101,9 @@ impl AddressOptions {
         spec.options.exclusive = self.exclusive.unwrap_or(spec.options.exclusive);
         spec.options.selector = self.selector.or(spec.options.selector.take());
         spec.topic.is_retroactive |= self.is_retroactive;
-        spec.topic.no_local = self
-            .no_local
-            .then(|| ClientKey::of(client_id))
-            .or(spec.topic.no_local);
+        if self.no_local {
+            spec.topic.no_local = Some(ClientKey::of(client_id));
+        }
     }
 }
 
@@ -118,7 +115,7 @@ impl Addresses<'_> {
         bare_is_topic: bool,
     ) -> (&'a str, &'a str) {
         let (name, options) = split_options(address);
-        // No link has ever reached a name with one of these options.
+        // Priority and exclusivity always count as options, so no link reaches a name that contains them.
         let is_literal = !options.is_empty()
             && !pairs(options).any(|(key, _)| PRIORITY.contains(&key) || EXCLUSIVE.contains(&key))
             && self

@@ -32,7 +32,7 @@ impl TxnWork {
 }
 
 impl Broker<'_> {
-    /// `client` names the transaction for operators.
+    /// Begins a transaction of the broker's own. `client` names it for operators.
     pub(super) fn begin_own(
         &mut self,
         txns: &mut TxnWork,
@@ -45,15 +45,14 @@ impl Broker<'_> {
             number: 0,
             shard: self.cx.shard(),
         };
-        match self.transactions.begin_own(
-            self.cx,
-            self.queues,
-            ReplyTo {
-                control,
-                question: 0,
-            },
-            client,
-        ) {
+        let to = ReplyTo {
+            control,
+            question: 0,
+        };
+        match self
+            .transactions
+            .begin_own(self.cx, self.queues, to, client)
+        {
             Reply::Declared(txn) => Ok(txns.associate(txn, control, None)),
             reply => Err(failure(reply)),
         }
@@ -64,6 +63,7 @@ impl Broker<'_> {
         let (txn, control) = txns.get(handle).expect("the transaction has begun");
         txns.remove(handle);
         self.links.own_txns.ending.insert(control.connection, link);
+
         let input = Input::Discharge {
             to: ReplyTo {
                 control,
@@ -87,22 +87,21 @@ impl Broker<'_> {
         if connection.0 < FIRST_CONNECTION {
             return deliver(self, connection, Event::Transaction(answer));
         }
-        let error = match answer {
+
+        let TxnAnswer::Reply { reply, .. } = answer else {
+            return;
+        };
+        let error = match reply {
             // The store has failed and the process is ending.
-            TxnAnswer::Reply {
-                reply: Reply::InDoubt,
-                ..
-            } => return,
-            TxnAnswer::Reply {
-                reply: Reply::RolledBack(Cause::Full),
-                ..
-            } => Some(Error::new(
+            Reply::InDoubt => return,
+            Reply::RolledBack(Cause::Full) => Some(Error::new(
                 ErrorKind::Full,
                 "one of the message's destinations is full, so none has stored it",
             )),
-            TxnAnswer::Reply { reply, .. } => (reply.code() != Code::Ok).then(|| failure(reply)),
-            _ => return,
+            reply if reply.code() == Code::Ok => None,
+            reply => Some(failure(reply)),
         };
+
         if let Some(link) = self.links.own_txns.ending.remove(&connection) {
             self.transactions
                 .submit(self.cx, self.queues, Input::ConnectionLost { connection });

@@ -81,6 +81,7 @@ impl TxnWork {
         else {
             return false;
         };
+
         self.may_be_blocked = true;
         broker.request(queue, Request::AwaitCredit(receipt));
         true
@@ -174,6 +175,7 @@ impl Broker<'_> {
         if !self.awaits_space(message) {
             return Ok(());
         }
+
         let text = "an unconfirmed message was dropped, because its producer closed while the data disk was full";
         self.log(Level::Warn, from.connection, text.into());
         Err(Error::disk_full())
@@ -197,6 +199,7 @@ impl Broker<'_> {
                 self.request(route.queue, Request::PauseIfExhausted(from));
             }
         }
+
         if self.cx.owns(route.queue) {
             return;
         }
@@ -217,18 +220,14 @@ impl Broker<'_> {
 
     /// Lists the producers that wait for this shard's queues, and its own producers that wait for disk space.
     pub(crate) fn blocked(&self) -> Vec<Blocked> {
-        let starved = self
-            .links
-            .starved
-            .iter()
-            .filter(|_| self.cx.storage.pressure().low_space);
-        let disk = Blocked {
-            address: None,
-            links: starved.map(|link| link.id()).collect(),
-        };
-        self.queues
-            .blocked()
-            .chain(Some(disk).filter(|disk| !disk.links.is_empty()))
-            .collect()
+        let mut blocked: Vec<_> = self.queues.blocked().collect();
+        if self.cx.storage.pressure().low_space && !self.links.starved.is_empty() {
+            let links = self.links.starved.iter().map(|link| link.id()).collect();
+            blocked.push(Blocked {
+                address: None,
+                links,
+            });
+        }
+        blocked
     }
 }

@@ -13,10 +13,17 @@ use std::sync::Arc;
 #[derive(Debug, Default)]
 struct Connection {
     id: Option<Arc<str>>,
-    /// Once it is admitted: the client id, the network address and the user.
-    client: Option<(Arc<str>, Arc<str>, Principal)>,
-    /// Set while it wants advisories.
+    /// Who the client is, once the connection is admitted.
+    client: Option<Client>,
+    /// The connection's own address, while it wants advisories.
     watches: Option<LinkRef>,
+}
+
+struct Client {
+    client_id: Arc<str>,
+    /// The network address.
+    peer: Arc<str>,
+    user: Principal,
 }
 
 #[derive(Debug)]
@@ -38,7 +45,11 @@ pub(super) struct Presence {
 
 impl Connection {
     fn describe(&self, id: ConnectionId) -> Option<Advisory> {
-        let (client_id, peer, user) = self.client.as_ref()?;
+        let Client {
+            client_id,
+            peer,
+            user,
+        } = self.client.as_ref()?;
         Some(Advisory {
             key: (id.0, u64::MAX),
             connection_id: self.id.as_deref().map(String::from),
@@ -80,7 +91,7 @@ impl Presence {
             connection_id: self
                 .connections
                 .get(&connection)
-                .and_then(|it| it.id.as_deref())
+                .and_then(|owner| owner.id.as_deref())
                 .map(String::from),
             link_id: link.id,
             client_id: link.name.container.to_string(),
@@ -127,6 +138,7 @@ impl Presence {
             selector,
             subscription,
         };
+
         if cx.advisories.kinds != 0 {
             cx.advise(self.describe_link(key, &link));
         }
@@ -144,6 +156,7 @@ impl Presence {
         let Some(connection) = self.connections.remove(&id) else {
             return;
         };
+
         if let Some(origin) = connection.watches {
             let nothing = Watcher {
                 user: Principal::Guest(None),
@@ -176,12 +189,18 @@ impl Broker<'_> {
         user: Principal,
     ) {
         let connection = self.links.presence.connections.entry(id).or_default();
-        if connection.client.replace((client_id, peer, user)).is_none()
+        let is_new = connection.client.is_none();
+        connection.client = Some(Client {
+            client_id,
+            peer,
+            user,
+        });
+
+        if is_new
             && self.cx.advisories.kinds != 0
+            && let Some(advisory) = connection.describe(id)
         {
-            for advisory in connection.describe(id) {
-                self.cx.advise(advisory);
-            }
+            self.cx.advise(advisory);
         }
     }
 
@@ -205,18 +224,12 @@ impl Broker<'_> {
     ) {
         if let Some(connection) = self.links.presence.connections.get_mut(&origin.connection) {
             connection.watches = (!topics.is_empty()).then_some(origin);
-            self.cx.outbox.send(
-                REGISTRY,
-                AgentMail::Watch(
-                    origin,
-                    Watcher {
-                        user: user.clone(),
-                        topics,
-                    },
-                    new,
-                )
-                .into(),
-            );
+            let watcher = Watcher {
+                user: user.clone(),
+                topics,
+            };
+            let mail = AgentMail::Watch(origin, watcher, new);
+            self.cx.outbox.send(REGISTRY, mail.into());
         }
     }
 }

@@ -66,12 +66,13 @@ pub(crate) struct Resumed {
 /// Where a backlogged message goes.
 #[derive(Debug)]
 enum Plan {
-    /// That is decided when the message has its stored form.
+    /// The message's spooled body is being imported. Its destination is decided afterwards.
     Import(Box<Import>),
     Direct(Recipient),
     Copies(Box<Copies>),
-    /// For the agent. `None` once it has been sent there.
+    /// A request for the agent. It is `None` once it has been sent there.
     Request(Option<Box<ServiceRequest>>),
+    /// The agent has answered the request.
     Served(Result<(), Error>),
 }
 
@@ -104,7 +105,7 @@ pub(crate) struct Producer {
     pub(super) route: Route,
     pub(super) relay: Option<Box<Relay>>,
     pub(super) credit: CreditPolicy,
-    /// Applies to the messages in the client's own transactions. All other duplicates are skipped.
+    /// What a duplicate does in one of the client's own transactions. All other duplicates are skipped.
     pub(crate) transacted_duplicates: OnDuplicate,
     /// The id under which the queue knows a producer that numbers its messages.
     numbered_as: Option<Box<ProducerId>>,
@@ -181,13 +182,12 @@ impl Producer {
     pub(crate) fn pauses_reading(&self, paused: bool) -> bool {
         let buffered =
             self.backlog_bytes + self.upload.as_ref().map_or(0, |upload| upload.unwritten());
-        !self.closed
-            && buffered
-                > if paused {
-                    BUFFERED_BYTES / 2
-                } else {
-                    BUFFERED_BYTES
-                }
+        let limit = if paused {
+            BUFFERED_BYTES / 2
+        } else {
+            BUFFERED_BYTES
+        };
+        !self.closed && buffered > limit
     }
 
     /// Takes in a signal that a backlogged message has waited for.
@@ -197,21 +197,18 @@ impl Producer {
                 if let Some(upload) = &mut self.upload {
                     upload.on_written(id, written);
                 }
-                if let Some(Backlogged {
-                    to: Plan::Import(import),
-                    ..
-                }) = self.backlog.front_mut()
+                if let Some(first) = self.backlog.front_mut()
+                    && let Plan::Import(import) = &mut first.to
                 {
                     import.on_written(id, written);
                 }
             }
-            ProducerSignal::SpoolRead(chunk)
-                if let Some(Backlogged {
-                    to: Plan::Import(import),
-                    ..
-                }) = self.backlog.front_mut() =>
-            {
-                import.on_read(chunk)
+            ProducerSignal::SpoolRead(chunk) => {
+                if let Some(first) = self.backlog.front_mut()
+                    && let Plan::Import(import) = &mut first.to
+                {
+                    import.on_read(chunk);
+                }
             }
             ProducerSignal::LargeSynced(id) => {
                 for waiting in self.backlog.iter_mut() {
@@ -227,15 +224,15 @@ impl Producer {
                     Plan::Import(_) | Plan::Request(_) | Plan::Served(_) => {}
                 }
             }
-            ProducerSignal::Committed(error)
-                if let Some(Backlogged {
-                    to: to @ Plan::Request(_),
-                    ..
-                }) = self.backlog.front_mut() =>
-            {
-                *to = Plan::Served(error.map_or(Ok(()), |error| Err(*error)))
+            ProducerSignal::Committed(error) => {
+                if let Some(first) = self.backlog.front_mut()
+                    && matches!(first.to, Plan::Request(_))
+                {
+                    first.to = Plan::Served(error.map_or(Ok(()), |error| Err(*error)));
+                } else {
+                    copies::on_committed(&mut self.backlog, error);
+                }
             }
-            ProducerSignal::Committed(error) => copies::on_committed(&mut self.backlog, error),
             _ => {}
         }
     }
@@ -254,12 +251,10 @@ impl Broker<'_> {
         user_id: impl FnOnce() -> Option<&'m [u8]>,
     ) -> Result<bool, Error> {
         if let Some((to, bare_is_topic)) = to {
-            self.address_message(
-                from,
-                to,
-                bare_is_topic.unwrap_or_else(|| self.addresses().is_only_topic(to)),
-            )?;
+            let bare_is_topic = bare_is_topic.unwrap_or_else(|| self.addresses().is_only_topic(to));
+            self.address_message(from, to, bare_is_topic)?;
         }
+
         if !self.cx.access.is_open()
             && let Some(user_id) = user_id()
         {
@@ -300,16 +295,17 @@ impl Broker<'_> {
         let mut addresses = Vec::new();
         let mut default_durable = false;
         for member in members {
-            addresses.extend(
-                self.address_of(&self.addresses().find_recipient(&from.user, member, false)?),
-            );
+            let recipient = self.addresses().find_recipient(&from.user, member, false)?;
+            addresses.extend(self.address_of(&recipient));
             default_durable |= self.check_message(from, Some((member, Some(false))), || None)?;
         }
+
         from.relay.as_mut().expect("the producer is a relay").next =
             Some(Addressee::Several(addresses));
         Ok(default_durable)
     }
 
+    /// Sends a message to its queues, or adds it to the producer's backlog if it must wait.
     #[inline]
     pub(crate) fn publish(
         &mut self,
@@ -319,6 +315,7 @@ impl Broker<'_> {
     ) -> Published {
         txns.published += 1;
         from.credit.observe(message.payload.length());
+
         let to = match &mut from.relay {
             None => Addressee::One(Recipient::Found(from.route)),
             Some(relay) => relay
@@ -327,6 +324,7 @@ impl Broker<'_> {
                 .or_else(|| relay.fixed.clone())
                 .expect("a relayed message was addressed"),
         };
+
         if !from.uses_credit
             && self.cx.storage.pressure().low_space
             && let Err(error) = self.on_low_space(from.link, txns, &message)
@@ -334,6 +332,8 @@ impl Broker<'_> {
             self.abort_large(from);
             return Published::Refused(error);
         }
+
+        // Most messages go straight to one existing queue.
         if let Addressee::One(Recipient::Found(route)) = to
             && !self.topology.is_forwarded(route.queue)
             && message.head.due_ms().is_none()
@@ -362,10 +362,12 @@ impl Broker<'_> {
             Ok(Addressee::Routed(routes)) if from.may_fan_out(self, &routes, &message) => {
                 return from.fan_out(self, routes, txns, &message);
             }
-            to => to.and_then(|to| from.plan(self, to, &mut message)),
+            Ok(to) => from.plan(self, to, &mut message),
+            Err(error) => Err(error),
         };
         // The plan has taken the files that it needs.
         self.abort_large(from);
+
         let mut unsynced = Vec::from_iter(message.payload.file());
         let to = match planned {
             Ok(Plan::Direct(Recipient::Found(route))) if self.may_publish_now(from, &message) => {
@@ -382,6 +384,7 @@ impl Broker<'_> {
                 return Published::Refused(error);
             }
         };
+
         if let Plan::Copies(copies) = &to {
             unsynced.extend(&copies.files);
         }
@@ -390,6 +393,7 @@ impl Broker<'_> {
                 .outbox
                 .answer(from.link, Answer::Producer(ProducerSignal::Backlogged));
         }
+
         let Publish {
             head,
             payload,
@@ -422,20 +426,21 @@ impl Broker<'_> {
         from: &mut Producer,
         txns: &mut TxnWork,
     ) -> Option<Resumed> {
-        let first = from
-            .backlog
-            .front_mut()
-            .filter(|first| first.unsynced.is_empty())?;
+        let first = from.backlog.front_mut()?;
+        if !first.unsynced.is_empty() {
+            return None;
+        }
         if !from.closed && self.awaits_space(&first.message) {
             self.links.starved.insert(from.link);
             return None;
         }
+
         let progress = match &mut first.to {
             Plan::Import(_) => return self.continue_import(from, txns),
             Plan::Direct(to) => self
                 .poll_recipient(from.link, &from.user, to)
                 .map_ok(|route| *to = Recipient::Found(route)),
-            // No queue has the message then, which is more than the end of one destination.
+            // If the copies fail, no queue has the message. The error must then not read as the deletion of one destination, which some publishers ignore.
             Plan::Copies(_) => from
                 .poll_copies(self, txns)
                 .map_err(|error| match error.kind {
@@ -446,10 +451,10 @@ impl Broker<'_> {
                     _ => error,
                 }),
             Plan::Request(request) => {
-                self.cx.outbox.send(
-                    REGISTRY,
-                    AgentMail::Request(from.link, *request.take()?).into(),
-                );
+                if let Some(request) = request.take() {
+                    let mail = AgentMail::Request(from.link, *request);
+                    self.cx.outbox.send(REGISTRY, mail.into());
+                }
                 Poll::Pending
             }
             Plan::Served(result) => Poll::Ready(result.clone()),
@@ -457,11 +462,13 @@ impl Broker<'_> {
         let Poll::Ready(progress) = progress else {
             return None;
         };
+
         let Backlogged { message, to, .. } = from.backlog.pop_front()?;
         from.backlog_bytes -= message.payload.bytes_in_memory();
         txns.count_backlog(message.txn, -1);
         let confirm = message.confirm;
         let txn = message.txn;
+
         let result = match to {
             Plan::Copies(copies) if copies.are_stored() => self.complete(from.link, txns, &message),
             to if let Err(error) =
@@ -486,13 +493,13 @@ impl Broker<'_> {
 
     /// Answers a message for which no queue answers.
     fn complete(&mut self, link: LinkRef, txns: &TxnWork, message: &Publish<'_>) -> Published {
-        if let Some((handle, state)) = message
-            .txn
-            .and_then(|handle| Some((handle, txns.txn_state(handle)?)))
+        if let Some(handle) = message.txn
+            && let Some(state) = txns.txn_state(handle)
         {
             return Published::Staged(state.txn, handle);
         }
-        for tag in message.confirm {
+
+        if let Some(tag) = message.confirm {
             self.cx.storage.confirm(link, tag, &mut self.cx.outbox);
         }
         Published::Pending
@@ -535,6 +542,7 @@ impl Broker<'_> {
         {
             self.join_limited(from.link, relay, route.queue);
         }
+
         let Publish {
             head,
             payload,
@@ -559,12 +567,14 @@ impl Broker<'_> {
                 }
             },
         };
+
         let on_duplicate = match txn {
             Some(handle) if identity.is_some() && !txns.is_brokers_own(handle) => {
                 from.transacted_duplicates
             }
             _ => OnDuplicate::Skip,
         };
+
         let message = Message {
             head,
             payload,
@@ -593,6 +603,7 @@ impl Broker<'_> {
                 "the transaction has ended meanwhile",
             ));
         };
+
         // The queue would refuse this too, but only the link can tell the producer why.
         if !self
             .cx
@@ -602,6 +613,7 @@ impl Broker<'_> {
             txns.fail_txn(self, handle, Cause::OperationFailed);
             return Err(Error::disk_full());
         }
+
         let part = Part {
             adds: 1,
             bytes: payload.length(),
@@ -614,18 +626,18 @@ impl Broker<'_> {
 
     /// Returns the credit that replaces the peer's unused `credit`, if it changes. Call it after each message.
     #[inline]
-    pub(crate) fn renew_credit(&mut self, of: &mut Producer, credit: u32) -> Option<u32> {
-        if of.closed || !of.uses_credit {
+    pub(crate) fn renew_credit(&mut self, producer: &mut Producer, credit: u32) -> Option<u32> {
+        if producer.closed || !producer.uses_credit {
             None
         } else {
-            of.renew(self, credit)
+            producer.renew(self, credit)
         }
     }
 
     /// Handles a signal, and returns new credit as [`Broker::renew_credit`] does. The backlog may be ready afterwards.
     pub(crate) fn on_signal(
         &mut self,
-        of: &mut Producer,
+        producer: &mut Producer,
         txns: &TxnWork,
         signal: ProducerSignal,
         credit: u32,
@@ -636,19 +648,21 @@ impl Broker<'_> {
             | ProducerSignal::SpoolRead(_)
             | ProducerSignal::DestinationCreated(_)
             | ProducerSignal::Backlogged
-            | ProducerSignal::Committed(_) => of.update_backlog(signal),
+            | ProducerSignal::Committed(_) => producer.update_backlog(signal),
             ProducerSignal::BridgeWindow(window) => {
-                of.credit.window = window;
+                producer.credit.window = window;
                 return (credit > window).then_some(window);
             }
-            _ if of.closed => {}
-            ProducerSignal::StoreChanged => return self.renew_credit(of, credit),
-            ProducerSignal::Capacity { share } => return of.on_capacity(self, credit, share),
-            ProducerSignal::Overdraft(offer) => return of.on_overdraft(self, txns, credit, &offer),
+            _ if producer.closed => {}
+            ProducerSignal::StoreChanged => return self.renew_credit(producer, credit),
+            ProducerSignal::Capacity { share } => return producer.on_capacity(self, credit, share),
+            ProducerSignal::Overdraft(offer) => {
+                return producer.on_overdraft(self, txns, credit, &offer);
+            }
             ProducerSignal::SettingsChanged => {
-                of.route = self.topology.route(of.route.queue)?;
-                if of.uses_credit {
-                    return of.on_route_changed(self, credit);
+                producer.route = self.topology.route(producer.route.queue)?;
+                if producer.uses_credit {
+                    return producer.on_route_changed(self, credit);
                 }
             }
         }
@@ -665,43 +679,67 @@ impl Broker<'_> {
         txns: &mut TxnWork,
         reason: CloseReason,
     ) -> Option<Box<Producer>> {
+        if !producer.closed {
+            self.unregister_producer(&mut producer, txns, reason);
+        }
+
+        if reason == CloseReason::Lost {
+            self.orphan(*producer, txns);
+            return None;
+        }
+        if producer.backlog.is_empty() {
+            None
+        } else {
+            Some(producer)
+        }
+    }
+
+    /// Marks a producer as closed, and gives up its credit, its incomplete message and its name.
+    fn unregister_producer(
+        &mut self,
+        producer: &mut Producer,
+        txns: &TxnWork,
+        reason: CloseReason,
+    ) {
         let link = producer.link;
         let queue = producer.route.queue;
-        if !std::mem::replace(&mut producer.closed, true) {
-            self.links.producers.remove(&(queue, link));
-            producer.release_credit(self);
-            if let Some(relay) = &mut producer.relay {
-                self.leave_limited(link, relay);
-            }
-            self.abort_large(&mut producer);
-            if producer
-                .backlog
-                .front()
-                .is_some_and(|first| first.message.pacing.is_unrefusable())
-            {
-                // The message may have been waiting for disk space, which only an open producer does.
-                self.cx
-                    .outbox
-                    .answer(link, Answer::Producer(ProducerSignal::Backlogged));
-            }
-            self.release_name(link);
-            if matches!(reason, CloseReason::Failed | CloseReason::Stolen) {
-                // What the peer sends until it learns of the close is dropped, in whichever transaction that is.
-                let cause = if producer.relay.is_none() && self.topology.route(queue).is_none() {
-                    Cause::QueueGone
-                } else {
-                    Cause::OperationFailed
-                };
-                txns.mark_txn(self, TxnMark::AllFailed(cause));
-            }
+        producer.closed = true;
+        self.links.producers.remove(&(queue, link));
+        producer.release_credit(self);
+        if let Some(relay) = &mut producer.relay {
+            self.leave_limited(link, relay);
         }
-        if reason != CloseReason::Lost {
-            return (!producer.backlog.is_empty()).then_some(producer);
+
+        self.abort_large(producer);
+        if producer
+            .backlog
+            .front()
+            .is_some_and(|first| first.message.pacing.is_unrefusable())
+        {
+            // The message may have been waiting for disk space, which only an open producer does.
+            self.cx
+                .outbox
+                .answer(link, Answer::Producer(ProducerSignal::Backlogged));
         }
+        self.release_name(link);
+
+        if matches!(reason, CloseReason::Failed | CloseReason::Stolen) {
+            // What the peer sends until it learns of the close is dropped, in whichever transaction that is.
+            let cause = if producer.relay.is_none() && self.topology.route(queue).is_none() {
+                Cause::QueueGone
+            } else {
+                Cause::OperationFailed
+            };
+            txns.mark_txn(self, TxnMark::AllFailed(cause));
+        }
+    }
+
+    /// Takes over the backlog of a producer whose connection is lost. Messages in transactions are discarded.
+    fn orphan(&mut self, mut producer: Producer, txns: &mut TxnWork) {
         for mut waiting in std::mem::take(&mut producer.backlog) {
             txns.count_backlog(waiting.message.txn, -1);
             if let Plan::Request(None) = waiting.to {
-                // It must stay for its answer.
+                // The agent has the request already, so the entry must stay for its answer.
                 waiting.message.txn = None;
             }
             if waiting.message.txn.is_some() {
@@ -710,8 +748,7 @@ impl Broker<'_> {
                 producer.backlog.push_back(waiting);
             }
         }
-        self.publish_orphaned(*producer);
-        None
+        self.publish_orphaned(producer);
     }
 
     /// Passes on a signal that a backlog waits for, even if the producer has lost its connection.

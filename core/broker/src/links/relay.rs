@@ -24,7 +24,10 @@ pub(super) enum Recipient {
 impl Recipient {
     pub(super) fn on_created(&mut self, error: Option<Box<Error>>) {
         if let Recipient::Creating(address) = self {
-            *self = error.map_or_else(|| Recipient::Missing(address.clone()), Recipient::Refused);
+            *self = match error {
+                Some(error) => Recipient::Refused(error),
+                None => Recipient::Missing(address.clone()),
+            };
         }
     }
 }
@@ -88,22 +91,23 @@ impl Relay {
     ) -> Result<Addressee, Error> {
         let latest = &mut self.latest;
         if let Some((queue, name)) = &latest.queue
-            && (latest.text.as_str(), latest.bare_is_topic) == (to, bare_is_topic)
+            && latest.text == to
+            && latest.bare_is_topic == bare_is_topic
             && let Some(route) = addresses.topology.route(*queue)
         {
-            return addresses
-                .authorize(user, Right::Send, name)
-                .map(|()| Addressee::One(Recipient::Found(route)));
+            addresses.authorize(user, Right::Send, name)?;
+            return Ok(Addressee::One(Recipient::Found(route)));
         }
+
         let found = addresses.find_addressee(user, to, bare_is_topic)?;
         if let Addressee::One(Recipient::Found(Route { queue, .. })) = found {
-            let name = addresses
-                .topology
-                .directory()
-                .by_id(queue)
-                .map(|it| it.name.clone());
-            // The name of a temporary destination can come to mean another node's.
-            latest.queue = Some(queue).zip(name.filter(|it| !it.is_temporary()));
+            latest.queue = match addresses.topology.directory().by_id(queue) {
+                // The name of a temporary destination can come to mean another node's.
+                Some(defined) if !defined.name.is_temporary() => {
+                    Some((queue, defined.name.clone()))
+                }
+                _ => None,
+            };
             latest.bare_is_topic = bare_is_topic;
             to.clone_into(&mut latest.text);
         }
@@ -127,6 +131,7 @@ impl Addresses<'_> {
         }
     }
 
+    /// Parses the address of a message, and checks that `user` may send to it.
     #[inline]
     pub(super) fn find_addressee(
         &self,
@@ -137,23 +142,25 @@ impl Addresses<'_> {
         if let Some(exchange) = self.find_exchange_address(user, to)? {
             return Ok(exchange);
         }
+
         let (to, options) = self.split_address(to, bare_is_topic);
         if !options.is_empty() {
             AddressOptions::from_query(options)?;
         }
         let address = self.parse_address(to, bare_is_topic)?;
         if ServiceName::parse(address.name().as_str()).is_some() {
-            return self
-                .authorize(user, Right::Send, address.name())
-                .map(|()| Addressee::Service(address));
+            self.authorize(user, Right::Send, address.name())?;
+            return Ok(Addressee::Service(address));
         }
+
         check_not_service(address.name().as_str())?;
         self.authorize(user, Right::Send, address.name())?;
         match self.topology.resolve(&address)? {
             Some(route) => Ok(Addressee::One(Recipient::Found(route))),
-            None => self
-                .check_auto_create(user, &address)
-                .map(|()| Addressee::One(Recipient::Missing(address))),
+            None => {
+                self.check_auto_create(user, &address)?;
+                Ok(Addressee::One(Recipient::Missing(address)))
+            }
         }
     }
 }
@@ -188,6 +195,7 @@ impl Broker<'_> {
     pub(super) fn join_limited(&mut self, link: LinkRef, relay: &mut Relay, queue: QueueId) {
         if relay.limited.insert(queue) {
             self.request(queue, Request::OpenRelay { from: link });
+            // Forget deleted queues now and then, so that the set stays bounded.
             if relay.limited.len().is_power_of_two() {
                 relay
                     .limited

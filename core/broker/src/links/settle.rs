@@ -97,6 +97,7 @@ impl Consumer {
             .map(|enlisted| enlisted.txn)
     }
 
+    /// Records that a delivery is acquired in a transaction. Returns `None` if that takes no more work.
     pub(super) fn acquire_in(
         &mut self,
         txns: &mut TxnWork,
@@ -121,6 +122,7 @@ impl Consumer {
         Some(txn_id)
     }
 
+    /// Applies the peer's decision on a delivery, at once or as part of a transaction.
     #[inline]
     pub(crate) fn settle(
         &mut self,
@@ -139,6 +141,7 @@ impl Consumer {
             self.settle_in(broker, txns, txn, delivery, outcome, confirm);
             return Settling::Silent;
         }
+
         let Some(key) = self.unsettled.remove(delivery) else {
             return Settling::Silent;
         };
@@ -156,6 +159,7 @@ impl Consumer {
         if self.spec.subscription.browses {
             return confirm.map_or(Settling::Silent, Settling::Confirm);
         }
+
         let receipt = confirm.map(|tag| Receipt {
             link: self.link,
             tag,
@@ -203,6 +207,7 @@ impl Consumer {
             }
             _ => {}
         }
+
         let key = if confirm.is_none() {
             self.unsettled.remove(id)
         } else {
@@ -211,6 +216,7 @@ impl Consumer {
         let Some(key) = key else {
             return txns.fail_txn(broker, handle, Cause::Stale);
         };
+
         let pending = match txns.consume_in(handle) {
             None => Pending::Late(outcome),
             Some((txn, control)) => {
@@ -225,6 +231,7 @@ impl Consumer {
                 Pending::Staged
             }
         };
+
         let outcome = txns.hold(
             handle,
             TransactedDelivery {
@@ -262,6 +269,7 @@ impl Consumer {
         let Some((txn, control)) = txns.consume_in(handle) else {
             return 0;
         };
+
         let keys = txns.key_buffer();
         keys.extend(deliveries.map_while(|id| self.unsettled.keys.try_remove(id.0)));
         if !keys.is_empty() && self.add_removals(broker, txn, control, keys.len()) {
@@ -311,6 +319,7 @@ impl Consumer {
         else {
             return true;
         };
+
         let deliveries = if count == 1 {
             "a delivery".to_string()
         } else {
@@ -341,6 +350,7 @@ impl Consumer {
             pending,
             ..
         } = delivery;
+
         // The id may have been settled and reused.
         let is_unsettled = self.unsettled.keys.get(id.0) == Some(&key);
         let only_acquired = is_unsettled
@@ -349,27 +359,29 @@ impl Consumer {
                 .enlisted
                 .get(&id)
                 .is_some_and(|enlisted| enlisted.outcome.is_none());
-        let outcome = match (pending, committed, confirm) {
-            (Pending::Acquired, ..) if !only_acquired => return Ok(Settling::Silent),
+
+        let outcome = match pending {
+            Pending::Acquired if !only_acquired => return Ok(Settling::Silent),
             // The delivery stays with the link, outside any transaction.
-            (Pending::Acquired, true, _) => {
+            Pending::Acquired if committed => {
                 self.unsettled.enlisted.remove(&id);
                 return Ok(Settling::Silent);
             }
-            (Pending::Acquired, false, _) if is_sending => {
+            Pending::Acquired if is_sending => {
                 let text =
                     "a transaction was rolled back during a delivery that was acquired in it";
                 return Err(Error::new(ErrorKind::RolledBack, text));
             }
             // The peer may still settle the delivery, so its id stays taken. The queue will ignore the stale key.
-            (Pending::Acquired, false, _) => {
+            Pending::Acquired => {
                 self.unsettled.enlisted.remove(&id);
                 return Ok(self.settle_key(broker, key, RETURN_SEEN, None));
             }
-            (Pending::Late(outcome), true, _) => Some(outcome),
-            (Pending::Late(_), false, _) => Some(RETURN_SEEN),
-            (Pending::Staged, ..) => None,
+            Pending::Late(outcome) if committed => Some(outcome),
+            Pending::Late(_) => Some(RETURN_SEEN),
+            Pending::Staged => None,
         };
+
         if is_unsettled {
             self.unsettled.remove(id);
         }

@@ -44,7 +44,7 @@ impl Spool {
         matches!(self.place, Place::Memory).then_some(&self.buffer[..])
     }
 
-    /// `origin` is the address of the connection. A full disk is reported by [`Spool::open_reader`].
+    /// Adds bytes to the body. `origin` is the address of the connection. A full disk is reported by [`Spool::open_reader`].
     #[inline]
     pub(crate) fn append(&mut self, broker: &mut Broker<'_>, origin: LinkRef, bytes: &[u8]) {
         self.length += bytes.len() as u64;

@@ -24,7 +24,7 @@ pub(crate) struct TopicSpec {
 }
 
 impl ConsumerSpec {
-    /// The selector becomes the subscription's, so that messages which do not match are never stored for it.
+    /// Returns the request to join a subscription. The selector becomes the subscription's, so that messages which do not match are never stored for it.
     pub(super) fn join(&self, from: LinkRef, user: &Principal, topic: &QueueName) -> TopicsMail {
         let spec = &*self.topic;
         let mut options = self.options.clone();
@@ -71,8 +71,9 @@ impl Addresses<'_> {
     }
 
     pub(crate) fn means_topic(&self, address: &str, bare_is_topic: bool) -> bool {
+        let (name, _options) = self.split_address(address, bare_is_topic);
         matches!(
-            self.parse_address(self.split_address(address, bare_is_topic).0, bare_is_topic),
+            self.parse_address(name, bare_is_topic),
             Ok(Address::Topic(_))
         )
     }

@@ -7,10 +7,14 @@ use packhorse_model::SortedMap;
 /// The tag of the answers that a producer's credit waits for. No front end uses it.
 pub(super) const CREDIT_TAG: u64 = u64::MAX - 1;
 
-/// The missing answers, and the first error.
-type Tally = (usize, Option<Box<Error>>);
+/// The answers to one message so far.
+#[derive(Default)]
+struct Tally {
+    missing: usize,
+    error: Option<Box<Error>>,
+}
 
-/// By link and tag.
+/// The messages that wait for several answers, by link and tag.
 #[derive(Debug, Default)]
 pub(crate) struct Tallies(SortedMap<(LinkRef, u64), Tally>);
 
@@ -20,7 +24,7 @@ impl Tallies {
     }
 
     pub(super) fn expect(&mut self, link: LinkRef, tag: u64, answers: usize) {
-        self.0.entry((link, tag)).or_default().0 += answers;
+        self.0.entry((link, tag)).or_default().missing += answers;
     }
 
     #[inline]
@@ -31,14 +35,16 @@ impl Tallies {
     /// Returns whether an answer must pass through [`Tallies::combine`].
     #[inline]
     pub(crate) fn concerns(&self, link: LinkRef, answer: &Answer) -> bool {
-        !self.0.is_empty()
-            && match *answer {
-                Answer::Confirmed { first, last } => {
-                    self.0.range((link, first)..=(link, last)).next().is_some()
-                }
-                Answer::Rejected { tag, .. } => self.awaits(link, tag),
-                _ => false,
+        if self.0.is_empty() {
+            return false;
+        }
+        match *answer {
+            Answer::Confirmed { first, last } => {
+                self.0.range((link, first)..=(link, last)).next().is_some()
             }
+            Answer::Rejected { tag, .. } => self.awaits(link, tag),
+            _ => false,
+        }
     }
 
     /// Returns what the link is to be told.
@@ -54,29 +60,31 @@ impl Tallies {
         }
     }
 
+    /// Counts one queue's answer. Returns the combined answer if that was the last.
     fn count_one(&mut self, link: LinkRef, tag: u64, error: Option<Box<Error>>) -> Option<Answer> {
-        if let Some((missing @ 2.., first_error)) = self.0.get_mut(&(link, tag)) {
-            *missing = *missing - 1;
-            *first_error = graver(first_error.take(), error);
+        if let Some(tally) = self.0.get_mut(&(link, tag))
+            && tally.missing > 1
+        {
+            tally.missing -= 1;
+            tally.error = graver(tally.error.take(), error);
             return None;
         }
-        Some(
-            match graver(
-                self.0.remove(&(link, tag)).and_then(|(_, first)| first),
-                error,
-            ) {
-                _ if tag == CREDIT_TAG => Answer::Producer(ProducerSignal::StoreChanged),
-                Some(error) => Answer::Rejected { tag, error: *error },
-                None => Answer::Confirmed {
-                    first: tag,
-                    last: tag,
-                },
+
+        let earlier = self.0.remove(&(link, tag)).and_then(|tally| tally.error);
+        if tag == CREDIT_TAG {
+            return Some(Answer::Producer(ProducerSignal::StoreChanged));
+        }
+        Some(match graver(earlier, error) {
+            Some(error) => Answer::Rejected { tag, error: *error },
+            None => Answer::Confirmed {
+                first: tag,
+                last: tag,
             },
-        )
+        })
     }
 }
 
-/// A publisher to an exchange ignores that a queue was deleted, so that must not hide another error.
+/// Chooses the error to report. A publisher to an exchange ignores that a queue was deleted, so that must not hide another error.
 fn graver(first: Option<Box<Error>>, second: Option<Box<Error>>) -> Option<Box<Error>> {
     first
         .into_iter()

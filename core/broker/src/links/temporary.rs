@@ -19,8 +19,7 @@ use std::sync::Arc;
 /// The temporary destinations of this shard's connections, and what the shard knows of all others.
 #[derive(Debug, Default)]
 pub(super) struct Temporaries {
-    /// The name of each, the shard that holds it, and the name that its client chose.
-    by_creator: SortedMap<LinkRef, (QueueName, ShardId, Option<Arc<str>>)>,
+    by_creator: SortedMap<LinkRef, OwnTemporary>,
     owners: SortedMap<QueueName, ConnectionId>,
     pub(super) index: Index,
     feeds: feeds::Feeds,
@@ -28,6 +27,16 @@ pub(super) struct Temporaries {
     questions: SortedMap<u64, Question>,
     /// In a cluster: the latest deletion, which the barrier of the same command waits for.
     deleted: Option<(ConnectionId, QueueName)>,
+}
+
+/// A temporary destination that a link of this shard has created.
+#[derive(Clone)]
+struct OwnTemporary {
+    name: QueueName,
+    /// The shard that holds the destination.
+    shard: ShardId,
+    /// The name that the client has chosen for it.
+    alias: Option<Arc<str>>,
 }
 
 impl Temporaries {
@@ -38,7 +47,12 @@ impl Temporaries {
         shard: ShardId,
         alias: Option<Arc<str>>,
     ) {
-        self.by_creator.insert(link, (name.clone(), shard, alias));
+        let own = OwnTemporary {
+            name: name.clone(),
+            shard,
+            alias,
+        };
+        self.by_creator.insert(link, own);
         self.owners.insert(name, link.connection);
     }
 
@@ -60,11 +74,11 @@ impl<'a> Addresses<'a> {
     pub(super) fn locate_temporary(self, name: &QueueName) -> Option<&'a TemporaryInfo> {
         let index = &self.temporaries.index;
         let home = home_of(name)?;
-        // A home that cannot tell may have a destination of another user under this name.
+        // An unreachable home node may have a destination of another user under this name.
         let is_known = home == self.cx.storage.broker_id()
             || self.is_reachable(home)
             || index.get(name).is_some();
-        index.current(name).filter(|_| is_known)
+        if is_known { index.current(name) } else { None }
     }
 
     fn is_reachable(&self, node: BrokerId) -> bool {
@@ -75,16 +89,19 @@ impl<'a> Addresses<'a> {
             .is_some_and(|member| member.path.is_some() && !member.is_legacy)
     }
 
-    /// A temporary name says itself what it is. The proxy for a temporary topic of another broker is a queue.
+    /// Returns the address that a temporary name leads to, or `None` for any other name. The proxy for a temporary topic of another broker is a queue.
     #[inline]
     pub(super) fn temporary_address(&self, name: &QueueName) -> Option<Address> {
-        let (mut name, mut parts) = (name, Temporary::parse(name.as_str())?);
+        let mut parts = Temporary::parse(name.as_str())?;
+        let mut name = name;
         if !self.cx.members.others.is_empty()
             && !self.temporaries.owners.contains_key(name)
             && let Some(found) = self.locate_temporary(name)
         {
-            (name, parts) = (&found.name, Temporary::parse(found.name.as_str())?);
+            name = &found.name;
+            parts = Temporary::parse(name.as_str())?;
         }
+
         let is_topic = parts.is_topic && parts.home == self.cx.storage.broker_id();
         Some(if is_topic {
             Address::Topic(name.clone())
@@ -96,8 +113,10 @@ impl<'a> Addresses<'a> {
     /// Returns whether no other broker need be asked about a temporary name that has no queue here.
     pub(super) fn has_temporary_ended(&self, name: &QueueName) -> bool {
         let is_alone = !is_joining(self.cx) && possible_homes(self.cx, name).next().is_none();
-        is_alone && home_of(name) == Some(self.cx.storage.broker_id())
-            || self.temporaries.index.has_ended(name) && self.locate_temporary(name).is_none()
+        if is_alone && home_of(name) == Some(self.cx.storage.broker_id()) {
+            return true;
+        }
+        self.temporaries.index.has_ended(name) && self.locate_temporary(name).is_none()
     }
 
     /// Fails if `name` is a temporary destination of another user, unless `user` is an administrator.
@@ -115,13 +134,14 @@ impl<'a> Addresses<'a> {
             );
             return Err(Error::new(ErrorKind::Unauthorized, text));
         }
-        let Some(id) = self
-            .topology
-            .temporary(name)
-            .filter(|_| name.is_temporary())
-        else {
+
+        if !name.is_temporary() {
+            return Ok(());
+        }
+        let Some(id) = self.topology.temporary(name) else {
             return Ok(());
         };
+
         let is_creator = self
             .topology
             .creator(id)
@@ -140,26 +160,23 @@ impl Broker<'_> {
     /// Names a new temporary destination, which is created when `link` opens with that address.
     /// If the open fails, even at once, call [`Broker::cancel_open`].
     pub(crate) fn name_temporary(&mut self, link: LinkRef, is_topic: bool) -> QueueName {
-        let name = Temporary::name(
-            is_topic,
-            self.cx.storage.broker_id(),
-            u128::from_be_bytes(self.nonce()),
-        );
-        self.links.temporaries.insert(
-            link,
-            name.clone(),
-            if is_topic { REGISTRY } else { link.shard },
-            None,
-        );
+        let nonce = u128::from_be_bytes(self.nonce());
+        let name = Temporary::name(is_topic, self.cx.storage.broker_id(), nonce);
+        let shard = if is_topic { REGISTRY } else { link.shard };
+        self.links
+            .temporaries
+            .insert(link, name.clone(), shard, None);
         name
     }
 
     /// Begins to create the destination that was named for `link`. Returns whether there is one.
     pub(super) fn create_temporary(&mut self, link: LinkRef, user: &Principal) -> bool {
-        let Some((name, shard, alias)) = self.links.temporaries.by_creator.get(&link).cloned()
+        let Some(OwnTemporary { name, shard, alias }) =
+            self.links.temporaries.by_creator.get(&link).cloned()
         else {
             return false;
         };
+
         let mail = QueuesMail::CreateTemporary(NewTemporary {
             name,
             alias,
@@ -172,16 +189,13 @@ impl Broker<'_> {
 
     /// Continues to open the link that has created a destination, once the other nodes know of that.
     pub(super) fn announce_temporary(&mut self, link: LinkRef) {
-        match self
-            .links
-            .temporaries
-            .by_creator
-            .get(&link)
-            .filter(|_| !self.cx.members.others.is_empty())
-            .cloned()
+        if let Some(own) = self.links.temporaries.by_creator.get(&link)
+            && !self.cx.members.others.is_empty()
         {
-            Some((name, ..)) => TemporaryService(self).when_announced(name, Asker::Creator(link)),
-            None => self.claim_name(link),
+            let name = own.name.clone();
+            TemporaryService(self).when_announced(name, Asker::Creator(link));
+        } else {
+            self.claim_name(link);
         }
     }
 
@@ -201,7 +215,9 @@ impl Broker<'_> {
 
     /// Deletes the destination that `link` has created, if there is one.
     pub(super) fn delete_temporary(&mut self, link: LinkRef) {
-        if let Some((name, shard, _)) = self.links.temporaries.by_creator.remove(&link) {
+        if let Some(OwnTemporary { name, shard, .. }) =
+            self.links.temporaries.by_creator.remove(&link)
+        {
             self.links.temporaries.owners.remove(&name);
             if !self.cx.members.others.is_empty() {
                 self.links.temporaries.deleted = Some((link.connection, name.clone()));
@@ -223,15 +239,17 @@ impl Broker<'_> {
         {
             return Ok(());
         }
+
         let addresses = self.addresses();
         if self.topology.temporary(name).is_none() && addresses.locate_temporary(name).is_none() {
-            let doubt = possible_homes(self.cx, name).find(|node| !addresses.is_reachable(*node));
-            return Err(missing(
-                self.cx,
-                name,
-                doubt.filter(|_| !addresses.has_temporary_ended(name)),
-            ));
+            let doubt = if addresses.has_temporary_ended(name) {
+                None
+            } else {
+                possible_homes(self.cx, name).find(|node| !addresses.is_reachable(*node))
+            };
+            return Err(missing(self.cx, name, doubt));
         }
+
         let text = format!(
             "only the connection that created the temporary destination \"{name}\" may consume from it"
         );

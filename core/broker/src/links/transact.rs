@@ -26,7 +26,7 @@ pub(crate) struct Asker {
     pub(crate) tag: u64,
 }
 
-/// In all variants, `client` names the peer for operators.
+/// What a client asks of a transaction's home. In all variants, `client` names the peer for operators.
 #[derive(Debug)]
 pub(crate) enum TxnRequest {
     Declare {
@@ -106,6 +106,7 @@ pub(crate) struct Ended {
     pub(crate) committed: bool,
 }
 
+/// A request that waits for its answer.
 #[derive(Debug)]
 pub(super) struct Question {
     asker: Asker,
@@ -130,28 +131,9 @@ impl TxnWork {
     ///
     /// If the request [ends](TxnRequest::ends) an association, that must have no backlog and no acquirers left.
     pub(crate) fn transact(&mut self, broker: &mut Broker<'_>, asker: Asker, request: TxnRequest) {
-        let to = self.next_reply_address(asker.link);
-        let kind = match &request {
-            TxnRequest::Declare { .. } => QuestionKind::Begin(None),
-            TxnRequest::Start {
-                xid,
-                verb: Verb::Join | Verb::Resume,
-                ..
-            } => QuestionKind::Rejoin(xid.clone()),
-            TxnRequest::Start { xid, .. } => QuestionKind::Begin(Some(xid.clone())),
-            &TxnRequest::Discharge { handle, fail, .. } => QuestionKind::Discharge { handle, fail },
-            _ => QuestionKind::Other,
-        };
-        let fallback = self.fallback(broker, to, &request);
-        self.questions.insert(
-            to.question,
-            Question {
-                asker,
-                kind,
-                fallback,
-            },
-        );
+        let to = self.record_question(broker, asker, &request);
         let ends = request.ends(self, asker.link);
+
         // Whatever has been revoked, a connection may end its own work.
         let role = broker.cx.access.role(&self.user);
         if ends.is_none() && role == Some(Role::Viewer) {
@@ -162,6 +144,7 @@ impl TxnWork {
             let error = Error::new(ErrorKind::Unauthorized, text);
             return broker.cx.outbox.answer_txn(TxnAnswer::Denied { to, error });
         }
+
         let input = match request {
             TxnRequest::Declare { client } => Input::Declare {
                 to,
@@ -257,6 +240,8 @@ impl TxnWork {
                     .tell_sessions(broker.cx, SessionInput::Status { to, token });
             }
         };
+
+        // The end of a connection's own work needs neither other nodes nor a check of rights.
         if ends.is_none()
             && spans_nodes(broker.cx)
             && let Input::Xa {
@@ -265,6 +250,7 @@ impl TxnWork {
         {
             return self.search_nodes(broker, to, XaQuery::Branch { xid, verb, start });
         }
+
         if self.xa_mode != XaMode::Explicit
             && matches!(
                 input,
@@ -276,6 +262,7 @@ impl TxnWork {
         {
             return self.submit_implicit(broker, asker.link.connection, input);
         }
+
         if role != Some(Role::Admin)
             && ends.is_none()
             && matches!(input, Input::Xa { .. } | Input::Recover { .. })
@@ -286,7 +273,40 @@ impl TxnWork {
                 input,
             );
         }
+
         broker.transactions.submit(broker.cx, broker.queues, input);
+    }
+
+    /// Remembers a request until it is answered, and returns the address for the answer.
+    fn record_question(
+        &mut self,
+        broker: &Broker<'_>,
+        asker: Asker,
+        request: &TxnRequest,
+    ) -> ReplyTo {
+        let to = self.next_reply_address(asker.link);
+        let kind = match request {
+            TxnRequest::Declare { .. } => QuestionKind::Begin(None),
+            TxnRequest::Start {
+                xid,
+                verb: Verb::Join | Verb::Resume,
+                ..
+            } => QuestionKind::Rejoin(xid.clone()),
+            TxnRequest::Start { xid, .. } => QuestionKind::Begin(Some(xid.clone())),
+            &TxnRequest::Discharge { handle, fail, .. } => QuestionKind::Discharge { handle, fail },
+            _ => QuestionKind::Other,
+        };
+
+        let fallback = self.fallback(broker, to, request);
+        self.questions.insert(
+            to.question,
+            Question {
+                asker,
+                kind,
+                fallback,
+            },
+        );
+        to
     }
 
     /// Keeps a branch from committing on any node, because this connection drops work that was meant for it.
@@ -342,12 +362,14 @@ impl TxnWork {
             broker.effect(Effect::Forward(forward));
             return (ended, None);
         }
+
         if let Some(handle) = committed_locally(self, &answer) {
             let Some(due) = self.withhold_commit(broker, handle, answer) else {
                 return (ended, None);
             };
             answer = due;
         }
+
         let response = match answer {
             TxnAnswer::Reply { to, reply } => {
                 self.questions.remove(&to.question).and_then(|question| {
@@ -423,6 +445,7 @@ impl TxnWork {
                 control: link.control(),
             },
         );
+
         let begins = |question: &Question| {
             question.asker.link == link
                 && matches!(
@@ -434,6 +457,7 @@ impl TxnWork {
             .questions
             .extract_if(.., |_, question| begins(question))
             .count();
+
         let handles: Vec<_> = self.begun_by(link.control()).collect();
         let deliveries = handles
             .into_iter()
@@ -474,6 +498,7 @@ impl TxnWork {
             .presence
             .close_connection(broker.cx, connection);
         self.end_pacing(broker, connection);
+
         if let Some(session) = self.client_session.take() {
             broker.links.client_sessions.remove(&(session, connection));
         }
@@ -497,6 +522,7 @@ fn committed_locally(txns: &TxnWork, answer: &TxnAnswer) -> Option<TxnHandle> {
     }
 }
 
+/// Turns a home's reply into the client's response, and begins or ends the association.
 fn respond(
     txns: &mut TxnWork,
     question: Question,

@@ -30,6 +30,7 @@ pub(super) enum Pending {
     Acquired,
 }
 
+/// A connection's part in one transaction or XA branch.
 #[derive(Debug)]
 struct Association {
     txn: TxnId,
@@ -60,6 +61,7 @@ pub(crate) struct TxnState {
     pub(crate) is_branch: bool,
 }
 
+/// One connection's state in the link layer: its transactions, its user and its pacing.
 #[derive(Debug, Default)]
 pub(crate) struct TxnWork {
     pub(super) user: Principal,
@@ -133,12 +135,11 @@ impl TxnWork {
 
     /// Stops taking work under `handle`. Returns whether deliveries wait for the outcome.
     pub(crate) fn deactivate(&mut self, handle: TxnHandle) -> bool {
-        self.associations
-            .get_mut(&handle)
-            .is_some_and(|association| {
-                association.active = false;
-                !association.deliveries.is_empty()
-            })
+        let Some(association) = self.associations.get_mut(&handle) else {
+            return false;
+        };
+        association.active = false;
+        !association.deliveries.is_empty()
     }
 
     pub(super) fn remove(&mut self, handle: TxnHandle) -> Vec<TransactedDelivery> {

@@ -22,7 +22,9 @@ const MAX_READS: usize = 256;
 /// The connections and links of all nodes.
 #[derive(Default)]
 struct Roster {
+    /// The advisory that announced each connection or link, by its node and key.
     all: SortedMap<(BrokerId, (u64, u64)), Arc<Advisory>>,
+    /// How many there are, by kind, whether the destination is a topic, and its name.
     counts: SortedMap<(AdvisoryKind, bool, String), u32>,
 }
 
@@ -34,7 +36,7 @@ impl Roster {
             .unwrap_or(0)
     }
 
-    /// Returns the complete advisory, unless it is no news.
+    /// Records an event. Returns the complete advisory to send, or `None` if watchers need not hear of it.
     fn update(&mut self, node: BrokerId, event: Advisory) -> Option<Arc<Advisory>> {
         let key = (node, event.key);
         let mut event = Arc::new(event);
@@ -46,28 +48,32 @@ impl Roster {
                 return Some(event);
             }
             _ if event.has_ended => {
+                let announced = Arc::unwrap_or_clone(self.all.remove(&key)?);
                 event = Arc::new(Advisory {
                     has_ended: true,
-                    ..Arc::unwrap_or_clone(self.all.remove(&key)?)
-                })
+                    ..announced
+                });
             }
             _ if self.all.contains_key(&key) => return None,
             _ => drop(self.all.insert(key, event.clone())),
         }
+
         let key = (event.kind, event.is_topic, event.destination.clone());
         let count = self
             .counts
             .remove(&key)
             .unwrap_or(0)
             .saturating_add_signed(if event.has_ended { -1 } else { 1 });
-        self.counts.extend((count > 0).then_some((key, count)));
+        if count > 0 {
+            self.counts.insert(key, count);
+        }
         Some(event)
     }
 
     fn of(&self, node: BrokerId) -> impl Iterator<Item = &Arc<Advisory>> {
         self.all
             .range((node, (0, 0))..=(node, (u64::MAX, u64::MAX)))
-            .map(|(_, it)| it)
+            .map(|(_, advisory)| advisory)
     }
 }
 
@@ -112,13 +118,16 @@ impl Advisories {
                 );
             }
         }
-        self.watchers.remove(&origin);
-        self.watchers
-            .extend((!watcher.topics.is_empty()).then_some((origin, watcher)));
+
+        if watcher.topics.is_empty() {
+            self.watchers.remove(&origin);
+        } else {
+            self.watchers.insert(origin, watcher);
+        }
         self.update(broker);
     }
 
-    /// Tells the shards and asks the other nodes what is wanted now.
+    /// Tells the shards which kinds of advisories are wanted now, and polls the other nodes for them.
     fn update(&mut self, broker: &mut Broker<'_>) {
         let own = self.watchers.values().fold(0, |kinds, watcher| {
             kinds | AdvisoryKind::bits_of(&watcher.topics)
@@ -129,7 +138,8 @@ impl Advisories {
                 self.interest.period = self.interest.period + 1;
                 self.awaited_shards = broker.cx.config.shards;
             } else if kinds == 0 {
-                (self.roster, self.gathered) = Default::default();
+                self.roster = Roster::default();
+                self.gathered = Vec::new();
             }
             self.interest.kinds = kinds;
             broker
@@ -137,6 +147,7 @@ impl Advisories {
                 .outbox
                 .send_to_all(|| AgentMail::Interest(self.interest).into());
         }
+
         for node in self.polls.update(broker.cx, own) {
             self.apply(
                 broker,
@@ -148,11 +159,8 @@ impl Advisories {
             );
         }
         if broker.cx.network.cluster.is_some() {
-            broker.cx.set_timer(
-                Service::Advisories,
-                0,
-                (kinds != 0).then(|| broker.mono_ms() + POLL_MS),
-            );
+            let poll_at_ms = (kinds != 0).then(|| broker.mono_ms() + POLL_MS);
+            broker.cx.set_timer(Service::Advisories, 0, poll_at_ms);
         }
     }
 
@@ -179,6 +187,7 @@ impl Advisories {
         }
     }
 
+    /// Handles a shard's events. `is_all` marks the list of all its connections and links.
     pub(super) fn on_events(
         &mut self,
         broker: &mut Broker<'_>,
@@ -189,6 +198,7 @@ impl Advisories {
         if period != self.interest.period || self.interest.kinds == 0 {
             return;
         }
+
         self.gathered.extend(events.into_iter().map(|event| {
             let name = QueueName::new(&event.destination)
                 .ok()
@@ -198,6 +208,7 @@ impl Advisories {
             });
             Advisory { alias, ..event }
         }));
+
         self.awaited_shards -= u16::from(is_all);
         if self.awaited_shards == 0 {
             let events = std::mem::take(&mut self.gathered);
@@ -212,25 +223,33 @@ impl Advisories {
         }
     }
 
-    /// After a restart, all advisories have the counts that the whole batch leads to.
+    /// Updates the roster with a node's events, and tells the watchers.
     fn apply(
         &mut self,
         broker: &mut Broker<'_>,
         node: BrokerId,
         Batch { restarts, events }: Batch,
     ) {
-        let former = restarts.then(|| self.roster.of(node)).into_iter().flatten();
-        let mut all = Vec::from_iter(former.map(|it| Advisory {
-            key: it.key,
-            has_ended: true,
-            ..Advisory::default()
-        }));
+        let mut all = Vec::new();
+        if restarts {
+            for former in self.roster.of(node) {
+                all.push(Advisory {
+                    key: former.key,
+                    has_ended: true,
+                    ..Advisory::default()
+                });
+            }
+        }
         all.extend(events);
-        for step in all.chunks_mut(if restarts { usize::MAX } else { 1 }) {
-            for about in Vec::from_iter(
-                step.iter_mut()
-                    .filter_map(|it| self.roster.update(node, std::mem::take(it))),
-            ) {
+
+        // After a restart, each advisory carries the count that the whole batch leads to.
+        let step_size = if restarts { usize::MAX } else { 1 };
+        for step in all.chunks_mut(step_size) {
+            let changes: Vec<_> = step
+                .iter_mut()
+                .filter_map(|event| self.roster.update(node, std::mem::take(event)))
+                .collect();
+            for about in changes {
                 self.tell(broker, self.watchers.iter(), node, &about, None);
                 if node == broker.env().id {
                     self.feeds.push(&about);
@@ -239,6 +258,7 @@ impl Advisories {
         }
     }
 
+    /// Sends an advisory to the watchers of its topic, with as much detail as each user may see.
     fn tell<'w>(
         &self,
         broker: &mut Broker<'_>,
@@ -249,17 +269,19 @@ impl Advisories {
     ) {
         let topic = about.topic();
         let count = self.roster.count(about.kind, about);
-        for (origin, Watcher { user, .. }) in
-            watchers.filter(|(_, it)| it.topics.iter().any(|it| it.matches(&topic)))
-        {
+        for (origin, Watcher { user, topics }) in watchers {
+            if !topics.iter().any(|pattern| pattern.matches(&topic)) {
+                continue;
+            }
+
             let has = |right, name: &str| broker.cx.access.rights(user, name).contains(right);
-            let is_open = may_inspect(broker, user, about.user.as_deref());
+            let sees_details = may_inspect(broker, user, about.user.as_deref());
             let about = match about.kind {
                 _ if !has(Right::Receive, &topic) => continue,
-                AdvisoryKind::Connection if is_open => about.clone(),
+                AdvisoryKind::Connection if sees_details => about.clone(),
                 AdvisoryKind::Connection => continue,
                 _ if !is_visible(broker, user, &about.destination) => continue,
-                AdvisoryKind::Producer | AdvisoryKind::Consumer if is_open => about.clone(),
+                AdvisoryKind::Producer | AdvisoryKind::Consumer if sees_details => about.clone(),
                 AdvisoryKind::Producer | AdvisoryKind::Consumer => {
                     let Advisory {
                         kind,
@@ -296,6 +318,7 @@ impl Advisories {
                 }
                 _ => continue,
             };
+
             let advice = Box::new(Advice {
                 about,
                 topic: topic.clone(),
@@ -318,13 +341,11 @@ impl Advisories {
         queue: QueueId,
         from: Sequence,
     ) {
-        let Some(address) = broker
-            .topology
-            .address_of(queue)
-            .filter(|_| self.reads.len() < MAX_READS)
-        else {
-            return self.on_events(broker, self.interest.period, vec![advisory], false);
+        let address = match broker.topology.address_of(queue) {
+            Some(address) if self.reads.len() < MAX_READS => address,
+            _ => return self.on_events(broker, self.interest.period, vec![advisory], false),
         };
+
         self.last_read += 1;
         let command = MessageCommand::Scan(Scan {
             from,
@@ -348,15 +369,11 @@ impl Advisories {
             return;
         };
         if let Reply::Messages(MessageReply::Slice(slice)) = reply
-            && let Some((head, content)) = slice
-                .messages
-                .first()
-                .and_then(|it| Some((it.head, it.content.as_ref()?)))
+            && let Some(message) = slice.messages.first()
+            && let Some(content) = &message.content
         {
-            advisory.message = Some((
-                head,
-                Bytes::copy_from_slice(&content[..fields_length(content).unwrap_or(content.len())]),
-            ));
+            let fields = &content[..fields_length(content).unwrap_or(content.len())];
+            advisory.message = Some((message.head, Bytes::copy_from_slice(fields)));
         }
         self.on_events(broker, self.interest.period, vec![advisory], false);
     }

@@ -23,7 +23,7 @@ const MAX_RECIPIENTS: usize = 64;
 /// Where and why a message has died.
 struct Origin<'a> {
     prefix: &'a str,
-    /// The name within its virtual host.
+    /// The name of the queue within its virtual host.
     queue: &'a str,
     reason: Reason,
     route: DeadLetterRoute,
@@ -67,6 +67,7 @@ fn find_origin<'a>(broker: &Broker<'_>, overlay: Option<&'a Overlay>) -> Origin<
             .exchanges()
             .is_exclusive(letter.address.as_str()),
     };
+
     let route = match mark.map(|mark| mark.route) {
         _ if is_for_operators => DeadLetterRoute::Unknown,
         // Earlier releases stored no route with the letter.
@@ -151,9 +152,8 @@ pub(super) fn address(
         None => head.flags.without(HeadFlags::PRIORITY_SAID),
     };
 
-    Ok(Mark::Recipients
-        .replace(&content, Some(&list_recipients(broker, producer)))
-        .into())
+    let recipients = list_recipients(broker, producer);
+    Ok(Mark::Recipients.replace(&content, Some(&recipients)).into())
 }
 
 fn choose_queues(

@@ -34,7 +34,7 @@ const CHANGE_TIMEOUT_MS: u64 = 600_000;
 struct Task {
     name: QueueName,
     action: QueueAction,
-    /// `None` for the broker's own tasks.
+    /// Who waits for the result. The broker's own tasks have nobody.
     client: Option<Requester>,
     user: Principal,
     census: Census,
@@ -87,12 +87,15 @@ fn editor<'a>(broker: &'a mut Broker<'_>) -> ExchangeEditor<'a> {
     }
 }
 
+/// Returns the queue of this name, unless it is transient or belongs to the broker.
 fn find(broker: &Broker<'_>, name: &QueueName) -> Option<QueueId> {
     let id = broker.topology.directory().by_name(name.as_str())?.id;
-    (id.kind() == QueueKind::Queue && !id.is_transient() && !is_system_queue(name.as_str()))
-        .then_some(id)
+    let is_ordinary =
+        id.kind() == QueueKind::Queue && !id.is_transient() && !is_system_queue(name.as_str());
+    is_ordinary.then_some(id)
 }
 
+/// Sends a task's result. If definitions may have changed, the result waits until they are stored.
 fn answer(
     broker: &mut Broker<'_>,
     to: Requester,
@@ -105,14 +108,14 @@ fn answer(
             Body::Links(LinksMail::Declared(link, result.into())),
         ),
         Requester::Command(id) => {
-            let done = |_| Reply::Topics(TopicReply::Routing(RoutingReply::Done));
-            (
-                REGISTRY,
-                CommandStep::Reply(result.map_or_else(|error| Reply::Refused(error.into()), done))
-                    .of(id),
-            )
+            let reply = match result {
+                Ok(_) => Reply::Topics(TopicReply::Routing(RoutingReply::Done)),
+                Err(error) => Reply::Refused(error.into()),
+            };
+            (REGISTRY, CommandStep::Reply(reply).of(id))
         }
     };
+
     if may_have_changed {
         broker.cx.when_defined(Due::mail(shard, mail))
     } else {
@@ -160,27 +163,35 @@ impl Task {
         }
     }
 
+    /// Checks the user's rights and the queue's state, and returns the first step.
     fn begin(&self, broker: &mut Broker<'_>, id: u64) -> Result<Step, Error> {
         let name = self.name.as_str();
         let queue = find(broker, &self.name);
         let declared = broker.topology.exchanges().queues().get(name).cloned();
+
         if let QueueAction::Release(closed) = self.action {
             let is_over = |(node, (run, connection))| {
                 let is_current = run == broker.cx.incarnation;
-                node == broker.env().id
-                    && closed.map_or(!is_current, |closed| is_current && closed == connection)
+                let has_closed = match closed {
+                    Some(closed) => is_current && closed == connection,
+                    None => !is_current,
+                };
+                node == broker.env().id && has_closed
             };
-            return Ok(if declared.and_then(|it| it.owner).is_some_and(is_over) {
-                self.closed_on
-                    .map_or(Step::Call(Call::Delete { force: true }), Step::AwaitMail)
-            } else {
-                Step::Done
+            if !declared.and_then(|queue| queue.owner).is_some_and(is_over) {
+                return Ok(Step::Done);
+            }
+            return Ok(match self.closed_on {
+                Some(shard) => Step::AwaitMail(shard),
+                None => Step::Call(Call::Delete { force: true }),
             });
         }
+
         editor(broker).authorize_any(&self.user, name)?;
         if let (Some(Requester::Link(link)), Some(_)) = (self.client, queue) {
             broker.addresses().check_not_exclusive(link, name)?;
         }
+
         let authorize = |right| broker.cx.access.authorize(&self.user, right, name);
         match (&self.action, queue) {
             (QueueAction::Declare(new, own), None) => return self.create(broker, id, new, own),
@@ -210,16 +221,16 @@ impl Task {
                     authorize(Right::Delete)?;
                 }
             }
-            (QueueAction::Collect, _) if declared.is_none_or(|it| !it.auto_delete) => {
+            (QueueAction::Collect, _) if declared.is_none_or(|queue| !queue.auto_delete) => {
                 return Ok(Step::Done);
             }
             _ => {}
         }
-        Ok(Step::Call(if let QueueAction::Purge = self.action {
-            Call::Purge
-        } else {
-            Call::Count
-        }))
+
+        match self.action {
+            QueueAction::Purge => Ok(Step::Call(Call::Purge)),
+            _ => Ok(Step::Call(Call::Count)),
+        }
     }
 
     fn create(
@@ -229,7 +240,7 @@ impl Task {
         new: &DeclaredQueue,
         own: &PolicyPatch,
     ) -> Result<Step, Error> {
-        let Task { user, .. } = self;
+        let user = &self.user;
         let name = self.name.as_str();
         broker.cx.access.authorize(user, Right::Create, name)?;
         if broker.topology.directory().by_name(name).is_some() {
@@ -239,6 +250,7 @@ impl Task {
             ));
         }
         authorize_route(broker, user, name, new)?;
+
         let waiter = Waiter::Receipt(Receipt {
             link: DECLARATION_LINK,
             tag: id,
@@ -258,6 +270,7 @@ impl Task {
         Ok(Step::AwaitCreation)
     }
 
+    /// Returns the next step, once every node has answered the task's call.
     fn conclude(&self, broker: &mut Broker<'_>, leases: &mut Leases) -> Result<Step, Error> {
         let Census {
             depth,
@@ -272,6 +285,7 @@ impl Task {
                 format!("queue {} {why}", located(self.name.as_str())),
             ))
         };
+
         let step = match self.action {
             _ if self.is_refused => return refuse("in use, or part of a prepared transaction"),
             // An unreachable node follows the catalog later, or restores the queue if it has messages.
@@ -321,6 +335,7 @@ fn authorize_route(
     let Some((exchange, key)) = declared.dead_letter_route() else {
         return Ok(());
     };
+
     let (prefix, local) = split_host(name);
 
     broker.cx.access.authorize(user, Right::Receive, name)?;
@@ -338,7 +353,7 @@ fn authorize_route(
     Ok(())
 }
 
-/// A queue that another protocol has created counts as one without arguments.
+/// Fails if a new declaration differs from the existing one. A queue that another protocol has created counts as one without arguments.
 fn compare(name: &str, new: &DeclaredQueue, old: Option<DeclaredQueue>) -> Result<(), Error> {
     let old = old.unwrap_or(DeclaredQueue {
         durable: new.durable,
@@ -349,7 +364,7 @@ fn compare(name: &str, new: &DeclaredQueue, old: Option<DeclaredQueue>) -> Resul
         "queue",
         name,
         "exclusive",
-        both.map(|it| Some(it.owner.is_some())),
+        both.map(|queue| Some(queue.owner.is_some())),
     )
     .map_err(|error| Error {
         kind: ErrorKind::Locked,
@@ -359,21 +374,22 @@ fn compare(name: &str, new: &DeclaredQueue, old: Option<DeclaredQueue>) -> Resul
         "queue",
         name,
         "durable",
-        both.map(|it| Some(it.durable && it.owner.is_none())),
+        both.map(|queue| Some(queue.durable && queue.owner.is_none())),
     )?;
     check_equivalent(
         "queue",
         name,
         "auto_delete",
-        both.map(|it| Some(it.auto_delete)),
+        both.map(|queue| Some(queue.auto_delete)),
     )?;
-    both.iter()
-        .flat_map(|it| &it.arguments)
-        .filter(|(key, _)| key.starts_with("x-") && key != CONSUMER_TIMEOUT)
-        .filter(|(key, _)| new.argument(key) != old.effective(key))
-        .try_for_each(|(key, _)| {
-            check_equivalent("queue", name, key, both.map(|it| it.argument(key)))
-        })
+
+    for (key, _) in both.iter().flat_map(|queue| &queue.arguments) {
+        let must_match = key.starts_with("x-") && key != CONSUMER_TIMEOUT;
+        if must_match && new.argument(key) != old.effective(key) {
+            check_equivalent("queue", name, key, both.map(|queue| queue.argument(key)))?;
+        }
+    }
+    Ok(())
 }
 
 impl Declarations {
@@ -395,18 +411,15 @@ impl Declarations {
 
     /// Resumes the leases after a restart, and deletes the exclusive queues of the previous run.
     fn start(&mut self, broker: &mut Broker<'_>) {
-        if broker.cx.shard() == REGISTRY {
-            for name in Vec::from_iter(
-                broker
-                    .topology
-                    .exchanges()
-                    .queues()
-                    .keys()
-                    .flat_map(|name| QueueName::new(name)),
-            ) {
-                self.leases.renew(broker, &name, false);
-                self.add(broker, Task::new(name, QueueAction::Release(None)));
-            }
+        if broker.cx.shard() != REGISTRY {
+            return;
+        }
+
+        let declared = broker.topology.exchanges().queues().keys();
+        let names: Vec<_> = declared.flat_map(|name| QueueName::new(name)).collect();
+        for name in names {
+            self.leases.renew(broker, &name, false);
+            self.add(broker, Task::new(name, QueueAction::Release(None)));
         }
     }
 
@@ -421,9 +434,10 @@ impl Declarations {
         if let QueueAction::Declare(..) = action {
             self.add(broker, Task::new(name.clone(), QueueAction::Release(None)));
         }
+
         let declared = broker.topology.exchanges().queues().get(name.as_str());
-        let timeout_ms = declared.and_then(|it| it.effective(CONSUMER_TIMEOUT)?.parse().ok());
-        let is_classic = declared.is_some_and(|it| it.effective("x-queue-type").is_none());
+        let timeout_ms = declared.and_then(|queue| queue.effective(CONSUMER_TIMEOUT)?.parse().ok());
+        let is_classic = declared.is_some_and(|queue| queue.effective("x-queue-type").is_none());
         let census = Census {
             timeout_ms,
             is_classic,
@@ -467,14 +481,11 @@ impl Declarations {
                     .owned_by(link.connection.0)
                     .flat_map(QueueName::new);
                 for name in Vec::from_iter(owned.chain(declaring)) {
-                    let task = Task::new(name, QueueAction::Release(Some(link.connection.0)));
-                    self.add(
-                        broker,
-                        Task {
-                            closed_on: Some(link.shard).filter(|shard| *shard != REGISTRY),
-                            ..task
-                        },
-                    );
+                    let mut task = Task::new(name, QueueAction::Release(Some(link.connection.0)));
+                    if link.shard != REGISTRY {
+                        task.closed_on = Some(link.shard);
+                    }
+                    self.add(broker, task);
                 }
                 answer(broker, from, Ok(Census::default()), true);
             }
@@ -510,6 +521,7 @@ impl Declarations {
             .map(|(_, id)| *id)
     }
 
+    /// Adds a task, and begins it unless another one for its name is running.
     fn add(&mut self, broker: &mut Broker<'_>, task: Task) {
         let id = self.draw_id();
         let step = self
@@ -518,7 +530,7 @@ impl Declarations {
             .then(|| task.begin(broker, id));
         self.order.insert((task.name.clone(), id));
         self.tasks.insert(id, task);
-        for step in step {
+        if let Some(step) = step {
             self.advance(broker, id, step);
         }
     }
@@ -558,31 +570,35 @@ impl Declarations {
                         CHANGE_TIMEOUT_MS
                     };
                     let payload = (name, call).encode();
+
                     task.call = call;
                     task.unanswered = nodes.len();
                     task.is_partial =
                         broker.cx.network.cluster.is_some() && !broker.cx.members.is_complete;
-                    return nodes.into_iter().for_each(|node| {
-                        broker
-                            .cx
-                            .call(node, Service::Declarations, id, timeout_ms, payload.clone())
-                    });
+                    for node in nodes {
+                        broker.cx.call(
+                            node,
+                            Service::Declarations,
+                            id,
+                            timeout_ms,
+                            payload.clone(),
+                        );
+                    }
+                    return;
                 }
                 Ok(Step::Done) | Err(_) => {}
             }
+
             if let Some(client) = task.client {
-                answer(
-                    broker,
-                    client,
-                    step.map(|_| task.census),
-                    matches!(
-                        task.action,
-                        QueueAction::Declare(..) | QueueAction::Delete { .. }
-                    ),
+                let may_have_changed = matches!(
+                    task.action,
+                    QueueAction::Declare(..) | QueueAction::Delete { .. }
                 );
+                answer(broker, client, step.map(|_| task.census), may_have_changed);
             }
             self.tasks.remove(&id);
             self.order.remove(&(name.clone(), id));
+
             let Some(next) = self.first_of(&name) else {
                 return;
             };
@@ -591,7 +607,7 @@ impl Declarations {
         }
     }
 
-    /// Mail keeps its order between two shards, so what follows a connection's mail to a queue finds that mail handled.
+    /// Passes a task's marker from a closed connection's shard to the queue's shard, and back to the registry. Mail keeps its order between two shards, so the queue has then handled all of the connection's mail.
     pub(super) fn on_trail(&mut self, broker: &mut Broker<'_>, task: u64, next: Option<ShardId>) {
         if next.is_some() || broker.cx.shard() != REGISTRY {
             return broker.cx.outbox.send(
@@ -599,13 +615,14 @@ impl Declarations {
                 AgentMail::Trail { task, next: None }.into(),
             );
         }
+
         if let Some(waiting) = self.tasks.get(&task) {
             let step = waiting.begin(broker, task);
             self.advance(broker, task, step);
         }
     }
 
-    /// Something else may have created the queue first, so the declaration is compared with it.
+    /// Begins a task again after its queue was created. Something else may have created the queue first, so the declaration must be compared with it.
     pub(super) fn on_created(&mut self, broker: &mut Broker<'_>, answer: Answer) {
         match answer {
             Answer::Settled { tag } if let Some(task) = self.tasks.get(&tag) => {
@@ -617,6 +634,7 @@ impl Declarations {
         }
     }
 
+    /// Answers the node that has asked for a purge or a deletion. An empty response is a refusal.
     pub(super) fn on_reply(&mut self, broker: &mut Broker<'_>, id: u64, reply: Reply) {
         let response = match reply {
             Reply::Purged { messages } => Census {
@@ -636,6 +654,7 @@ impl Declarations {
         let Some(queue) = find(broker, &name) else {
             return broker.cx.respond(caller, Census::default().encode());
         };
+
         let census = Census {
             is_recent: self.leases.is_recent(broker, &name),
             ..Census::default()
@@ -656,6 +675,7 @@ impl Declarations {
                 by: None,
             },
         };
+
         self.changes.insert(id, caller);
         broker.cx.outbox.post(CommandStep::Run(command).of(id));
     }
@@ -684,6 +704,7 @@ impl Declarations {
                     .and_then(|payload| Census::from_response(&payload));
                 task.is_partial |= part.is_none();
                 task.census.add(part.unwrap_or_default());
+
                 task.unanswered -= 1;
                 if task.unanswered == 0 {
                     let step = task.conclude(broker, &mut self.leases);

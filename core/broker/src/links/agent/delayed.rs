@@ -35,6 +35,7 @@ pub(super) fn address(
         producer.address_next(Addressee::Routed(Vec::new()));
         return Ok(start);
     };
+
     let content = end_delay(&start, route.delay_ms);
 
     let stored_head = *head;

@@ -5,7 +5,7 @@ use crate::links::Broker;
 use crate::mail::{Answer, LinkRef, Principal};
 use packhorse_model::{SortedMap, SortedSet, host_of};
 
-/// By the prefix of the host.
+/// The connections, by the prefix of their virtual host.
 #[derive(Default)]
 pub(super) struct HostConnections(SortedMap<String, SortedSet<LinkRef>>);
 
@@ -35,20 +35,21 @@ impl HostConnections {
             );
             return Err(Error::new(ErrorKind::Limit, text));
         }
+
         self.0.entry(prefix).or_default().insert(link);
         Ok(())
     }
 
     pub(super) fn leave(&mut self, link: LinkRef, prefix: &str) {
-        if self
-            .0
-            .get_mut(prefix)
-            .is_some_and(|all| all.remove(&link) && all.is_empty())
+        if let Some(connections) = self.0.get_mut(prefix)
+            && connections.remove(&link)
+            && connections.is_empty()
         {
             self.0.remove(prefix);
         }
     }
 
+    /// Closes the connections of a deleted virtual host.
     pub(super) fn expel(&mut self, broker: &mut Broker<'_>, prefix: &str) {
         let error = Error::new(
             ErrorKind::Deleted,

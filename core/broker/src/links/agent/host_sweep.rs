@@ -16,9 +16,9 @@ const WHOLE_QUEUE: Range<Sequence> = 0..Sequence::MAX;
 
 #[derive(Default)]
 pub(super) struct HostSweep {
-    /// The last of them is being searched.
+    /// The queues that remain. The last one is being searched.
     queues: Vec<&'static str>,
-    /// What remains of that queue.
+    /// The sequence numbers that remain to be searched in the current queue.
     rest: Range<Sequence>,
     /// Another host was deleted after the search had begun.
     must_repeat: bool,
@@ -30,6 +30,7 @@ impl HostSweep {
             self.must_repeat = true;
             return;
         }
+
         self.queues = vec![DELAY_QUEUE, SCHEDULER_QUEUE, REROUTING_QUEUE];
         self.rest = WHOLE_QUEUE;
         self.scan(broker);
@@ -69,6 +70,7 @@ impl HostSweep {
         if self.rest.is_empty() {
             return self.leave_queue(broker);
         }
+
         // A dead letter has its host in its overlay.
         let content_bytes = if self.queues.last() == Some(&REROUTING_QUEUE) {
             0

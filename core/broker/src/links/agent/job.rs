@@ -31,7 +31,7 @@ packhorse_lane::wire_struct! {
         ttl_ms: u64,
         /// The deliveries so far.
         delivered: u64,
-        /// The time of the next one, in milliseconds since 1970.
+/// The time of the next delivery, in milliseconds since 1970.
         due_ms: u64,
         pub(super) head: Head,
         pub(super) content: Bytes,
@@ -43,7 +43,7 @@ packhorse_lane::wire_struct! {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Origin {
     user: Option<StoredUser>,
-    /// For each destination.
+    /// The generation of each destination's virtual host.
     host_generations: Vec<u64>,
 }
 
@@ -165,7 +165,7 @@ impl Job {
         live
     }
 
-    /// `destinations` must be some of [`Job::live_destinations`], and at least one.
+    /// Drops all other destinations. `destinations` must be a non-empty subset of [`Job::live_destinations`].
     pub(super) fn keep_destinations(&mut self, broker: &Broker<'_>, destinations: &[Address]) {
         self.destinations = destinations.iter().map(Address::qualified).collect();
         self.origin.host_generations = host_generations(broker, destinations);
@@ -175,13 +175,11 @@ impl Job {
     pub(in crate::links) fn entry(&self, cx: &Context) -> (Head, Vec<u8>) {
         let mut head = opaque_head(0, true, cx.broker_ms());
         head.delay_by(self.due_ms.saturating_sub(cx.wall_ms()));
-        (
-            head,
-            envelope(
-                &[(JOB_ID, &self.id), ("destination", &self.destinations[0])],
-                &self.encode(),
-            ),
-        )
+        let properties = [
+            (JOB_ID, self.id.as_str()),
+            ("destination", &self.destinations[0]),
+        ];
+        (head, envelope(&properties, &self.encode()))
     }
 
     /// Returns the message that is due.
@@ -213,7 +211,9 @@ impl Job {
             ..
         } = self.schedule.clone();
         let delivered = self.delivered.wrapping_add(1);
-        let due_ms = if repeat == u32::MAX || !delivered.is_multiple_of(u64::from(repeat) + 1) {
+        let series_continues =
+            repeat == u32::MAX || !delivered.is_multiple_of(u64::from(repeat) + 1);
+        let due_ms = if series_continues {
             let is_on_time = now_ms
                 .checked_sub(self.due_ms)
                 .is_some_and(|late_ms| late_ms < period_ms);
@@ -223,6 +223,7 @@ impl Job {
                 .next_series_ms(now_ms.max(self.due_ms).saturating_sub(delay_ms))?
                 .saturating_add(delay_ms)
         };
+
         Some(Job {
             delivered,
             due_ms,

@@ -33,16 +33,12 @@ pub(super) fn add_queues(broker: &Broker<'_>, inventory: &mut Inventory) {
             })
             .collect(),
     };
+
     for queue in ids.into_iter().filter_map(|id| broker.queues.get(id)) {
-        if queue.name().as_str() == SCHEDULER_QUEUE
-            || queue.occupancy().0 > queue.ready() && queue.stats().scheduled > 0
-        {
-            inventory.scheduled.extend(
-                broker
-                    .topology
-                    .address_of(queue.id())
-                    .map(|address| (queue.id(), address)),
-            );
+        let has_scheduled = queue.name().as_str() == SCHEDULER_QUEUE
+            || (queue.occupancy().0 > queue.ready() && queue.stats().scheduled > 0);
+        if has_scheduled && let Some(address) = broker.topology.address_of(queue.id()) {
+            inventory.scheduled.push((queue.id(), address));
         }
     }
 }
@@ -55,6 +51,7 @@ fn wanted_id(query: &Query) -> Option<&str> {
     }
 }
 
+/// Returns the queue and the sequence number in the id of a message with a single delay.
 fn position(id: &str) -> Option<(QueueId, Sequence)> {
     let mut numbers = id
         .strip_prefix(DELAY_PREFIX)?
@@ -65,10 +62,10 @@ fn position(id: &str) -> Option<(QueueId, Sequence)> {
 }
 
 pub(super) struct JobSearch {
-    /// The last of its queues is being searched.
+    /// The request, and the queues that remain. The last queue is being searched.
     inventory: Inventory,
     reply_to: String,
-    /// What remains of that queue, once its search has begun.
+    /// The sequence numbers that remain in the current queue, once its search has begun.
     rest: Option<(Sequence, Sequence)>,
     pub(super) is_waiting: bool,
     pub(super) failure: Option<String>,
@@ -148,7 +145,7 @@ impl JobSearch {
                 let sequences = Vec::from_iter(
                     messages
                         .into_iter()
-                        .filter_map(|it| self.examine(broker, replies, it)),
+                        .filter_map(|message| self.examine(broker, replies, message)),
                 );
                 if !sequences.is_empty() {
                     self.run(
@@ -163,10 +160,9 @@ impl JobSearch {
             }
             Reply::Refused(refusal) => {
                 self.rest = Some((0, 0));
-                self.failure = self
-                    .failure
-                    .take()
-                    .or((refusal.kind != RefusalKind::NotFound).then_some(refusal.detail));
+                if self.failure.is_none() && refusal.kind != RefusalKind::NotFound {
+                    self.failure = Some(refusal.detail);
+                }
             }
             _ => {}
         }
@@ -190,9 +186,11 @@ impl JobSearch {
         };
         let (queue, address) = scheduled.last()?;
         let content = message.content.as_ref()?;
-        (due.0..=due.1)
-            .contains(&(broker.cx.wall_ms() + message.due_in_ms.unwrap_or(0)))
-            .then_some(())?;
+        let due_ms = broker.cx.wall_ms() + message.due_in_ms.unwrap_or(0);
+        if !(due.0..=due.1).contains(&due_ms) {
+            return None;
+        }
+
         let (id, is_own, destinations) = if *address == Job::queue() {
             let job = Job::read(content)?;
             let is_own = job.belongs_to(&broker.cx.access, user);
@@ -220,6 +218,7 @@ impl JobSearch {
         } else {
             return None;
         };
+
         let wanted = wanted_id(query);
         let removes = matches!(query, Query::RemoveJobs { .. });
         if wanted.is_some_and(|wanted| wanted != id && message.jms_id().as_deref() != Some(wanted))
@@ -239,24 +238,27 @@ impl JobSearch {
             }
             return None;
         }
-        if !removes {
-            let content = message.content?;
-            let content = if content.len() <= MAX_CONTENT_BYTES {
-                &content
-            } else {
-                &content[..fields_length(&content)?]
-            };
-            let destination = destinations[0].qualified();
-            let purpose = Purpose::Browse(Target::parse(&destination, false));
-            replies.reply(broker, &self.reply_to, |stamp| {
-                copy_scheduled(&message.head, content, &id, stamp, purpose)
-            });
+
+        if removes {
+            return Some(message.sequence);
         }
-        removes.then_some(message.sequence)
+
+        let content = message.content?;
+        let content = if content.len() <= MAX_CONTENT_BYTES {
+            &content
+        } else {
+            &content[..fields_length(&content)?]
+        };
+        let destination = destinations[0].qualified();
+        let purpose = Purpose::Browse(Target::parse(&destination, false));
+        replies.reply(broker, &self.reply_to, |stamp| {
+            copy_scheduled(&message.head, content, &id, stamp, purpose)
+        });
+        None
     }
 }
 
-/// A consumer of a queue could take the message anyway, but a subscriber of a topic only its own copy.
+/// Returns whether a user may browse or remove another user's scheduled message for `address`.
 fn is_allowed(broker: &Broker<'_>, user: &Principal, address: &Address, removes: bool) -> bool {
     if broker
         .topology
@@ -273,10 +275,14 @@ fn is_allowed(broker: &Broker<'_>, user: &Principal, address: &Address, removes:
             .rights(user, address.name().as_str())
             .contains(right)
     };
-    super::statistics::is_visible(broker, user, address.name().as_str())
-        && if removes {
-            has(Right::Manage) || address.kind() == QueueKind::Queue && has(Right::Receive)
-        } else {
-            has(Right::Browse)
-        }
+    if !super::statistics::is_visible(broker, user, address.name().as_str()) {
+        return false;
+    }
+
+    if removes {
+        // A consumer of a queue could take the message anyway, but a subscriber of a topic only its own copy.
+        has(Right::Manage) || address.kind() == QueueKind::Queue && has(Right::Receive)
+    } else {
+        has(Right::Browse)
+    }
 }

@@ -7,7 +7,7 @@ use packhorse_model::{QueueName, SortedMap, SortedSet};
 /// A queue that was not deleted is examined at most this often.
 const MIN_INTERVAL_MS: u64 = 1_000;
 
-/// Times are monotonic milliseconds.
+/// How long a queue counts as used. Times are monotonic milliseconds.
 #[derive(Clone, Copy, Default)]
 struct Lease {
     used_until: u64,
@@ -33,15 +33,12 @@ impl Leases {
             .and_then(DeclaredQueue::expires_ms);
         let now = broker.mono_ms();
         let least = if had_consumers { MIN_INTERVAL_MS } else { 0 };
-        self.set(
-            broker,
-            name,
-            duration.map(|ms| Lease {
-                used_until: now + ms,
-                examined_at: now + ms.max(least),
-                had_consumers,
-            }),
-        );
+        let lease = duration.map(|duration_ms| Lease {
+            used_until: now + duration_ms,
+            examined_at: now + duration_ms.max(least),
+            had_consumers,
+        });
+        self.set(broker, name, lease);
     }
 
     /// Takes in the result of a census. Returns whether the lease is over.
@@ -67,31 +64,30 @@ impl Leases {
     }
 
     pub(super) fn pop_due(&mut self, broker: &mut Broker<'_>) -> Option<QueueName> {
-        let name = self
-            .by_time
-            .first()
-            .filter(|(at, _)| *at <= broker.mono_ms())?
-            .1
-            .clone();
-        self.set(
-            broker,
-            &name,
-            Some(Lease {
-                examined_at: broker.mono_ms() + MIN_INTERVAL_MS,
-                ..self.by_name[&name]
-            }),
-        );
+        let (due_ms, name) = self.by_time.first()?;
+        if *due_ms > broker.mono_ms() {
+            return None;
+        }
+
+        let name = name.clone();
+        let postponed = Lease {
+            examined_at: broker.mono_ms() + MIN_INTERVAL_MS,
+            ..self.by_name[&name]
+        };
+        self.set(broker, &name, Some(postponed));
         Some(name)
     }
 
     fn set(&mut self, broker: &mut Broker<'_>, name: &QueueName, new: Option<Lease>) {
-        let old = self
-            .by_name
-            .remove(name)
-            .inspect(|old| _ = self.by_time.remove(&(old.examined_at, name.clone())));
-        self.by_name.extend(new.map(|new| (name.clone(), new)));
-        self.by_time
-            .extend(new.map(|new| (new.examined_at, name.clone())));
+        let old = self.by_name.remove(name);
+        if let Some(old) = old {
+            self.by_time.remove(&(old.examined_at, name.clone()));
+        }
+        if let Some(new) = new {
+            self.by_name.insert(name.clone(), new);
+            self.by_time.insert((new.examined_at, name.clone()));
+        }
+
         if old.or(new).is_some() {
             broker.cx.set_timer(
                 Service::Declarations,

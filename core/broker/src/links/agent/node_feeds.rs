@@ -32,7 +32,7 @@ struct Feed {
 pub(super) struct Feeds(SortedMap<BrokerId, Feed>);
 
 impl Feeds {
-    /// Returns what the nodes want that still poll.
+    /// Drops the feeds that are no longer polled, and returns the kinds that the others want.
     pub(super) fn kinds(&mut self, now_ms: u64) -> u8 {
         self.0
             .retain(|_, feed| now_ms < feed.polled_ms + TIMEOUT_MS);
@@ -40,16 +40,18 @@ impl Feeds {
     }
 
     pub(super) fn push(&mut self, event: &Arc<Advisory>) {
-        for feed in self.0.values_mut().filter(|feed| {
-            event.kind <= AdvisoryKind::Consumer || feed.kinds & event.kind.bit() != 0
-        }) {
-            feed.bytes += event.encode().len();
-            feed.events.push_back(event.clone());
+        for feed in self.0.values_mut() {
+            let is_wanted =
+                event.kind <= AdvisoryKind::Consumer || feed.kinds & event.kind.bit() != 0;
+            if is_wanted {
+                feed.bytes += event.encode().len();
+                feed.events.push_back(event.clone());
+            }
         }
         self.0.retain(|_, feed| feed.bytes <= MAX_FEED_BYTES);
     }
 
-    /// A new feed begins with `present`. Returns whether the caller wants other kinds than before.
+    /// Answers another node's poll. A new feed begins with `present`. Returns whether the caller wants other kinds than before.
     pub(super) fn answer<'a>(
         &mut self,
         cx: &mut Context,
@@ -58,7 +60,8 @@ impl Feeds {
         present: impl Iterator<Item = &'a Arc<Advisory>>,
     ) -> bool {
         let (kinds, continues): (u8, bool) = Wire::get(&mut poll).unwrap_or_default();
-        let known = self.0.remove(&caller.node).filter(|_| continues);
+        let previous = self.0.remove(&caller.node);
+        let known = if continues { previous } else { None };
         let mut batch = Batch {
             restarts: known.is_none(),
             events: Vec::new(),
@@ -68,26 +71,23 @@ impl Feeds {
             events: present.cloned().collect(),
             ..Feed::default()
         });
+
         while bytes < MAX_CALL_BYTES / 2
             && let Some(event) = feed.events.pop_front()
         {
             let length = event.encode().len();
             bytes += length;
-            batch
-                .events
-                .extend((length < MAX_CALL_BYTES / 3).then(|| Arc::unwrap_or_clone(event)));
+            if length < MAX_CALL_BYTES / 3 {
+                batch.events.push(Arc::unwrap_or_clone(event));
+            }
         }
         cx.respond(caller, batch.encode());
+
         let has_changed = feed.kinds != kinds;
-        self.0.insert(
-            caller.node,
-            Feed {
-                kinds,
-                polled_ms: cx.now.mono_ms(),
-                bytes: feed.bytes.saturating_sub(bytes),
-                ..feed
-            },
-        );
+        feed.kinds = kinds;
+        feed.polled_ms = cx.now.mono_ms();
+        feed.bytes = feed.bytes.saturating_sub(bytes);
+        self.0.insert(caller.node, feed);
         has_changed
     }
 }
@@ -110,20 +110,23 @@ impl Polls {
     /// Polls for these kinds. Returns the nodes that are no longer polled.
     pub(super) fn update(&mut self, cx: &mut Context, kinds: u8) -> Vec<BrokerId> {
         let members = cx.members.clone();
-        for node in members.others.keys().filter(|_| kinds != 0) {
-            let poll = self.nodes.entry(*node).or_default();
-            if poll.token.is_none() {
-                self.last_token += 1;
-                poll.token = Some(self.last_token);
-                cx.call(
-                    *node,
-                    Service::Advisories,
-                    self.last_token,
-                    TIMEOUT_MS,
-                    (kinds, poll.continues).encode(),
-                );
+        if kinds != 0 {
+            for node in members.others.keys() {
+                let poll = self.nodes.entry(*node).or_default();
+                if poll.token.is_none() {
+                    self.last_token += 1;
+                    poll.token = Some(self.last_token);
+                    cx.call(
+                        *node,
+                        Service::Advisories,
+                        self.last_token,
+                        TIMEOUT_MS,
+                        (kinds, poll.continues).encode(),
+                    );
+                }
             }
         }
+
         self.nodes
             .extract_if(.., |node, _| {
                 kinds == 0 || !members.others.contains_key(node)
@@ -132,7 +135,7 @@ impl Polls {
             .collect()
     }
 
-    /// A node that does not answer has no clients.
+    /// Returns the batch of a current poll. A node that does not answer counts as having no clients.
     pub(super) fn on_response(
         &mut self,
         node: BrokerId,
@@ -148,7 +151,7 @@ impl Polls {
             token: None,
             continues: batch.is_some(),
         };
-        batch.or(Some(Batch {
+        Some(batch.unwrap_or(Batch {
             restarts: true,
             events: Vec::new(),
         }))

@@ -34,18 +34,17 @@ impl Publications {
         to: &str,
         message: &NewMessage,
     ) {
-        if self
+        let of_user = self
             .pending
             .values()
-            .filter(|(_, sender)| sender.producer.user == user)
-            .count()
-            >= MAX_PENDING
-        {
+            .filter(|(_, sender)| sender.producer.user == user);
+        if of_user.count() >= MAX_PENDING {
             let text = format!(
                 "{MAX_PENDING} published messages of this user wait for a confirm, which is the limit"
             );
             return reply(broker, id, Err(Error::new(ErrorKind::Full, text)));
         }
+
         self.generation = self.generation.wrapping_add(1);
         let mut sender = Sender::new(LinkRef {
             link: LINK,
@@ -54,6 +53,7 @@ impl Publications {
         });
         sender.producer.user = user.clone();
         sender.txns.user = user;
+
         match publish(broker, &mut sender, to, message) {
             Ok(()) => drop(self.pending.insert(self.generation, (id, sender))),
             refused => reply(broker, id, refused),
@@ -73,6 +73,7 @@ impl Publications {
             },
             _ => return,
         };
+
         reply(broker, *id, result);
         self.pending.remove(&link.generation);
     }
@@ -96,12 +97,17 @@ fn publish(
             format!("the message has {length} bytes; the limit is {limit}"),
         ));
     }
+
     broker.check_message(&mut sender.producer, Some((to, None)), || {
         Some(message.user_id())
     })?;
+
     let (head, content) = message.split(broker.cx.broker_ms(), broker.cx.now.wall_ms);
-    let id = stored_duplicate_id(&head, &content, content.len() as u64)
-        .filter(|_| broker.cx.config.duplicate_ids.max > 0);
+    let id = if broker.cx.config.duplicate_ids.max > 0 {
+        stored_duplicate_id(&head, &content, content.len() as u64)
+    } else {
+        None
+    };
     let payload = Payload::Shared(content);
     let identity = id.map(Identity::Id);
     let message = Publish {
@@ -130,11 +136,13 @@ fn reply(broker: &mut Broker<'_>, id: u64, result: Result<(), Error>) {
             detail: error.text,
         })
     };
-    let reply = result.map_or_else(refuse, |()| {
-        Reply::Messages(MessageReply::Done {
+
+    let reply = match result {
+        Ok(()) => Reply::Messages(MessageReply::Done {
             messages: 1,
             stopped: None,
-        })
-    });
+        }),
+        Err(error) => refuse(error),
+    };
     broker.cx.outbox.post(CommandStep::Reply(reply).of(id));
 }

@@ -31,6 +31,10 @@ const RESET: &str = "ActiveMQ.Statistics.Broker.Reset";
 /// A node's rows, and why it has failed.
 type Response = (Vec<Row>, Option<String>);
 
+fn failure(text: impl Into<String>) -> Response {
+    (Vec::new(), Some(text.into()))
+}
+
 fn invalid(text: String) -> Error {
     Error::new(ErrorKind::Invalid, text)
 }
@@ -51,6 +55,7 @@ pub(in crate::links) fn parse_request(
             "a request must have at most {MAX_REQUEST_BYTES} bytes, got {length}"
         ))
     })?;
+
     let fields = MessageFields::new(&message.head, content, length);
     let text = |field| match fields.get(field) {
         Value::Null => None,
@@ -59,6 +64,7 @@ pub(in crate::links) fn parse_request(
         other => Some(format!("{other:?}")),
     };
     let query = parse_query(to, |name| text(Field::Property(name)))?;
+
     let mut reply_to = String::new();
     if !matches!(query, Query::RemoveJobs { .. }) {
         let missing = || invalid(format!("a request to {} must have a reply-to", to.name()));
@@ -79,6 +85,7 @@ pub(in crate::links) fn parse_request(
                 .require_address(broker.cx, user, address, Waiter::Nobody);
         }
     }
+
     Ok(ServiceRequest {
         query,
         user: user.for_other_node(),
@@ -101,47 +108,47 @@ fn parse_query(
             ))
         })
     };
-    Ok(
-        match ServiceName::parse(to.name().as_str()).expect("the address names a service") {
-            ServiceName::Scheduler => {
-                let due = (
-                    time("ACTION_START_TIME", 0)?,
-                    time("ACTION_END_TIME", u64::MAX)?,
-                );
-                match (&*property(ACTION).unwrap_or_default(), property(JOB_ID)) {
-                    ("BROWSE", _) => Query::BrowseJobs { due },
-                    ("REMOVEALL", _) => Query::RemoveJobs { due, id: None },
-                    ("REMOVE", None) => {
-                        return Err(invalid(format!(
-                            "the action REMOVE needs the property {JOB_ID}"
-                        )));
-                    }
-                    ("REMOVE", id) => Query::RemoveJobs {
-                        due: (0, u64::MAX),
-                        id,
-                    },
-                    (other, _) => {
-                        return Err(invalid(format!(
-                            "a request to {} must have {ACTION} BROWSE, REMOVE or REMOVEALL, got \"{other:.60}\"",
-                            to.name()
-                        )));
-                    }
+
+    let service = ServiceName::parse(to.name().as_str()).expect("the address names a service");
+    Ok(match service {
+        ServiceName::Scheduler => {
+            let due = (
+                time("ACTION_START_TIME", 0)?,
+                time("ACTION_END_TIME", u64::MAX)?,
+            );
+            match (&*property(ACTION).unwrap_or_default(), property(JOB_ID)) {
+                ("BROWSE", _) => Query::BrowseJobs { due },
+                ("REMOVEALL", _) => Query::RemoveJobs { due, id: None },
+                ("REMOVE", None) => {
+                    return Err(invalid(format!(
+                        "the action REMOVE needs the property {JOB_ID}"
+                    )));
+                }
+                ("REMOVE", id) => Query::RemoveJobs {
+                    due: (0, u64::MAX),
+                    id,
+                },
+                (other, _) => {
+                    return Err(invalid(format!(
+                        "a request to {} must have {ACTION} BROWSE, REMOVE or REMOVEALL, got \"{other:.60}\"",
+                        to.name()
+                    )));
                 }
             }
-            ServiceName::BrokerStatistics if property(RESET).is_some() => {
-                let text =
-                    format!("{RESET} is not supported; totals count from the start of the broker");
-                return Err(Error::new(ErrorKind::NotImplemented, text));
-            }
-            ServiceName::BrokerStatistics => Query::Broker,
-            ServiceName::SubscriptionStatistics => Query::Subscriptions,
-            ServiceName::DestinationStatistics(name) => Query::Destinations {
-                pattern: QueueName::new(&name.replace(END_MARK, ""))?,
-                is_topic: to.kind() == QueueKind::Topic,
-                marks_end: name.contains(END_MARK) || property(END_MARK).is_some(),
-            },
+        }
+        ServiceName::BrokerStatistics if property(RESET).is_some() => {
+            let text =
+                format!("{RESET} is not supported; totals count from the start of the broker");
+            return Err(Error::new(ErrorKind::NotImplemented, text));
+        }
+        ServiceName::BrokerStatistics => Query::Broker,
+        ServiceName::SubscriptionStatistics => Query::Subscriptions,
+        ServiceName::DestinationStatistics(name) => Query::Destinations {
+            pattern: QueueName::new(&name.replace(END_MARK, ""))?,
+            is_topic: to.kind() == QueueKind::Topic,
+            marks_end: name.contains(END_MARK) || property(END_MARK).is_some(),
         },
-    )
+    })
 }
 
 /// A request that waits for the nodes.
@@ -162,7 +169,7 @@ enum Step {
 pub(super) struct Requests {
     calls: SortedMap<u64, Call>,
     last_call: u64,
-    /// This node's parts. `step` is that of the first.
+    /// The requests in which this node has yet to do its part. `step` belongs to the first.
     parts: VecDeque<(Caller, ServiceRequest)>,
     step: Step,
     pub(super) replies: Sender,
@@ -210,6 +217,7 @@ impl Requests {
                 request.encode(),
             )
         }
+
         self.calls.insert(
             self.last_call,
             Call {
@@ -238,19 +246,11 @@ impl Requests {
                 Ok(request) if self.parts.len() < MAX_WAITING => {
                     self.parts.push_back((caller, request))
                 }
-                Ok(_) => respond(
-                    broker,
-                    caller,
-                    (
-                        Vec::new(),
-                        Some(format!("{MAX_WAITING} other requests are waiting")),
-                    ),
-                ),
-                Err(_) => respond(
-                    broker,
-                    caller,
-                    (Vec::new(), Some("a node does not know this request".into())),
-                ),
+                Ok(_) => {
+                    let text = format!("{MAX_WAITING} other requests are waiting");
+                    respond(broker, caller, failure(text))
+                }
+                Err(_) => respond(broker, caller, failure("a node does not know this request")),
             },
             ServiceEvent::Response {
                 token,
@@ -271,45 +271,35 @@ impl Requests {
                             .members
                             .others
                             .get(&from)
-                            .map_or(&broker.cx.config.broker_name, |it| &it.name);
+                            .map_or(&broker.cx.config.broker_name, |member| &member.name);
                         let text = format!(
                             "node \"{name}\" has not answered, and may have scheduled messages; repeat the request"
                         );
                         call.error = Some(Error::new(ErrorKind::NotJoined, text));
                     }
                 }
+
                 call.unanswered -= 1;
-                if call.unanswered == 0 {
-                    for call in self.calls.remove(&token) {
-                        self.conclude(broker, call);
-                    }
+                if call.unanswered == 0
+                    && let Some(call) = self.calls.remove(&token)
+                {
+                    self.conclude(broker, call);
                 }
             }
             _ => {}
         }
     }
 
-    fn conclude(
-        &mut self,
-        broker: &mut Broker<'_>,
-        Call {
-            link,
-            request,
-            rows,
-            error,
-            ..
-        }: Call,
-    ) {
-        if error.is_none() {
-            statistics::reply(broker, &mut self.replies, &request, rows);
+    fn conclude(&mut self, broker: &mut Broker<'_>, call: Call) {
+        if call.error.is_none() {
+            statistics::reply(broker, &mut self.replies, &call.request, call.rows);
         }
-        broker.cx.outbox.send(
-            link.shard,
-            Body::Links(LinksMail::Served(link, error.map(Box::new))),
-        );
+
+        let served = LinksMail::Served(call.link, call.error.map(Box::new));
+        broker.cx.outbox.send(call.link.shard, Body::Links(served));
     }
 
-    /// Each shard gets it twice, so that it first completes what was sent before the request.
+    /// Passes an inventory from shard to shard. Each shard gets it twice: first to wait until what was sent before the request is durable, and then to add its own part.
     pub(super) fn on_inventory(&mut self, broker: &mut Broker<'_>, mut inventory: Inventory) {
         let shards = broker.cx.config.shards;
         let is_search = is_about_jobs(&inventory.query);
@@ -349,25 +339,26 @@ impl Requests {
     pub(super) fn advance(&mut self, broker: &mut Broker<'_>, scheduler: &mut Scheduler) {
         while let Some((_, ServiceRequest { query, user, .. })) = self.parts.front() {
             match &mut self.step {
-                Step::Idle => match user.as_ref().map_or(Some(Principal::Guest(None)), |it| {
-                    broker.cx.access.principal_from_node(it)
-                }) {
-                    Some(user) => {
-                        let inventory = Inventory {
-                            query: query.clone(),
-                            user,
-                            visited: 0,
-                            scheduled: Vec::new(),
-                            rows: SortedMap::new(),
-                        };
-                        self.step = Step::Surveying;
-                        self.on_inventory(broker, inventory);
-                    }
-                    None => self.finish_part(
-                        broker,
-                        (Vec::new(), Some("a node does not know the user".into())),
-                    ),
-                },
+                Step::Idle => {
+                    let user = match user {
+                        Some(user) => broker.cx.access.principal_from_node(user),
+                        None => Some(Principal::Guest(None)),
+                    };
+                    let Some(user) = user else {
+                        self.finish_part(broker, failure("a node does not know the user"));
+                        continue;
+                    };
+
+                    let inventory = Inventory {
+                        query: query.clone(),
+                        user,
+                        visited: 0,
+                        scheduled: Vec::new(),
+                        rows: SortedMap::new(),
+                    };
+                    self.step = Step::Surveying;
+                    self.on_inventory(broker, inventory);
+                }
                 Step::Searching(search) if !search.is_waiting && !self.replies.has_backlog() => {
                     match search.next_queue() {
                         Some(true) if !scheduler.halt(broker) => return,
@@ -390,11 +381,8 @@ impl Requests {
 
     fn finish_part(&mut self, broker: &mut Broker<'_>, response: Response) {
         self.step = Step::Idle;
-        respond(
-            broker,
-            self.parts.pop_front().expect("a part is running").0,
-            response,
-        );
+        let (caller, _) = self.parts.pop_front().expect("a part is running");
+        respond(broker, caller, response);
     }
 }
 
@@ -407,9 +395,10 @@ fn respond(broker: &mut Broker<'_>, caller: Caller, response: Response) {
     if payload.len() <= MAX_CALL_BYTES {
         return broker.cx.respond(caller, payload);
     }
+
     let text = format!(
         "the statistics must have at most {MAX_CALL_BYTES} bytes, got {}; use a narrower pattern",
         payload.len()
     );
-    respond(broker, caller, (Vec::new(), Some(text)));
+    respond(broker, caller, failure(text));
 }

@@ -61,14 +61,16 @@ struct Copying {
 
 pub(super) struct Rerouter {
     kind: Source,
+    /// The system queue, and the consumer once that is attached.
     source: Option<(QueueId, Option<ConsumerId>)>,
     is_stopped: bool,
     waiting: VecDeque<Deliver>,
     copying: Copying,
-    /// Counts the letters that have left `waiting`, in all and at the latest subscription.
+    /// How many letters have left `waiting`.
     taken: u64,
+    /// The value of `taken` when the current consumer was attached.
     taken_before: u64,
-    /// The letters that wait for their confirms, by that count.
+    /// The letters that wait for their confirms. A letter's tag is the value of `taken` that includes it.
     published: SortedMap<u64, DeliveryKey>,
     sender: Sender,
     logged: Throttle,
@@ -119,7 +121,9 @@ impl Rerouter {
 
     fn forget_letters(&mut self, broker: &mut Broker<'_>) {
         broker.abort_large(&mut self.sender.producer);
-        (self.waiting, self.published, self.copying.offset) = Default::default();
+        self.waiting = VecDeque::new();
+        self.published = SortedMap::new();
+        self.copying.offset = 0;
     }
 
     pub(super) fn on_subscribed(
@@ -164,9 +168,11 @@ impl Rerouter {
             }
             _ => return,
         }
+
         self.advance(broker);
     }
 
+    /// Publishes waiting letters until one must wait, and asks the queue for more when none is left.
     fn advance(&mut self, broker: &mut Broker<'_>) {
         let Some((queue, Some(consumer))) = self.source else {
             return;
@@ -182,6 +188,7 @@ impl Rerouter {
                 },
             );
         }
+
         while !self.copying.is_reading
             && !self.sender.has_backlog()
             && !self.sender.producer.pauses_reading(false)
@@ -220,25 +227,30 @@ impl Rerouter {
         let (Some((queue, _)), Some(mut letter)) = (self.source, self.waiting.pop_front()) else {
             return;
         };
-        let result = part
-            .filter(|part| !part.is_empty() || letter.body.is_some())
-            .map(|part| self.write(broker, queue, &mut letter, part));
+        let result = match part {
+            Some(part) if !part.is_empty() || letter.body.is_some() => {
+                Some(self.write(broker, queue, &mut letter, part))
+            }
+            _ => None,
+        };
         if let Some(Ok(None)) = result {
             return self.waiting.push_front(letter);
         }
+
         self.taken = self.taken + 1;
         self.copying.offset = 0;
         broker.abort_large(&mut self.sender.producer);
         let Some(result) = result else {
             return broker.request(queue, Request::Input(Input::Unreadable { key: letter.key }));
         };
+
         self.published.insert(self.taken, letter.key);
         if let Err(error) | Ok(Some(Published::Refused(error))) = result {
             self.settle(broker, self.taken, Err(error));
         }
     }
 
-    /// Returns `None` if more parts must follow.
+    /// Writes one part of a letter, and publishes the letter after its last part. Returns `None` if more parts must follow.
     fn write(
         &mut self,
         broker: &mut Broker<'_>,
@@ -249,6 +261,7 @@ impl Rerouter {
         let is_first = self.copying.offset == 0;
         self.copying.offset += part.len() as u64;
         let is_last = self.copying.offset >= letter.content.length();
+
         if is_first {
             if is_last
                 && needs_conversion(&letter.head)
@@ -261,16 +274,19 @@ impl Rerouter {
             letter.head.flags = letter.head.flags.without(HeadFlags::DELAYED);
             part = self.address(broker, letter, part)?;
         }
+
         let Sender { producer, txns, .. } = &mut self.sender;
         let mut payload = Payload::Slice(&part);
         if !is_first || !is_last || part.len() > LARGE_FROM_BYTES {
-            part.chunks(LARGE_FROM_BYTES)
-                .try_for_each(|chunk| broker.write_large(producer, part.slice_ref(chunk)))?;
+            for chunk in part.chunks(LARGE_FROM_BYTES) {
+                broker.write_large(producer, part.slice_ref(chunk))?;
+            }
             if !is_last {
                 return Ok(None);
             }
             payload = broker.finish_large(producer);
         }
+
         let id = DuplicateId::of(&(broker.env().id, (queue.0, letter.key.sequence)).encode());
         let identity = (broker.cx.config.duplicate_ids.max > 0).then_some(Identity::Id(id));
         let message = Publish {
@@ -330,17 +346,16 @@ impl Rerouter {
                 error.text
             ));
         }
-        broker.request(
-            queue,
-            Request::Settle {
-                key,
-                outcome: if result.is_ok() {
-                    Outcome::Acknowledge
-                } else {
-                    RETURN_SEEN
-                },
-                receipt: None,
-            },
-        );
+
+        let outcome = match result {
+            Ok(()) => Outcome::Acknowledge,
+            Err(_) => RETURN_SEEN,
+        };
+        let settle = Request::Settle {
+            key,
+            outcome,
+            receipt: None,
+        };
+        broker.request(queue, settle);
     }
 }

@@ -35,7 +35,7 @@ struct Wait {
     limit: Option<Sequence>,
     /// The oldest letter of the previous round.
     oldest: Sequence,
-    /// In monotonic milliseconds.
+    /// The monotonic time at which the removal stops waiting, unless a letter leaves before.
     deadline_ms: u64,
 }
 

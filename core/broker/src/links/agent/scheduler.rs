@@ -14,6 +14,7 @@ use packhorse_model::{Address, Content, Outcome, QueueId};
 use packhorse_queue::{ConsumerId, DeliveryKey};
 use packhorse_txn::{Cause, Part};
 
+/// Whether the scheduler takes jobs. A search halts it, so that all jobs are in their queue.
 #[derive(Clone, Copy, PartialEq)]
 enum Gate {
     Open,
@@ -21,6 +22,7 @@ enum Gate {
     Halted,
 }
 
+/// A due job whose transaction is in progress.
 struct Firing {
     queue: QueueId,
     key: DeliveryKey,
@@ -164,11 +166,15 @@ impl Scheduler {
                 error.map_or(Ok(()), |error| Err(*error))
             }
             Answer::Producer(signal) => self.sender.resume(broker, signal),
-            Answer::Halted => return self.gate = Gate::Halted,
+            Answer::Halted => {
+                self.gate = Gate::Halted;
+                return;
+            }
             _ => return,
         };
+
         if let Err(error) = result {
-            for firing in self.firing.iter_mut() {
+            if let Some(firing) = &mut self.firing {
                 firing.has_failed = true;
             }
             if self.logged.admit(error.kind, broker.mono_ms()) {
@@ -178,10 +184,12 @@ impl Scheduler {
                 ));
             }
         }
+
         self.commit_when_sent(broker);
         self.ask_for_next(broker);
     }
 
+    /// Begins the transaction of a due job, and sends the job's message and its successor in it.
     fn fire(
         &mut self,
         broker: &mut Broker<'_>,
@@ -199,23 +207,8 @@ impl Scheduler {
                 },
             )
         };
-        let job = match deliver.content {
-            // A dead letter can arrive without anybody's right to this queue.
-            _ if deliver
-                .overlay
-                .as_ref()
-                .is_some_and(|overlay| overlay.dead_letter.is_some()) =>
-            {
-                None
-            }
-            Content::Body(place) => Job::read(
-                deliver
-                    .body
-                    .as_deref()
-                    .unwrap_or_else(|| broker.body(place)),
-            ),
-            Content::Large { .. } => None,
-        };
+
+        let job = read_job(broker, deliver);
         let Some((message, mut job)) = job.and_then(|job| Some((job.delivery(broker.cx)?, job)))
         else {
             settle(
@@ -259,57 +252,60 @@ impl Scheduler {
             );
             return Err(Error::new(ErrorKind::NotFound, text));
         }
+
         job.keep_destinations(broker, &kept);
 
-        let txn = Some(
-            broker
-                .begin_own(&mut self.sender.txns, "packhorse.scheduler")
-                .inspect_err(|_| settle(broker, RETURN_SEEN))?,
-        );
+        let txn = match broker.begin_own(&mut self.sender.txns, "packhorse.scheduler") {
+            Ok(handle) => Some(handle),
+            Err(error) => {
+                settle(broker, RETURN_SEEN);
+                return Err(error);
+            }
+        };
         self.firing = Some(Firing {
             queue,
             key,
             txn,
             has_failed: false,
         });
+
         let producer = &mut self.sender.producer;
         producer.user = Principal::System;
         broker.address_composite(producer, &reachable)?;
         // A missing destination counts against the owner's limit.
         producer.user = owner.unwrap_or(Principal::System);
         self.sender.send(broker, message, txn)?;
+
         let Some(next) = job.successor(broker.cx.wall_ms()) else {
             return Ok(());
         };
-        for relay in self.sender.producer.relay.iter_mut() {
+        if let Some(relay) = &mut self.sender.producer.relay {
             relay.next = Some(Addressee::Several(vec![Job::queue()]));
         }
         self.sender.send(broker, next.entry(broker.cx), txn)
     }
 
+    /// Adds the job's removal to its transaction and commits that, once no message waits to be sent.
     fn commit_when_sent(&mut self, broker: &mut Broker<'_>) {
-        let Some(Firing {
-            queue,
-            key,
-            txn,
-            has_failed,
-        }) = self.firing.as_mut().filter(|_| !self.sender.has_backlog())
-        else {
+        if self.sender.has_backlog() {
+            return;
+        }
+        let Some(firing) = &mut self.firing else {
             return;
         };
-        let Some((handle, (txn, control))) = txn
-            .take()
-            .and_then(|it| Some((it, self.sender.txns.get(it)?)))
-        else {
+        let Some(handle) = firing.txn.take() else {
             return;
         };
-        let queue = *queue;
-        let key = *key;
+        let Some((txn, control)) = self.sender.txns.get(handle) else {
+            return;
+        };
+
+        let Firing { queue, key, .. } = *firing;
         let part = Part {
             removes: 1,
             ..Part::default()
         };
-        if *has_failed
+        if firing.has_failed
             || broker
                 .transactions
                 .add_work(broker.cx, broker.queues, txn, control, queue, part)
@@ -330,6 +326,25 @@ impl Scheduler {
             broker.queues.stage_accept(broker.cx, queue, txn, &[key]);
         }
         broker.commit_own(&mut self.sender.txns, handle, SCHEDULER_LINK);
+    }
+}
+
+fn read_job(broker: &Broker<'_>, deliver: &Deliver) -> Option<Job> {
+    // A dead letter can arrive without anybody's right to this queue.
+    if let Some(overlay) = &deliver.overlay
+        && overlay.dead_letter.is_some()
+    {
+        return None;
+    }
+
+    match deliver.content {
+        Content::Body(place) => Job::read(
+            deliver
+                .body
+                .as_deref()
+                .unwrap_or_else(|| broker.body(place)),
+        ),
+        Content::Large { .. } => None,
     }
 }
 

@@ -1,4 +1,4 @@
-//! The map messages of ActiveMQ Classic's statistics plugin. A user's figures cover what that user may see.
+//! The map messages of ActiveMQ Classic's statistics plugin. The statistics cover what the asking user may see.
 
 use super::Sender;
 use crate::content::classic::{Primitive, map_message};
@@ -7,7 +7,7 @@ use crate::mail::{AdvisoryKind, Inventory, Principal, Query, Row, ServiceRequest
 use packhorse_access::Role;
 use packhorse_model::{Pattern, QueueId, QueueKind, QueueName, SortedMap, is_system_queue};
 
-/// The numbers of a row that are sums. The age of the oldest message, the largest of which counts, precedes them.
+/// The names of a row's numbers, from the second on. They are summed over shards and nodes. The first number is the age of the oldest message, of which the maximum counts.
 const SUMS: [&str; 9] = [
     "size",
     "memoryUsage",
@@ -24,18 +24,16 @@ const DESTINATION: &str = "destinationName";
 /// Returns whether a user may know of a destination. A temporary one is private to its creator.
 pub(super) fn is_visible(broker: &Broker<'_>, user: &Principal, name: &str) -> bool {
     let access = &broker.cx.access;
-    if let Some(name) = name
-        .starts_with('$')
-        .then(|| QueueName::new(name).ok())
-        .flatten()
-        .filter(QueueName::is_temporary)
+    if name.starts_with('$')
+        && let Ok(name) = QueueName::new(name)
+        && name.is_temporary()
     {
         let is_own = broker
             .links
             .temporaries
             .index
             .get(&name)
-            .is_some_and(|it| it.creator.as_ref() == user.user());
+            .is_some_and(|temporary| temporary.creator.as_ref() == user.user());
         return is_own || access.role(user) == Some(Role::Admin);
     }
     !access.rights(user, name).is_empty()
@@ -50,6 +48,7 @@ pub(super) fn may_inspect(broker: &Broker<'_>, user: &Principal, other: Option<&
         )
 }
 
+/// Merges a row into the one with the same texts.
 fn add(rows: &mut SortedMap<Vec<(String, String)>, Vec<u64>>, (texts, numbers): Row) {
     let sums = rows.entry(texts).or_default();
     sums.resize(numbers.len(), 0);
@@ -62,51 +61,55 @@ fn add(rows: &mut SortedMap<Vec<(String, String)>, Vec<u64>>, (texts, numbers): 
     }
 }
 
-/// Adds this shard's part.
-pub(super) fn add_rows(
-    broker: &Broker<'_>,
-    Inventory {
+/// Adds the statistics of this shard to an inventory.
+pub(super) fn add_rows(broker: &Broker<'_>, inventory: &mut Inventory) {
+    let Inventory {
         query, user, rows, ..
-    }: &mut Inventory,
-) {
+    } = inventory;
     let wanted = match query {
         Query::Destinations {
             pattern, is_topic, ..
         } => Some((Pattern::of_topic(pattern), *is_topic)),
-        Query::Subscriptions => return subscriptions(broker, user).for_each(|row| add(rows, row)),
+        Query::Subscriptions => {
+            for row in subscriptions(broker, user) {
+                add(rows, row);
+            }
+            return;
+        }
         _ => {
             add(rows, (Vec::new(), vec![0; SUMS.len() + 1]));
             None
         }
     };
+
+    // Returns the texts that identify a queue's row, or `None` if the queue does not count.
     let row_of = |id: QueueId| {
         let name = broker.topology.directory().by_id(id)?.address();
         let is_topic = id.kind() != QueueKind::Queue;
-        let is_wanted = wanted.as_ref().is_none_or(|(pattern, of_topics)| {
-            *of_topics == is_topic
-                && pattern.matches(name)
-                && if is_topic {
-                    broker
-                        .topology
-                        .directory()
-                        .topic(name)
-                        .is_some_and(|it| !it.id.is_transient())
-                } else {
-                    !id.is_transient()
-                }
-        });
-        let shown = |_| {
-            (
-                DESTINATION.into(),
-                format!("{}://{name}", if is_topic { "topic" } else { "queue" }),
-            )
-        };
-        (is_wanted
-            && !is_system_queue(name)
-            && id.kind() != QueueKind::Forwarder
-            && is_visible(broker, user, name))
-        .then(|| Vec::from_iter(wanted.iter().map(shown)))
+        if is_system_queue(name) || id.kind() == QueueKind::Forwarder {
+            return None;
+        }
+
+        let mut texts = Vec::new();
+        if let Some((pattern, of_topics)) = &wanted {
+            if *of_topics != is_topic || !pattern.matches(name) {
+                return None;
+            }
+            let destination = if is_topic {
+                broker.topology.directory().topic(name)?.id
+            } else {
+                id
+            };
+            if destination.is_transient() {
+                return None;
+            }
+
+            let scheme = if is_topic { "topic" } else { "queue" };
+            texts.push((DESTINATION.into(), format!("{scheme}://{name}")));
+        }
+        is_visible(broker, user, name).then_some(texts)
     };
+
     for (texts, queue) in broker
         .queues
         .iter()
@@ -143,21 +146,17 @@ pub(super) fn add_rows(
         ];
         add(rows, (texts, numbers));
     }
+
     let producers = broker
         .links
         .producers
         .iter()
         .filter(|(_, link)| !broker.links.temporaries.is_owner(*link));
     for texts in producers.filter_map(|(queue, _)| row_of(*queue)) {
-        add(
-            rows,
-            (
-                texts,
-                (0..=SUMS.len())
-                    .map(|index| (index == SUMS.len()).into())
-                    .collect(),
-            ),
-        );
+        // The count of producers is the last number of a row.
+        let mut numbers = vec![0; SUMS.len() + 1];
+        numbers[SUMS.len()] = 1;
+        add(rows, (texts, numbers));
     }
 }
 
@@ -168,9 +167,9 @@ fn subscriptions(broker: &Broker<'_>, user: &Principal) -> impl Iterator<Item = 
         .all()
         .filter(|link| link.kind == AdvisoryKind::Consumer);
     consumers
-        .filter(|it| {
-            may_inspect(broker, user, it.user.as_deref())
-                && is_visible(broker, user, &it.destination)
+        .filter(|link| {
+            may_inspect(broker, user, link.user.as_deref())
+                && is_visible(broker, user, &link.destination)
         })
         .map(|link| {
             let connection = link
@@ -206,6 +205,7 @@ pub(super) fn reply(
     for row in rows {
         add(&mut sums, row);
     }
+
     let config = broker.cx.config.clone();
     let id = format!("ID:packhorse-{}", hex(broker.env().id));
     let wall_ms = broker.cx.wall_ms();
@@ -216,6 +216,7 @@ pub(super) fn reply(
             Some(map_message(stamp, to, correlation_id, entries.into_iter()))
         });
     };
+
     for (texts, numbers) in sums.iter() {
         let texts = texts
             .iter()
@@ -244,6 +245,7 @@ pub(super) fn reply(
         }
         send(entries);
     }
+
     if let Query::Destinations {
         marks_end: true, ..
     } = request.query

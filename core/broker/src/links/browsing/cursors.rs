@@ -80,8 +80,10 @@ impl Cursors {
             }
             (Request::Open { cursor, selector }, Some(queue)) => {
                 let cursor = Cursor::new(key(&cursor), cursor, queue, cx.now.mono_ms());
-                self.insert(cx, queues, cursor, selector)
-                    .map_or_else(Response::Refused, |()| Response::Done)
+                match self.insert(cx, queues, cursor, selector) {
+                    Ok(()) => Response::Done,
+                    Err(reason) => Response::Refused(reason),
+                }
             }
             (Request::Read { cursor, offset }, _) => match self.renew(cx, key(&cursor)) {
                 Some(cursor) => return cursor.read(cx, queues, caller, offset),
@@ -148,6 +150,7 @@ impl Cursors {
             .map(|text| Selector::parse(&text))
             .transpose()
             .map_err(|why| why.to_string())?;
+
         let from = self.draw_link(cx);
         let mut options = Box::<ConsumerOptions>::default();
         options.selector = selector.map(Into::into);
@@ -166,6 +169,7 @@ impl Cursors {
                 options,
             },
         );
+
         if self.open.is_empty() {
             cx.set_timer(
                 Service::Browsing,
@@ -186,6 +190,7 @@ impl Cursors {
         else {
             return;
         };
+
         if let Some(consumer) = cursor.consumer {
             queues.request(
                 cx,
@@ -263,21 +268,18 @@ fn describe_limit() -> String {
 
 impl Cursor {
     fn new(key: Key, id: CursorId, queue: QueueId, used_ms: u64) -> Cursor {
-        let (consumer, unread, offset, received, reader) = Default::default();
-        let peak_bytes = PAGE_BYTES;
-        let phase = Phase::Idle;
         Cursor {
             key,
             id,
             queue,
-            consumer,
+            consumer: None,
             used_ms,
-            unread,
-            offset,
-            received,
-            peak_bytes,
-            reader,
-            phase,
+            unread: BytesMut::new(),
+            offset: 0,
+            received: 0,
+            peak_bytes: PAGE_BYTES,
+            reader: None,
+            phase: Phase::Idle,
         }
     }
 
@@ -292,19 +294,21 @@ impl Cursor {
         if self.unread.is_empty() {
             self.unread = BytesMut::new();
         }
-        (self.offset, self.reader) = (offset, self.reader.max(Some(reader)));
+
+        self.offset = offset;
+        self.reader = self.reader.max(Some(reader));
         self.serve(cx, queues, false);
     }
 
     /// Answers the reader, or asks the queue for more.
     fn serve(&mut self, cx: &mut Context, queues: &mut QueueSet, is_exhausted: bool) {
-        let Some((consumer, reader)) = self
-            .consumer
-            .zip(self.reader)
-            .filter(|_| self.phase != Phase::Filling)
-        else {
+        let (Some(consumer), Some(reader)) = (self.consumer, self.reader) else {
             return;
         };
+        if self.phase == Phase::Filling {
+            return;
+        }
+
         let (phase, count) = if is_exhausted || self.unread.len() >= PAGE_BYTES {
             let stream = Bytes::copy_from_slice(&self.unread[..self.unread.len().min(PAGE_BYTES)]);
             let is_last = is_exhausted && stream.len() == self.unread.len();
@@ -328,6 +332,7 @@ impl Cursor {
                 (PAGE_BYTES / self.peak_bytes).clamp(1, BATCH) as u64,
             )
         };
+
         self.phase = phase;
         let limit = self.received + count;
         let drain = phase == Phase::Filling;
@@ -357,6 +362,7 @@ impl Cursor {
             Content::Body(place) => (None, cx.storage.cache().get(place).expect(CACHED)),
             Content::Large { id, length } => (Some((id.0, length)), Bytes::new()),
         };
+
         // A route begins with the broker and the queue that the message was published to.
         let origin = queues
             .get(self.queue)
@@ -377,11 +383,13 @@ impl Cursor {
             content,
         }
         .encode();
+
         self.unread
             .extend_from_slice(&(shown.len() as u32).to_be_bytes());
         self.unread.extend_from_slice(&shown);
-        (self.received, self.peak_bytes) =
-            (self.received + 1, shown.len().max(self.peak_bytes / 2));
+        self.received += 1;
+        self.peak_bytes = shown.len().max(self.peak_bytes / 2);
+
         if self.phase == Phase::Watching {
             self.phase = Phase::Idle;
             let wake = Request::Wake(self.id.clone());

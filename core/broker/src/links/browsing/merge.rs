@@ -38,7 +38,7 @@ pub(super) struct Browse {
     pub(super) queue: QueueId,
     cursor: CursorId,
     selector: Option<String>,
-    /// It only grows, because the epoch of a delivery's key is an index into it.
+    /// One source per node, this node's first. The list only grows, because the epoch of a delivery's key is an index into it.
     sources: Vec<Source>,
     phase: Phase,
     limit: u64,
@@ -66,23 +66,20 @@ impl Browse {
             );
             cx.outbox.log(Level::Warn, Some(link.connection), text);
         }
-        let sources = vec![Source::new(cx.storage.broker_id())];
-        let phase = Phase::Opening;
-        let renew_at_ms = cx.now.mono_ms() + RENEW_MS;
-        let (limit, given, drains, seen, timer_ms) = Default::default();
+
         Browse {
             link,
             queue,
             cursor,
             selector,
-            sources,
-            phase,
-            limit,
-            given,
-            drains,
-            seen,
-            renew_at_ms,
-            timer_ms,
+            sources: vec![Source::new(cx.storage.broker_id())],
+            phase: Phase::Opening,
+            limit: 0,
+            given: 0,
+            drains: false,
+            seen: SortedMap::new(),
+            renew_at_ms: cx.now.mono_ms() + RENEW_MS,
+            timer_ms: None,
         }
     }
 
@@ -122,6 +119,7 @@ impl Browse {
                 },
             );
         }
+
         // A wake-up may have been lost, and a node without the queue sends none.
         for source in self.sources.iter_mut() {
             source.has_news |= renews || !source.has_cursor;
@@ -164,7 +162,8 @@ impl Browse {
     }
 
     pub(super) fn fail(&mut self, cx: &mut Context, error: Error) {
-        if std::mem::replace(&mut self.phase, Phase::Failed) != Phase::Failed {
+        if self.phase != Phase::Failed {
+            self.phase = Phase::Failed;
             cx.outbox.answer(self.link, Answer::Ended(error));
         }
     }
@@ -187,6 +186,7 @@ impl Browse {
         if self.phase == Phase::Failed {
             return;
         }
+
         self.update_sources(cx);
         if self.phase == Phase::Opening && self.sources.iter().all(|source| source.has_answered) {
             self.phase = Phase::Reading;
@@ -198,6 +198,7 @@ impl Browse {
                 .of(self.link),
             );
         }
+
         while self.given < self.limit && !self.sources.iter().any(Source::is_awaited) {
             let next = self
                 .sources
@@ -214,10 +215,13 @@ impl Browse {
         if self.drains && self.given >= self.limit {
             self.answer_drain(cx);
         }
-        let renew_at_ms = self.renew_at_ms;
-        let due_ms = (0..self.sources.len())
-            .filter_map(|index| self.ask(cx, index))
-            .fold(renew_at_ms, u64::min);
+
+        let mut due_ms = self.renew_at_ms;
+        for index in 0..self.sources.len() {
+            if let Some(at_ms) = self.ask(cx, index) {
+                due_ms = due_ms.min(at_ms);
+            }
+        }
         if self.timer_ms.is_none_or(|timer_ms| due_ms < timer_ms) {
             self.timer_ms = Some(due_ms);
             cx.set_timer(Service::Browsing, self.cursor.number, self.timer_ms);
@@ -235,8 +239,9 @@ impl Browse {
                 self.sources.push(Source::new(*node));
             }
         }
+
         for (index, source) in self.sources.iter_mut().enumerate() {
-            // A drain ignores news, so that it ends even though producers never pause.
+            // A drain ignores new messages, so that it ends even if producers never pause.
             if source.is_at_end && !self.drains && std::mem::take(&mut source.has_news) {
                 source.is_at_end = false;
             }
@@ -258,9 +263,11 @@ impl Browse {
             source.is_at_end = false;
         }
         self.update_sources(cx);
-        if std::mem::replace(&mut self.phase, Phase::Confirming) == Phase::Confirming {
+        if self.phase == Phase::Confirming {
             self.phase = Phase::Reading;
             self.answer_drain(cx);
+        } else {
+            self.phase = Phase::Confirming;
         }
     }
 
@@ -277,7 +284,9 @@ impl Browse {
         }
         let run = self.seen.entry((sequence / 64, queue)).or_default();
         let bit = 1 << (sequence % 64);
-        std::mem::replace(run, *run | bit) & bit == 0
+        let is_new = *run & bit == 0;
+        *run |= bit;
+        is_new
     }
 
     fn show(&mut self, cx: &mut Context, index: usize) {
@@ -294,16 +303,16 @@ impl Browse {
             file,
             content,
         } = shown;
+
         // A message that this node lends to another one has its position here as its origin there.
         let holder = self.sources[index].holder(cx);
         let position = ((holder.node, holder.queue), sequence);
-        let are_new = [
-            self.mark_seen(origin),
-            position == origin || self.mark_seen(position),
-        ];
-        if are_new.contains(&false) {
+        let is_new_origin = self.mark_seen(origin);
+        let is_new_position = position == origin || self.mark_seen(position);
+        if !is_new_origin || !is_new_position {
             return;
         }
+
         let (content, body) = match file {
             Some((id, length)) => (
                 Content::Large {
@@ -327,6 +336,7 @@ impl Browse {
             level,
         };
         let past = Past::default();
+
         self.given += 1;
         cx.outbox.answer(
             self.link,
@@ -357,6 +367,7 @@ impl Browse {
             return (has_credit && source.is_at_end && !source.has_cursor)
                 .then_some(now_ms + NO_QUEUE_MS);
         }
+
         // As with a lane, a node's messages are read only when its users and rights are in force here.
         let (is_ready, why) = match cx.members.others.get(&source.node) {
             None if index == 0 => (
@@ -364,7 +375,7 @@ impl Browse {
                 "it has not joined the cluster yet",
             ),
             member => (
-                member.is_some_and(|it| it.path.is_some() && !it.is_synchronizing),
+                member.is_some_and(|member| member.path.is_some() && !member.is_synchronizing),
                 "it is unreachable",
             ),
         };
@@ -377,6 +388,7 @@ impl Browse {
         } else if now_ms < source.retry_at_ms {
             return Some(source.retry_at_ms);
         }
+
         source.is_asked = true;
         let request = source.next_request(self.cursor.clone(), self.selector.as_deref());
         let token = self.cursor.number << SOURCE_BITS | index as u64;

@@ -44,7 +44,7 @@ pub(super) struct Source {
     pub(super) has_cursor: bool,
     /// The node had nothing beyond `messages`.
     pub(super) is_at_end: bool,
-    /// It may have more by now.
+    /// The node may have more messages by now.
     pub(super) has_news: bool,
     pub(super) is_asked: bool,
     /// The part of a file that the link waits for.
@@ -56,8 +56,10 @@ pub(super) struct Source {
     offset: u64,
     partial: Vec<u8>,
     queue: QueueId,
-    /// The node's broker time at the latest page, and the monotonic time here.
-    clock_ms: (u64, u64),
+    /// The node's broker time at the latest page.
+    page_broker_ms: u64,
+    /// The monotonic time at which that page arrived here.
+    page_received_ms: u64,
     /// Turns the node's broker time into wall-clock time.
     wall_offset_ms: i128,
 }
@@ -78,16 +80,15 @@ impl Source {
             offset: 0,
             partial: Vec::new(),
             queue: QueueId(0),
-            clock_ms: (0, 0),
+            page_broker_ms: 0,
+            page_received_ms: 0,
             wall_offset_ms: 0,
         }
     }
 
     pub(super) fn holder(&self, cx: &Context) -> Holder {
-        let broker_ms = self
-            .clock_ms
-            .0
-            .saturating_add(cx.now.mono_ms() - self.clock_ms.1);
+        let elapsed_ms = cx.now.mono_ms() - self.page_received_ms;
+        let broker_ms = self.page_broker_ms.saturating_add(elapsed_ms);
         Holder {
             node: self.node,
             queue: self.queue,
@@ -154,10 +155,12 @@ impl Source {
     fn on_page(&mut self, cx: &Context, page: &Page) -> Result<(), String> {
         self.queue = page.queue;
         self.is_at_end = page.is_last;
-        self.clock_ms = (page.broker_ms, cx.now.mono_ms());
+        self.page_broker_ms = page.broker_ms;
+        self.page_received_ms = cx.now.mono_ms();
         self.wall_offset_ms = i128::from(page.wall_ms) - i128::from(page.broker_ms);
         self.offset += page.stream.len() as u64;
         self.partial.extend_from_slice(&page.stream);
+
         let mut used = 0;
         while let Ok(encoded) = <&[u8]>::decode(&self.partial[used..]) {
             let shown = Shown::decode(encoded)
@@ -170,6 +173,7 @@ impl Source {
         if used > 0 {
             self.partial = self.partial.split_off(used);
         }
+
         let bytes = self.partial.len() as u64;
         let limit = cx.config.max_message_bytes;
         if bytes > limit.saturating_add(MAX_EXTRA_BYTES) {

@@ -34,10 +34,17 @@ enum State {
     Ended(Result<(), Error>),
 }
 
+/// The destination of one copy.
+struct Target {
+    to: Recipient,
+    /// The sender has named the destination, and so counts as its creator.
+    is_named: bool,
+}
+
+/// The destinations of one message, and its progress in reaching them.
 #[derive(Debug)]
 pub(super) struct Copies {
-    /// Each destination, and whether the sender has named it, and so counts as its creator.
-    targets: Vec<(Recipient, bool)>,
+    targets: Vec<Target>,
     /// For a large message, the files of all copies but one.
     pub(super) files: Vec<LargeId>,
     state: State,
@@ -47,15 +54,13 @@ pub(super) struct Copies {
 
 impl Copies {
     fn routes(&self) -> impl Iterator<Item = Route> {
-        self.targets.iter().filter_map(|(to, _)| {
-            if let Recipient::Found(route) = to {
-                Some(*route)
-            } else {
-                None
-            }
+        self.targets.iter().filter_map(|target| match target.to {
+            Recipient::Found(route) => Some(route),
+            _ => None,
         })
     }
 
+    /// Returns whether all destinations exist.
     fn exist(&self) -> bool {
         self.routes().count() == self.targets.len()
     }
@@ -70,12 +75,12 @@ impl Copies {
     }
 
     pub(super) fn on_created(&mut self, error: Option<Box<Error>>) {
-        if let Some((to, _)) = self
+        if let Some(target) = self
             .targets
             .iter_mut()
-            .find(|(to, _)| matches!(to, Recipient::Creating(_)))
+            .find(|target| matches!(target.to, Recipient::Creating(_)))
         {
-            to.on_created(error);
+            target.to.on_created(error);
         }
     }
 }
@@ -89,7 +94,7 @@ impl Backlogged {
         }
     }
 
-    /// A failed transaction discards its files, so a large message shares none.
+    /// Returns whether the message may share a transaction with others. A large one may not, because a failed transaction discards its files.
     fn may_share_txn(&self) -> bool {
         matches!(&self.to, Plan::Copies(copies) if copies.state == State::New && copies.exist())
             && self.message.txn.is_none()
@@ -97,16 +102,18 @@ impl Backlogged {
     }
 }
 
+/// Gives a transaction's outcome to its messages. If several have failed together, each is tried again alone.
 pub(super) fn on_committed(backlog: &mut VecDeque<Backlogged>, error: Option<Box<Error>>) {
     let result = error.map_or(Ok(()), |error| Err(*error));
     let batch = backlog
         .iter_mut()
         .map_while(Backlogged::copies)
-        .take_while(|it| it.state == State::Committing);
+        .take_while(|copies| copies.state == State::Committing);
     let batch = Vec::from_iter(batch);
+
     let is_final = result.is_ok() || batch.len() == 1;
-    for it in batch {
-        it.state = if is_final {
+    for copies in batch {
+        copies.state = if is_final {
             State::Ended(result.clone())
         } else {
             State::Alone
@@ -156,12 +163,11 @@ impl Producer {
     /// Returns how many queues may get the message that is arriving.
     pub(super) fn most_copies(&self, broker: &Broker<'_>) -> usize {
         let own = Addressee::One(Recipient::Found(self.route));
-        let sources = broker.addresses_of(
-            self.relay
-                .as_ref()
-                .and_then(|relay| relay.next.as_ref().or(relay.fixed.as_ref()))
-                .unwrap_or(&own),
-        );
+        let addressed = self
+            .relay
+            .as_ref()
+            .and_then(|relay| relay.next.as_ref().or(relay.fixed.as_ref()));
+        let sources = broker.addresses_of(addressed.unwrap_or(&own));
         if sources.is_empty() {
             1
         } else {
@@ -194,22 +200,23 @@ impl Producer {
             message.payload = Payload::Shared(content.into());
             return self.plan_copies(broker, &sources, vec![Job::queue()], message);
         }
+
         let rules = broker.topology.forwarding();
         let sources = match to {
             Addressee::Service(address) => {
-                return Ok(Plan::Request(Some(
-                    parse_request(broker, &self.user, &address, message)?.into(),
-                )));
+                let request = parse_request(broker, &self.user, &address, message)?;
+                return Ok(Plan::Request(Some(Box::new(request))));
             }
             Addressee::One(to)
                 if broker
                     .address_of(&to)
-                    .is_none_or(|it| rules.of(&it).next().is_none()) =>
+                    .is_none_or(|address| rules.of(&address).next().is_none()) =>
             {
                 return Ok(Plan::Direct(to));
             }
             to => broker.addresses_of(&to),
         };
+
         let targets = {
             let fields = LazyCell::new(|| {
                 MessageFields::new(
@@ -232,42 +239,38 @@ impl Producer {
     ) -> Result<Plan, Error> {
         let find = |address: Address| {
             let is_named = sources.contains(&address) && !is_system_queue(address.name().as_str());
-            Ok((
-                broker
-                    .topology
-                    .resolve(&address)?
-                    .map_or(Recipient::Missing(address), Recipient::Found),
-                is_named,
-            ))
+            let to = match broker.topology.resolve(&address)? {
+                Some(route) => Recipient::Found(route),
+                None => Recipient::Missing(address),
+            };
+            Ok(Target { to, is_named })
         };
         let targets: Vec<_> = targets
             .into_iter()
             .map(find)
             .collect::<Result<_, Error>>()?;
+
         let mut files = Vec::new();
         if let Some(upload) = &mut self.upload {
-            let changed = || {
-                Error::new(
+            // The payload has one file, and each further copy takes one from the upload.
+            let Some(spare) = upload.files.len().checked_sub(targets.len() - 1) else {
+                return Err(Error::new(
                     ErrorKind::RolledBack,
                     "the routes changed while the message arrived; send it again",
-                )
+                ));
             };
-            files = upload.files.split_off(
-                upload
-                    .files
-                    .len()
-                    .checked_sub(targets.len() - 1)
-                    .ok_or_else(changed)?,
-            );
+            files = upload.files.split_off(spare);
             for file in files.iter() {
                 broker.cx.storage.large().finish(*file);
             }
         }
+
         message.identity = self.identify_copies(broker, &sources[0], message);
         if message.pacing == Pacing::Credit {
             // The link's credit does not follow these queues, so they use their overflow allowance.
             message.pacing = Pacing::Refusable;
         }
+
         let has_delayed_copy = message.head.due_ms().is_some() && sources.contains(&delay_queue());
         Ok(Plan::Copies(Box::new(Copies {
             targets,
@@ -277,8 +280,9 @@ impl Producer {
         })))
     }
 
-    /// Only its own queue knows a producer's numbers, and two sources may use the same duplicate id for different
-    /// messages. So the copies get an id that is derived from both.
+    /// Returns the duplicate id for a message's copies, which is derived from its identity and its source.
+    ///
+    /// The identity alone would not do: only its own queue knows a producer's numbers, and two sources may use the same id for different messages.
     pub(super) fn identify_copies(
         &self,
         broker: &Broker<'_>,
@@ -295,6 +299,7 @@ impl Producer {
             }
             None => return None,
         };
+
         Some(Identity::Id(DuplicateId::of(
             &[
                 &id[..],
@@ -319,12 +324,14 @@ impl Producer {
         else {
             unreachable!("the first message has copies")
         };
+
         match &copies.state {
             State::Committing => return Poll::Pending,
             State::Ended(result) => return Poll::Ready(result.clone()),
             State::New | State::Alone => {}
         }
-        for (to, is_named) in &mut copies.targets {
+
+        for Target { to, is_named } in &mut copies.targets {
             let creator = if *is_named {
                 &self.user
             } else {
@@ -335,6 +342,13 @@ impl Producer {
         if copies.are_ready(message) && copies.state == State::New {
             return Poll::Ready(Ok(()));
         }
+
+        self.commit_copies(broker, txns)?;
+        Poll::Pending
+    }
+
+    /// Sends the copies of the first backlogged messages in a transaction of the broker's own, and commits it.
+    fn commit_copies(&mut self, broker: &mut Broker<'_>, txns: &mut TxnWork) -> Result<(), Error> {
         let handle = broker.begin_own(txns, "packhorse.forwarding")?;
         let mut backlog = std::mem::take(&mut self.backlog);
         let count = backlog
@@ -343,20 +357,25 @@ impl Producer {
             .take_while(|waiting| waiting.may_share_txn())
             .count()
             .max(1);
+
         for Backlogged { message, to, .. } in backlog.iter_mut().take(count) {
             let Plan::Copies(copies) = to else { continue };
-            if std::mem::replace(&mut copies.state, State::Committing) == State::New {
+            let is_first_attempt = copies.state == State::New;
+            copies.state = State::Committing;
+            if is_first_attempt {
                 self.withhold_confirm(broker, copies, txns, message);
             }
-            // A refusal has failed the transaction.
+
+            // A refusal needs no handling here, because it fails the transaction.
             drop(self.send_copies(broker, copies, txns, message, Some(handle)));
             if message.payload.file().is_some() {
                 message.payload = Payload::Slice(&[]);
             }
         }
+
         self.backlog = backlog;
         broker.commit_own(txns, handle, self.link);
-        Poll::Pending
+        Ok(())
     }
 
     /// Makes the confirm wait for the destinations that are full, as it would for the link's own.
@@ -376,7 +395,7 @@ impl Producer {
         }
     }
 
-    /// Returns whether any answer follows.
+    /// Asks each destination with limits to answer under `tag` when it is not full. Returns whether any answer follows.
     fn await_capacity(
         &self,
         broker: &mut Broker<'_>,
@@ -384,7 +403,7 @@ impl Producer {
         txns: &mut TxnWork,
         tag: u64,
     ) -> bool {
-        // Any confirm deletes a row of the outbox.
+        // The store's outbox cannot wait, because any confirm deletes its row.
         let may_wait = !self.closed && self.link.connection != STORE_OUTBOX;
         for route in copies.routes().filter(|route| route.limited && may_wait) {
             txns.may_be_blocked = true;
@@ -422,10 +441,10 @@ impl Producer {
         let mut result = Published::Pending;
         for route in copies.routes() {
             let length = message.payload.length();
-            let payload = files.pop().map_or_else(
-                || message.payload.clone(),
-                |id| Payload::Large { id, length },
-            );
+            let payload = match files.pop() {
+                Some(id) => Payload::Large { id, length },
+                None => message.payload.clone(),
+            };
             txns.may_be_blocked |= route.limited;
 
             let mut head = message.head;
@@ -450,9 +469,11 @@ impl Producer {
                 result = next;
             }
         }
+
         if let (Published::Refused(_), Some(handle)) = (&result, txn) {
             txns.fail_txn(broker, handle, Cause::OperationFailed);
         }
+
         if self.uses_credit
             && self.relay.is_none()
             && !broker.links.tallies.awaits(self.link, CREDIT_TAG)

@@ -57,7 +57,7 @@ fn headers_of(head: &Head, start: &[u8]) -> Vec<u8> {
     properties.headers.unwrap_or_default().0.to_vec()
 }
 
-/// Takes the distinct routes. A single one leaves their memory in place.
+/// Takes the distinct routes. If there is only one, `routes` keeps its allocation for the next message.
 fn take_routes(routes: &mut Vec<Route>) -> Addressee {
     routes.sort_unstable_by_key(|route| route.queue);
     routes.dedup_by_key(|route| route.queue);
@@ -90,29 +90,29 @@ impl Addresses<'_> {
         user: &Principal,
         text: &str,
     ) -> Result<Option<Addressee>, Error> {
-        let Some(to) =
-            exchange_address(text).filter(|_| self.topology.directory().by_name(text).is_none())
-        else {
+        let Some(to) = exchange_address(text) else {
             return Ok(None);
         };
-        self.check_exchange(user, &to.0)
-            .map(|()| Some(Addressee::Exchange(to.into())))
+        if self.topology.directory().by_name(text).is_some() {
+            return Ok(None);
+        }
+
+        self.check_exchange(user, &to.0)?;
+        Ok(Some(Addressee::Exchange(to.into())))
     }
 
-    /// The default exchange needs a right on each queue instead.
+    /// Checks that a user may publish to an exchange. The default exchange needs a right on each queue instead.
     fn check_exchange(&self, user: &Principal, name: &str) -> Result<(), Error> {
         if split_host(name).1.is_empty() || *user == Principal::System {
             return Ok(());
         }
+
         self.cx.access.authorize_route(user, name)?;
-        if self
-            .topology
-            .exchanges()
-            .all()
+        let exchanges = self.topology.exchanges().all();
+        let exchange = exchanges
             .get(name)
-            .ok_or_else(|| missing("exchange", name))?
-            .internal
-        {
+            .ok_or_else(|| missing("exchange", name))?;
+        if exchange.internal {
             return Err(Error::new(
                 ErrorKind::Unauthorized,
                 format!("cannot publish to internal exchange {}", located(name)),
@@ -121,6 +121,7 @@ impl Addresses<'_> {
         Ok(())
     }
 
+    /// Fails if a queue is exclusive to another connection than that of `link`.
     pub(in crate::links) fn check_not_exclusive(
         &self,
         link: LinkRef,
@@ -130,13 +131,9 @@ impl Addresses<'_> {
             self.cx.storage.broker_id(),
             (self.cx.incarnation, link.connection.0),
         );
-        if self
-            .topology
-            .exchanges()
-            .queues()
-            .get(queue)
-            .and_then(|it| it.owner)
-            .is_some_and(|owner| owner != asker)
+        if let Some(declared) = self.topology.exchanges().queues().get(queue)
+            && let Some(owner) = declared.owner
+            && owner != asker
         {
             return Err(Error::new(
                 ErrorKind::Locked,
@@ -151,18 +148,20 @@ impl Addresses<'_> {
 
     fn route_to(&self, queue: &str) -> Option<Route> {
         let id = self.topology.directory().by_name(queue)?.id;
-        self.topology
-            .route(id)
-            .filter(|_| id.kind() == QueueKind::Queue && !is_system_queue(queue))
+        if id.kind() != QueueKind::Queue || is_system_queue(queue) {
+            return None;
+        }
+        self.topology.route(id)
     }
 
     /// Returns the queues that a message can reach, whatever its headers are.
     pub(super) fn possible_queues(&self, exchange: &str, key: &str) -> Vec<Address> {
-        let mut names = Vec::from_iter(
-            QueueName::new(&[exchange, key].concat())
-                .ok()
-                .filter(|_| split_host(exchange).1.is_empty()),
-        );
+        let mut names = Vec::new();
+        let is_default_exchange = split_host(exchange).1.is_empty();
+        if is_default_exchange && let Ok(name) = QueueName::new(&[exchange, key].concat()) {
+            names.push(name);
+        }
+
         self.topology
             .exchanges()
             .route(exchange, &[key], None, &mut Search::default(), |name| {
@@ -235,11 +234,11 @@ impl Relay {
             return Ok(take_routes(routes));
         }
 
-        let mut holders = Vec::new();
+        let mut delaying_exchanges = Vec::new();
         let holds = |exchange: &str| {
             let is_delayed = delayed::requested_delay_ms(headers) > 0;
             if is_delayed {
-                holders.push(exchange.to_owned());
+                delaying_exchanges.push(exchange.to_owned());
             }
             is_delayed
         };
@@ -251,14 +250,14 @@ impl Relay {
             add,
             holds,
         );
-        if holders.is_empty() {
+        if delaying_exchanges.is_empty() {
             return Ok(take_routes(routes));
         }
 
         let route = DelayedRoute {
             host_generation: addresses.topology.hosts().generation(exchange),
             delay_ms: delayed::requested_delay_ms(headers),
-            exchanges: holders,
+            exchanges: delaying_exchanges,
             keys: keys.iter().map(ToString::to_string).collect(),
         };
         routes.sort_unstable_by_key(|route| route.queue);
@@ -435,22 +434,28 @@ impl Producer {
         Ok(routed)
     }
 
+    /// Returns whether each queue can store its copy at once and by itself.
     pub(super) fn may_fan_out(
         &self,
         broker: &Broker<'_>,
         routes: &[Route],
         message: &Publish<'_>,
     ) -> bool {
-        routes
+        let are_all_deleted = routes
             .iter()
-            .all(|route| broker.topology.route(route.queue).is_none())
-            || !routes
-                .iter()
-                .any(|route| broker.topology.is_forwarded(route.queue))
-                && broker.may_publish_now(self, message)
-                && message.payload.length() * routes.len() as u64 <= MAX_FAN_OUT_BYTES
+            .all(|route| broker.topology.route(route.queue).is_none());
+        if are_all_deleted {
+            return true;
+        }
+
+        let has_rules = routes
+            .iter()
+            .any(|route| broker.topology.is_forwarded(route.queue));
+        let total_bytes = message.payload.length() * routes.len() as u64;
+        !has_rules && broker.may_publish_now(self, message) && total_bytes <= MAX_FAN_OUT_BYTES
     }
 
+    /// Publishes a copy to each queue that still exists. The confirm waits for all of them.
     pub(super) fn fan_out(
         &mut self,
         broker: &mut Broker<'_>,
@@ -467,6 +472,7 @@ impl Producer {
         } else if let (Some(tag), None) = (message.confirm, message.txn) {
             broker.links.tallies.expect(self.link, tag, routes.len());
         }
+
         for route in &routes {
             result = broker.publish_now(
                 self,
@@ -482,7 +488,9 @@ impl Producer {
                 break;
             }
         }
-        self.relay.as_mut().expect("the producer is a relay").routes = routes;
+
+        // The next message reuses the allocation.
+        self.relay_mut().routes = routes;
         result
     }
 }

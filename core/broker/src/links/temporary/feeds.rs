@@ -16,7 +16,7 @@ const UPDATE_TIMEOUT_MS: u64 = 10_000;
 const RETRY_MS: u64 = 100;
 const UPDATE_BYTES: usize = 256 << 10;
 
-/// Registry only.
+/// What each other node has yet to be told. Only the registry's shard uses this.
 #[derive(Debug, Default)]
 pub(super) struct Feeds {
     /// Counts the changes.
@@ -54,18 +54,18 @@ impl Feeds {
 
     pub(super) fn on_changed(&mut self, cx: &mut Context, name: &QueueName) {
         self.version += 1;
-        self.feeds
-            .values_mut()
-            .for_each(|feed| _ = feed.unsent.insert(name.clone()));
+        for feed in self.feeds.values_mut() {
+            feed.unsent.insert(name.clone());
+        }
         schedule(cx, 0);
     }
 
     /// Responds when the reachable nodes have all changes so far.
     pub(super) fn respond_when_sent(&mut self, cx: &mut Context, caller: Caller, response: bool) {
         // The caller is alive, and needs the changes before the response.
-        self.feeds
-            .entry(caller.node)
-            .and_modify(|feed| feed.is_late = false);
+        if let Some(feed) = self.feeds.get_mut(&caller.node) {
+            feed.is_late = false;
+        }
         let deadline_ms = cx.now.mono_ms() + ACKNOWLEDGE_MS;
         self.waiters.push_back(Waiter {
             caller,
@@ -85,7 +85,8 @@ impl Feeds {
             }
             Some(feed)
                 if feed.has_begun
-                    && cx.members.others.get(&node).and_then(|it| it.path) == Some(feed.path) =>
+                    && cx.members.others.get(&node).and_then(|member| member.path)
+                        == Some(feed.path) =>
             {
                 self.feeds.remove(&node);
                 return schedule(cx, RETRY_MS);
@@ -97,6 +98,11 @@ impl Feeds {
 
     /// Sends what is due, and answers the waiters.
     pub(super) fn run(&mut self, cx: &mut Context, index: &Index) {
+        self.send_updates(cx, index);
+        self.answer_waiters(cx);
+    }
+
+    fn send_updates(&mut self, cx: &mut Context, index: &Index) {
         let members = cx.members.clone();
         let path_to = |node: &BrokerId| {
             members
@@ -107,6 +113,7 @@ impl Feeds {
         };
         self.feeds
             .retain(|node, feed| path_to(node) == Some(feed.path));
+
         for (node, path) in members
             .others
             .keys()
@@ -123,7 +130,8 @@ impl Feeds {
                     is_late: false,
                 }
             });
-            if !(feed.has_begun && feed.unsent.is_empty()) && self.asked.insert(node) {
+            let is_due = !feed.has_begun || !feed.unsent.is_empty();
+            if is_due && self.asked.insert(node) {
                 let update = Request::Update(feed.next_update(index, self.version));
                 cx.call(
                     node,
@@ -134,6 +142,10 @@ impl Feeds {
                 );
             }
         }
+    }
+
+    /// Answers the waiters, in order, whose changes every node has acknowledged or is late for.
+    fn answer_waiters(&mut self, cx: &mut Context) {
         let new = self
             .waiters
             .iter_mut()
@@ -142,6 +154,7 @@ impl Feeds {
         for waiter in new {
             waiter.version = Some(self.version);
         }
+
         while let Some(&Waiter {
             caller,
             response,
@@ -185,12 +198,15 @@ impl Feed {
             bytes += name.as_str().len() + details.encode().len();
             changes.push((name, details));
         }
+
         let is_last = self.unsent.is_empty();
         if is_last {
             self.sent = version;
         }
+        let is_first = !self.has_begun;
+        self.has_begun = true;
         Update {
-            is_first: !std::mem::replace(&mut self.has_begun, true),
+            is_first,
             is_last,
             changes,
         }

@@ -17,10 +17,9 @@ type Key = (bool, u128);
 fn split(name: &QueueName) -> Option<(Key, BrokerId)> {
     let parts = Temporary::parse(name.as_str())?;
     let (_, nonce) = name.as_str().rsplit_once('.')?;
-    Some((
-        (parts.is_topic, u128::from_str_radix(nonce, 16).ok()?),
-        parts.home,
-    ))
+    let nonce = u128::from_str_radix(nonce, 16).ok()?;
+    let key = (parts.is_topic, nonce);
+    Some((key, parts.home))
 }
 
 pub(super) fn home_of(name: &QueueName) -> Option<BrokerId> {
@@ -31,7 +30,7 @@ pub(super) fn home_of(name: &QueueName) -> Option<BrokerId> {
 pub(in crate::links) struct Index {
     known: SortedMap<(Key, BrokerId), TemporaryInfo>,
     ended: SortedSet<Key>,
-    /// Oldest first.
+    /// The keys of `ended`, oldest first.
     ended_order: VecDeque<Key>,
     /// The latest update of each node.
     updates: SortedMap<BrokerId, Caller>,
@@ -87,7 +86,10 @@ impl Index {
 
     /// Returns whether the destination is new.
     pub(in crate::links) fn insert(&mut self, info: TemporaryInfo) -> bool {
-        split(&info.name).is_some_and(|key| self.known.insert(key, info).is_none())
+        let Some(key) = split(&info.name) else {
+            return false;
+        };
+        self.known.insert(key, info).is_none()
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -99,11 +101,11 @@ impl Index {
     }
 
     pub(super) fn note_ended(&mut self, name: &QueueName) {
-        self.ended_order.extend(
-            split(name)
-                .map(|(key, _)| key)
-                .filter(|key| self.ended.insert(*key)),
-        );
+        if let Some((key, _)) = split(name)
+            && self.ended.insert(key)
+        {
+            self.ended_order.push_back(key);
+        }
         if self.ended_order.len() > MAX_ENDED
             && let Some(oldest) = self.ended_order.pop_front()
         {

@@ -79,6 +79,7 @@ impl TemporaryService<'_, '_> {
         } = &mut *self.0;
         let name = address.name();
         let homes = Vec::from_iter(possible_homes(cx, name));
+
         if links.temporaries.index.get(name).is_some() {
             // The proxy holds the replies of all users, so it does not belong to the first of them.
             topology.require_address(cx, &Principal::System, address, waiter);
@@ -126,18 +127,15 @@ impl TemporaryService<'_, '_> {
         }
     }
 
-    fn conclude(
-        self,
-        Question {
+    fn conclude(self, question: Question) {
+        let Question {
             name, asker, doubt, ..
-        }: Question,
-    ) {
-        let error = self
-            .0
-            .addresses()
-            .locate_temporary(&name)
-            .is_none()
-            .then(|| missing(self.0.cx, &name, doubt));
+        } = question;
+        let error = match self.0.addresses().locate_temporary(&name) {
+            Some(_) => None,
+            None => Some(missing(self.0.cx, &name, doubt)),
+        };
+
         let outbox = &mut self.0.cx.outbox;
         match (asker, error) {
             (Asker::Creator(link), _) => self.0.claim_name(link),
@@ -161,9 +159,10 @@ impl TemporaryService<'_, '_> {
     ) {
         let cx = &mut *self.0.cx;
         let state = &mut self.0.links.temporaries;
-        let mut news = Vec::new();
+        let mut events = Vec::new();
+
         match event {
-            ServiceEvent::Request(caller, payload) => self.on_request(caller, payload, &mut news),
+            ServiceEvent::Request(caller, payload) => self.on_request(caller, payload, &mut events),
             ServiceEvent::Response {
                 token: FEED,
                 from,
@@ -197,24 +196,23 @@ impl TemporaryService<'_, '_> {
                         .get(*node)
                         .is_none_or(|member| member.is_legacy)
                 };
-                for name in Vec::from_iter(
-                    before
-                        .others
-                        .keys()
-                        .filter(has_left)
-                        .flat_map(|it| state.index.forget(*it)),
-                ) {
-                    news.extend(self.remove(&name));
+                let departed = before.others.keys().filter(has_left);
+                let names: Vec<_> = departed
+                    .flat_map(|node| state.index.forget(*node))
+                    .collect();
+                for name in names {
+                    events.extend(self.remove(&name));
                 }
             }
             ServiceEvent::Started | ServiceEvent::Defined(..) => {}
         }
-        for event in news {
+
+        for event in events {
             self.0.announce(Some(event), &mut deliver);
         }
     }
 
-    fn on_request(&mut self, caller: Caller, payload: Bytes, news: &mut Vec<DirectoryEvent>) {
+    fn on_request(&mut self, caller: Caller, payload: Bytes, events: &mut Vec<DirectoryEvent>) {
         let cx = &mut *self.0.cx;
         let state = &mut self.0.links.temporaries;
         let own = cx.storage.broker_id();
@@ -239,13 +237,13 @@ impl TemporaryService<'_, '_> {
                         Service::Temporary.event(ServiceEvent::Request(caller, payload)),
                     ),
                 }
-                self.apply(caller.node, update, news);
+                self.apply(caller.node, update, events);
             }
             _ => cx.respond(caller, Vec::new()),
         }
     }
 
-    fn apply(&mut self, node: BrokerId, update: Update, news: &mut Vec<DirectoryEvent>) {
+    fn apply(&mut self, node: BrokerId, update: Update, events: &mut Vec<DirectoryEvent>) {
         let index = &mut self.0.links.temporaries.index;
         let earlier = index.unconfirmed.remove(&node).unwrap_or_default();
         let mut unconfirmed = if update.is_first {
@@ -253,19 +251,21 @@ impl TemporaryService<'_, '_> {
         } else {
             earlier
         };
+
         for (name, details) in update
             .changes
             .into_iter()
             .filter(|(name, _)| home_of(name) == Some(node))
         {
             unconfirmed.remove(&name);
-            news.extend(match details {
+            events.extend(match details {
                 Some(details) => self.insert(name, details),
                 None => self.remove(&name),
             });
         }
+
         if update.is_last {
-            news.extend(unconfirmed.iter().filter_map(|name| self.remove(name)));
+            events.extend(unconfirmed.iter().filter_map(|name| self.remove(name)));
         } else {
             self.0
                 .links
@@ -276,31 +276,25 @@ impl TemporaryService<'_, '_> {
         }
     }
 
-    fn insert(
-        &mut self,
-        name: QueueName,
-        Details {
-            alias,
-            creator,
-            created_ms,
-        }: Details,
-    ) -> Option<DirectoryEvent> {
+    fn insert(&mut self, name: QueueName, details: Details) -> Option<DirectoryEvent> {
         let Broker {
             cx, queues, links, ..
         } = &mut *self.0;
-        let is_topic = Temporary::parse(name.as_str())
-            .filter(|_| !links.temporaries.index.is_full())?
-            .is_topic;
+        if links.temporaries.index.is_full() {
+            return None;
+        }
+
         let about = TemporaryInfo {
-            is_topic,
-            alias: alias.into(),
+            is_topic: Temporary::parse(name.as_str())?.is_topic,
+            alias: details.alias.into(),
             name,
-            creator: creator.map(Into::into),
-            created_ms,
+            creator: details.creator.map(Into::into),
+            created_ms: details.created_ms,
         };
         if cx.shard() == REGISTRY && *about.alias != *about.name.as_str() {
             queues.reserve_alias(cx, &about.alias, about.creator.as_ref());
         }
+
         let is_new = links.temporaries.index.insert(about.clone());
         self.end_replaced_proxies(&about.name);
         is_new.then_some(DirectoryEvent::Temporary {

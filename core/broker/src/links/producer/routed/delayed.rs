@@ -120,6 +120,7 @@ impl Producer {
             );
             return Err(Error::new(ErrorKind::Invalid, text));
         }
+
         if let Some(content) = message.payload.bytes() {
             message.payload = self.mark_whole(broker, &delayed, content)?;
         }
@@ -161,6 +162,7 @@ impl Producer {
         self.address_next(Addressee::Delayed(delayed.clone()));
         let written = broker.write_large(self, marked);
         self.relay_mut().next = None;
-        written.map(|()| broker.finish_large(self))
+        written?;
+        Ok(broker.finish_large(self))
     }
 }
