@@ -82,7 +82,9 @@ impl Broker<'_> {
 
     /// Fails if the login is no longer valid. The front end must then close the connection.
     pub(crate) fn check_login(&self, user: &Principal) -> Result<(), Error> {
-        if let Some(closure) = self.cx.closure.filter(|_| *user != Principal::System) {
+        if let Some(closure) = self.cx.closure
+            && *user != Principal::System
+        {
             return Err(Error::new(ErrorKind::NotJoined, closure.refusal().detail));
         }
         self.cx.access.effective_account(user)?;

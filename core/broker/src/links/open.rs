@@ -328,7 +328,9 @@ impl Broker<'_> {
             relay.fixed = service.map(Addressee::Service).or(exchange);
         }
 
-        if let Some(address) = address.filter(|_| !self.links.temporaries.is_owner(link)) {
+        if let Some(address) = address
+            && !self.links.temporaries.is_owner(link)
+        {
             self.links
                 .presence
                 .open_link(self.cx, link, name, address, None);

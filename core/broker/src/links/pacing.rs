@@ -190,9 +190,9 @@ impl Broker<'_> {
         message: &Publish<'_>,
     ) {
         txns.may_be_blocked |= route.limited;
-        if let Some(handle) = message
-            .txn
-            .filter(|_| route.limited && message.pacing != Pacing::Windowed)
+        if let Some(handle) = message.txn
+            && route.limited
+            && message.pacing != Pacing::Windowed
         {
             txns.note_limited(handle, route.queue);
             if message.pacing.is_unrefusable() {

@@ -137,7 +137,9 @@ impl Consumer {
             txn,
         } = settlement;
         let outcome = outcome.unwrap_or_else(|| self.spec.default_outcome.clone());
-        if let Some(txn) = txn.filter(|_| !self.spec.subscription.browses) {
+        if let Some(txn) = txn
+            && !self.spec.subscription.browses
+        {
             self.settle_in(broker, txns, txn, delivery, outcome, confirm);
             return Settling::Silent;
         }

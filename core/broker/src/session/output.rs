@@ -71,7 +71,9 @@ impl Output {
             return trailer;
         }
 
-        if let Some(boundaries) = self.boundaries.as_mut().filter(|_| !self.bytes.is_empty()) {
+        if let Some(boundaries) = self.boundaries.as_mut()
+            && !self.bytes.is_empty()
+        {
             boundaries.push_back(self.bytes.len());
         }
         &mut self.bytes

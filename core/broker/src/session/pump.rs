@@ -513,7 +513,9 @@ impl Pump {
             return self.refuse(broker, delivery, why);
         }
 
-        if let Some(delivery) = delivery.id.filter(|_| sink.settles_when_written()) {
+        if let Some(delivery) = delivery.id
+            && sink.settles_when_written()
+        {
             self.consumer.settle(
                 broker,
                 txns,

@@ -18,9 +18,8 @@ pub(super) fn execute(
                 ..ClientFilter::default()
             };
             let found = list(connections, broker, kind, &filter);
-            if let Some(frontend) = connections
-                .by_id(ConnectionId(id.connection))
-                .filter(|_| !found.is_empty())
+            if let Some(frontend) = connections.by_id(ConnectionId(id.connection))
+                && !found.is_empty()
             {
                 frontend.dismiss(broker, kind, id.number, &reason);
             }

@@ -405,10 +405,8 @@ impl Consumers {
         shared: &mut Shared,
         link: LinkRef,
     ) {
-        if let Some(subscriber) = self
-            .all
-            .get_mut(&link.generation)
-            .filter(|_| shared.streaming != Some(link))
+        if let Some(subscriber) = self.all.get_mut(&link.generation)
+            && shared.streaming != Some(link)
         {
             subscriber.awaits_turn = false;
         }

@@ -206,7 +206,7 @@ impl Shared {
         spec: LinkSpec,
     ) -> Result<T, Stop> {
         self.opened = Some(Link::Opening(link));
-        self.open_links = self.open_links + 1;
+        self.open_links += 1;
         self.check_link_limit(broker)?;
         self.session.peer.open_link(
             broker,
@@ -220,7 +220,7 @@ impl Shared {
 
     pub(super) fn end_link(&mut self, broker: &mut Broker<'_>, link: Link, reason: CloseReason) {
         self.is_dirty = true;
-        self.open_links = self.open_links - 1;
+        self.open_links -= 1;
         // The link layer takes over the backlog of a lost producer.
         let reason = if let Link::Producer(_) = link {
             CloseReason::Lost

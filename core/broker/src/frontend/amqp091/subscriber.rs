@@ -280,7 +280,7 @@ impl Writer<'_> {
             terms.mode = Mode::Idle;
         }
         self.ledger.last_tag = tag;
-        terms.unacked = terms.unacked + u32::from(!terms.no_ack);
+        terms.unacked += u32::from(!terms.no_ack);
         Ok(delivery.id.filter(|_| !terms.no_ack).map(|delivery| Sent {
             tag,
             subscriber: terms.link.generation,

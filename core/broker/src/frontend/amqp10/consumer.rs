@@ -47,10 +47,8 @@ impl Outbound {
 
     pub(super) fn shrink_to_fit(&mut self) {
         self.pump.consumer.free_spare();
-        if let Some(tags) = self
-            .tags
-            .as_mut()
-            .filter(|_| self.pump.consumer.state().in_flight == 0)
+        if let Some(tags) = self.tags.as_mut()
+            && self.pump.consumer.state().in_flight == 0
         {
             tags.forget_deliveries();
         }

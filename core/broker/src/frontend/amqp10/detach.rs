@@ -82,7 +82,9 @@ impl Connection {
         }
         self.close_link(broker, token, reason);
         //= amqp10 2.6.6
-        if let Some(queue) = consumed.filter(|_| closed) {
+        if let Some(queue) = consumed
+            && closed
+        {
             self.end_subscription(broker, token, queue);
         }
         if answered {

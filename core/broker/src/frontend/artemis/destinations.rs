@@ -568,7 +568,7 @@ impl Destinations {
         let may_wait = self.retries < MAX_RETRIES;
         if may_wait {
             shared.drop_opened(broker);
-            self.retries = self.retries + 1;
+            self.retries += 1;
             shared.wait = Some(Wait::Until(broker.env().mono_ms + RETRY_MS));
         }
         may_wait

@@ -183,7 +183,7 @@ impl Confirmations {
             _ => self.may_be_restoring = false,
         }
         self.last = self.last.wrapping_add(1);
-        self.bytes = self.bytes + size;
+        self.bytes += size;
         (self.bytes >= self.window_bytes).then(|| {
             self.bytes = 0;
             Confirmed { command: self.last }

@@ -420,7 +420,9 @@ impl Writer<'_> {
         );
         // The message ends the client's wait, unless it expires first.
         flow.forced.take_if(|_| head.expires_ms().is_none());
-        if let Some(id) = delivery.id.filter(|_| !flow.needs_no_acks) {
+        if let Some(id) = delivery.id
+            && !flow.needs_no_acks
+        {
             flow.sent.push_back(Sent {
                 number: outgoing.id,
                 delivery: id,

@@ -272,7 +272,9 @@ impl Connection {
                 true,
             )?;
         }
-        if let Some(name) = info.subscription_name.filter(|_| topics > 0) {
+        if let Some(name) = info.subscription_name
+            && topics > 0
+        {
             self.remove_subscriptions(broker, name, topics);
         }
         if !patterns.is_empty() && !info.browser {

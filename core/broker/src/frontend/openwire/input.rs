@@ -93,8 +93,8 @@ impl Connection {
         let mut offset = 0;
         loop {
             let skipped = self.input.to_skip.min(bytes.len() - offset);
-            offset = offset + skipped;
-            self.input.to_skip = self.input.to_skip - skipped;
+            offset += skipped;
+            self.input.to_skip -= skipped;
             if self.is_stalled() {
                 return offset;
             }

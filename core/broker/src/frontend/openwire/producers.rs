@@ -253,7 +253,9 @@ impl Connection {
                 self.publish(broker, &copy, &sending)
             })
         });
-        if let Some(handle) = sending.txn.filter(|_| txn.is_none()) {
+        if let Some(handle) = sending.txn
+            && txn.is_none()
+        {
             self.end_atomic_send(broker, handle, result.is_err());
         }
         result

@@ -135,7 +135,7 @@ impl Advisories {
         let kinds = own | self.feeds.kinds(broker.mono_ms());
         if kinds != self.interest.kinds {
             if self.interest.kinds == 0 {
-                self.interest.period = self.interest.period + 1;
+                self.interest.period += 1;
                 self.awaited_shards = broker.cx.config.shards;
             } else if kinds == 0 {
                 self.roster = Roster::default();

@@ -237,7 +237,7 @@ impl Rerouter {
             return self.waiting.push_front(letter);
         }
 
-        self.taken = self.taken + 1;
+        self.taken += 1;
         self.copying.offset = 0;
         broker.abort_large(&mut self.sender.producer);
         let Some(result) = result else {

@@ -386,9 +386,8 @@ impl Producer {
         txns: &mut TxnWork,
         message: &Publish<'_>,
     ) {
-        if let Some(tag) = message
-            .confirm
-            .filter(|_| message.pacing == Pacing::Refusable)
+        if let Some(tag) = message.confirm
+            && message.pacing == Pacing::Refusable
             && self.await_capacity(broker, copies, txns, tag)
         {
             broker.links.tallies.expect(self.link, tag, 1);

@@ -126,8 +126,8 @@ impl Prefetch {
     }
 
     fn charge(&mut self, bytes: u64) {
-        self.unacked = self.unacked + 1;
-        self.unacked_bytes = self.unacked_bytes + bytes;
+        self.unacked += 1;
+        self.unacked_bytes += bytes;
     }
 }
 
@@ -603,7 +603,9 @@ impl<E: Encoder> Writer<'_, E> {
             is_outstanding,
         };
         let (message, bytes) = self.encoder.message(broker, self.output, heading, stored);
-        if let Some(delivery) = delivery.id.filter(|_| !self.settles_when_written()) {
+        if let Some(delivery) = delivery.id
+            && !self.settles_when_written()
+        {
             self.unacked.put(
                 id,
                 Sent {
