@@ -59,24 +59,20 @@ impl Request<'_> {
             address: found.address.as_deref().or(node.address),
             ..node
         };
+
         let invalid = |why: String| Refused::new("amqp:invalid-field", why);
         let numbering = producer::Opening::read(self.attach.properties).map_err(invalid)?;
-        let numbering = numbering.map(
-            |producer::Opening {
-                 producer,
-                 lowest,
-                 next,
-             }| Numbering {
-                producer: ProducerId(producer),
-                lowest,
-                next,
-            },
-        );
+        let numbering = numbering.map(|stated| Numbering {
+            producer: ProducerId(stated.producer),
+            lowest: stated.lowest,
+            next: stated.next,
+        });
         if numbering.is_some() && node.address.is_none() {
             return Err(invalid(
                 "a producer that numbers its messages must have an address".into(),
             ));
         }
+
         self.open(
             broker,
             &node,
@@ -97,11 +93,11 @@ impl Request<'_> {
     fn open_as_consumer(&self, broker: &mut Broker<'_>) -> Result<Opening, Refused> {
         let attach = self.attach;
         let container = &self.peer.client_id;
-        let lookup = attach
-            .source
-            .is_none()
-            .then(|| Lookup::find(broker, attach, container, &self.peer.user))
-            .transpose()?;
+        // An attach without a source refers to an existing durable subscription.
+        let lookup = match attach.source {
+            Some(_) => None,
+            None => Some(Lookup::find(broker, attach, container, &self.peer.user)?),
+        };
         let source = attach
             .source
             .or(lookup.as_ref().map(Lookup::source))
@@ -112,16 +108,23 @@ impl Request<'_> {
             address: found.address.as_deref().or(node.address),
             ..node
         };
+
         let pre_settled = attach.snd_settle_mode == SenderSettleMode::Settled;
         let default_outcome = terminus::default_outcome(&source)
             .and_then(|outcome| disposition::outcome_of(&outcome.into()));
         let filters = Filters::read(&source)?;
-        let requested =
-            || subscription::requested(attach.name, &source, container, filters.no_local);
-        let topic = found
-            .is_topic
-            .then(|| lookup.as_ref().map_or_else(requested, Lookup::spec));
+        let topic = match &lookup {
+            _ if !found.is_topic => None,
+            Some(lookup) => Some(lookup.spec()),
+            None => Some(subscription::requested(
+                attach.name,
+                &source,
+                container,
+                filters.no_local,
+            )),
+        };
         let termini = Termini::for_consumer(attach, &node, &source, topic.as_ref(), self.max_frame);
+
         let mut options = consumer_options(attach.properties.unwrap_or_default())?;
         options.selector = filters.selector;
         let browses = !found.is_topic && terminus::browses(&source);
@@ -136,11 +139,12 @@ impl Request<'_> {
             default_outcome: default_outcome.unwrap_or(Outcome::ReturnUnseen),
         };
         self.open(broker, &node, &found, LinkSpec::Consumer(spec))?;
+
         // Pre-settled deliveries cannot be taken back.
-        let tags = Enrollment::read(attach.properties)
-            .filter(|_| !pre_settled)
-            .map(Tags::new)
-            .map(Box::new);
+        let tags = match Enrollment::read(attach.properties) {
+            Some(enrollment) if !pre_settled => Some(Box::new(Tags::new(enrollment))),
+            _ => None,
+        };
         Ok(Opening {
             termini,
             tags,
@@ -194,6 +198,7 @@ impl Connection {
         if let Some(old) = event.stolen.and_then(|old| self.engine.link_token(old)) {
             self.close_link(broker, old, CloseReason::Stolen);
         }
+
         let attach = event.frame.decode();
         let name: Arc<str> = attach.name.into();
         let token = self.links.insert(Wire {
@@ -211,6 +216,7 @@ impl Connection {
             owed: 0,
         });
         let _ = self.engine.set_link_token(event.link, token);
+
         let link = self.links.link_ref(token);
         let max_frame = self.engine.peer_max_frame_size();
         let request = Request {
@@ -228,6 +234,7 @@ impl Connection {
             (Role::Receiver, _) => request.open_as_producer(broker),
             (Role::Sender, _) => request.open_as_consumer(broker),
         };
+
         match opening {
             Ok(opening) => {
                 self.links
@@ -288,7 +295,7 @@ impl Connection {
         self.use_credit(broker, token, credit_txn.as_deref(), false);
     }
 
-    /// Returns the default for a bridge's link, which the peer has not asked for.
+    /// Takes what a link has kept from the peer's `attach`. A bridge's link, which the peer has not asked for, has the default.
     fn take_opening(&mut self, token: u64) -> Opening {
         match self.links.get(token).map(|link| &mut link.kind) {
             Some(Kind::Opening(opening)) => std::mem::take(opening),
@@ -304,17 +311,24 @@ impl Connection {
         termini: &Termini,
         properties: Option<Map<'_>>,
     ) {
-        let rollback = matches!(opened, Kind::Consumer(Outbound { tags: Some(_), .. }))
-            .then_some(rollback::CAPABILITY);
-        // Only clients that know one extension are told of another.
-        let has_created =
-            matches!(&opened, Kind::Consumer(outbound) if outbound.pump.consumer.has_created);
-        let created = rollback.and(has_created.then_some(packhorse_amqp10::CREATED_CAPABILITY));
+        let mut offered = Vec::new();
+        if let Kind::Consumer(outbound) = &opened
+            && outbound.tags.is_some()
+        {
+            offered.push(rollback::CAPABILITY);
+            // Only clients that know one extension are told of another.
+            if outbound.pump.consumer.has_created {
+                offered.push(packhorse_amqp10::CREATED_CAPABILITY);
+            }
+        }
+        offered.extend(termini.capability);
+
         let max_message_size = if let Kind::Producer(_) = opened {
             broker.env().config.max_message_bytes
         } else {
             0
         };
+
         let link = self
             .links
             .get(token)
@@ -325,11 +339,7 @@ impl Connection {
             plain.wake(token);
             return;
         }
-        let offered: Vec<_> = rollback
-            .into_iter()
-            .chain(created)
-            .chain(termini.capability)
-            .collect();
+
         let offered_capabilities = if offered.is_empty() {
             Symbols::default()
         } else {
@@ -364,6 +374,7 @@ impl Connection {
 fn consumer_options(properties: Map<'_>) -> Result<ConsumerOptions, Refused> {
     let invalid = |rule| Refused::new("amqp:invalid-field", format!("link property {rule}"));
     let get = |name| properties.get(name).filter(|value| !value.is_null());
+
     let mut options = ConsumerOptions::default();
     if let Some(value) = get("priority").or_else(|| get("rabbitmq:priority")) {
         let number = value.as_integer().or_else(|| value.as_text()?.parse().ok());

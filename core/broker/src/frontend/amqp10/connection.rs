@@ -81,6 +81,7 @@ impl Connection {
             seed: secret,
             ..ServerConfig::default()
         };
+
         let mut engine = engine::Connection::server(server, env.mono_ms);
         engine.sasl_mechanisms(&super::login::offer(
             &mechanisms,
@@ -106,6 +107,7 @@ impl Connection {
             seed: secret,
             ..ClientConfig::default()
         };
+
         session.peer.user = Principal::System;
         let engine = engine::Connection::client(client, broker.env().mono_ms);
         let mut connection =
@@ -169,7 +171,11 @@ impl Connection {
                 frame,
                 ..
             } => {
-                let opened = self.engine.link_session(link).filter(|_| window_opened);
+                let opened = if window_opened {
+                    self.engine.link_session(link)
+                } else {
+                    None
+                };
                 self.on_flow(broker, token, frame.decode().properties, opened);
             }
             Event::SenderFlow {
@@ -277,6 +283,7 @@ impl Frontend for Connection {
         if self.closed {
             return;
         }
+
         let mut partial = std::mem::take(&mut self.unread);
         let now_ms = broker.env().mono_ms;
         let mut input = Input {
@@ -295,6 +302,7 @@ impl Frontend for Connection {
                 Err(fault) => self.on_fault(broker, &fault),
             }
         }
+
         self.unread = partial;
         if let Some(remote) = &mut self.remote {
             remote.report_received(broker, &self.session.peer);
@@ -350,30 +358,28 @@ impl Frontend for Connection {
             turn.has_output = self.engine.output_len() > 0;
             turn.pause = match &self.pipelined {
                 // A silent peer is still read while its login is checked, so that hanging up cancels the check.
-                Some(bytes) => (!bytes.is_empty()).then_some(Pause::Broker),
-                None => (!self.engine.wants_read()).then_some(Pause::Peer),
+                Some(bytes) if !bytes.is_empty() => Some(Pause::Broker),
+                None if !self.engine.wants_read() => Some(Pause::Peer),
+                _ => None,
             };
             if self.engine.wants_close() {
                 self.close_links(broker, None, CloseReason::Lost);
                 self.closed = true;
             }
         }
+
         if self.closed {
             self.end_remote_turn(broker);
         }
-        let status = self.session.end_turn(
-            broker,
-            Turn {
-                is_finished: self.closed,
-                ..turn
-            },
-        );
+        turn.is_finished = self.closed;
+        let status = self.session.end_turn(broker, turn);
         let Status::Open {
             deadline_ms: admission_ms,
         } = status
         else {
             return status;
         };
+
         self.engine
             .set_reading(self.session.peer.pause != Some(Pause::Broker), now_ms);
         // The engine's timeout for the `open` must not cut an admission or a claim short.
@@ -397,12 +403,13 @@ impl Frontend for Connection {
         if has_space {
             self.unblock(broker, None);
         }
-        has_space
-            || self
-                .remote
-                .as_ref()
-                .is_some_and(|remote| remote.has_unsent_frames())
-            || self.session.peer.pause.is_some() && self.engine.wants_read()
+
+        let has_lane_frames = self
+            .remote
+            .as_ref()
+            .is_some_and(|remote| remote.has_unsent_frames());
+        let can_resume_reading = self.session.peer.pause.is_some() && self.engine.wants_read();
+        has_space || has_lane_frames || can_resume_reading
     }
 
     fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {

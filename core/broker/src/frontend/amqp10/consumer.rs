@@ -19,6 +19,7 @@ use packhorse_model::EntryKey;
 /// Size above which a body is sent in chunks, so that the output stays within its limit.
 const WHOLE_UP_TO_BYTES: usize = 256 << 10;
 
+/// A link on which the peer receives.
 #[derive(Debug)]
 pub(super) struct Outbound {
     pub(super) pump: Pump,
@@ -99,6 +100,7 @@ impl Sending {
                 return Ok(sent.done);
             }
         }
+
         if self.chunk.is_empty() && !self.is_last {
             return Ok(false);
         }
@@ -176,6 +178,7 @@ impl Sender<'_> {
             state: state.as_ref(),
             ..SendParams::default()
         };
+
         let stamp = self.bridge.as_mut().map(|(plain, token)| {
             plain.wake(*token);
             let entry = EntryKey {
@@ -202,6 +205,7 @@ impl Sender<'_> {
         if misuse != Misuse::TooLarge || delivery.id.is_none() {
             return self.fail(misuse);
         }
+
         self.abort();
         let name = clip(&self.wire.name);
         let max = self.engine.peer_max_message_size(self.wire.id).unwrap_or(0);
@@ -222,9 +226,9 @@ impl Sender<'_> {
     }
 
     fn begin_chunks(&mut self, params: &SendParams<'_>, sending: Sending) -> Result<(), Misuse> {
-        self.engine
-            .begin_delivery(self.wire.id, params)
-            .map(|()| *self.sending = Some(Box::new(sending)))
+        self.engine.begin_delivery(self.wire.id, params)?;
+        *self.sending = Some(Box::new(sending));
+        Ok(())
     }
 
     /// Continues the delivery in progress, if there is one.
@@ -236,7 +240,9 @@ impl Sender<'_> {
         let is_complete = sending
             .send(self.engine, self.wire.id)
             .map_err(|misuse| self.fail(misuse))?;
-        self.sending.take_if(|_| is_complete);
+        if is_complete {
+            *self.sending = None;
+        }
         Ok(())
     }
 }
@@ -287,11 +293,13 @@ impl Sink for Sender<'_> {
                 this.limits,
             )
             .unwrap_or(0);
+
             let rest = &content[skip..];
             let mut shared = delivery.message.body.take();
-            for bytes in shared.iter_mut() {
+            if let Some(bytes) = &mut shared {
                 bytes.advance(skip);
             }
+
             if content.len() <= WHOLE_UP_TO_BYTES
                 && this.engine.fits(id, this.header.len() + rest.len())
             {
@@ -301,6 +309,7 @@ impl Sink for Sender<'_> {
                     .send(id, params, &[Piece::Copy(this.header), piece])
                     .map(drop);
             }
+
             let chunk = shared.unwrap_or_else(|| Bytes::copy_from_slice(rest));
             this.begin_chunks(
                 params,
@@ -351,11 +360,13 @@ impl Sink for Sender<'_> {
             broker.env().broker_ms,
             self.limits,
         );
+
         let length = (sending.header.len() + sending.chunk.len()) as u64 + outline.length;
         if self.exceeds_peer_limit(length) {
             return Err(self.refuse(delivery, Misuse::TooLarge, length));
         }
-        self.flush().map(|()| false)
+        self.flush()?;
+        Ok(false)
     }
 
     fn append(&mut self, broker: &Broker<'_>, chunk: Bytes, is_last: bool) -> Result<(), Unsent> {
@@ -378,7 +389,7 @@ impl Sink for Sender<'_> {
 }
 
 impl Connection {
-    /// `opened` is the link's session, if the frame has also opened its window.
+    /// Handles a consumer's `flow`. `opened` is the link's session, if the frame has also opened its window.
     pub(super) fn on_flow(
         &mut self,
         broker: &mut Broker<'_>,
@@ -414,6 +425,7 @@ impl Connection {
         let Some((wire, outbound)) = self.links.outbound(token) else {
             return;
         };
+
         let txns = &mut self.session.txns;
         let txn = match txn_id.map(|id| txn_id::resolve(txns, id)).transpose() {
             Ok(Some(_)) if wire.is_pre_settled => {
@@ -423,6 +435,7 @@ impl Connection {
             Ok(txn) => txn,
             Err(why) => return self.fail_link(broker, token, &why),
         };
+
         outbound.pump.consumer.on_credit(txns, txn);
         if !(takes_turns && outbound.is_blocked) {
             self.run_pump(broker, token, None);
@@ -433,18 +446,15 @@ impl Connection {
     #[inline]
     pub(super) fn run_pump(&mut self, broker: &mut Broker<'_>, token: u64, answer: Option<Answer>) {
         // The queue takes back the deliveries of a closed link.
-        let Some((
-            wire,
-            Outbound {
-                pump,
-                tags,
-                sending,
-                is_blocked,
-            },
-        )) = self.links.outbound(token)
-        else {
+        let Some((wire, outbound)) = self.links.outbound(token) else {
             return;
         };
+        let Outbound {
+            pump,
+            tags,
+            sending,
+            is_blocked,
+        } = outbound;
         let Outflow { blocked, header } = &mut self.outflow;
         let bridge = self
             .remote
@@ -462,17 +472,25 @@ impl Connection {
             bridge,
             failure: None,
         };
+
         // A link that has had its turn goes to the end of the list if it blocks again.
         let has_turn = !matches!(answer, Some(Answer::Deliver(_) | Answer::Drained { .. }));
-        if has_turn && std::mem::take(is_blocked) {
+        if has_turn && *is_blocked {
+            *is_blocked = false;
             blocked.retain(|other| *other != token);
         }
-        let blocks = (!has_turn || sender.flush().is_ok())
-            && pump.pump(broker, &mut self.session.txns, answer, &mut sender);
+
+        let has_failed = has_turn && sender.flush().is_err();
+        let blocks = if has_failed {
+            false
+        } else {
+            pump.pump(broker, &mut self.session.txns, answer, &mut sender)
+        };
         if let Some(misuse) = sender.failure {
             let id = wire.id;
             self.fail_sending(broker, token, id, misuse);
-        } else if blocks && !std::mem::replace(is_blocked, true) {
+        } else if blocks && !*is_blocked {
+            *is_blocked = true;
             blocked.push(token);
         }
     }
@@ -490,9 +508,12 @@ impl Connection {
                 outbound.is_blocked = false;
                 let written = self.engine.output_len();
                 self.run_pump(broker, token, None);
-                first = first.or((self.engine.output_len() > written).then_some(token));
+                if first.is_none() && self.engine.output_len() > written {
+                    first = Some(token);
+                }
             }
         }
+
         if let Some(index) = self
             .outflow
             .blocked

@@ -130,6 +130,7 @@ impl Connection {
             return;
         };
         link.kind = Kind::Coordinator(Box::default());
+
         let termini = Termini::for_producer(attach, None, self.engine.peer_max_frame_size());
         let reply = LinkReply {
             target: Some(
@@ -164,6 +165,7 @@ impl Connection {
             if !frame.last {
                 return;
             }
+
             wire.owed += 1;
             coordinator.requests.push_back((
                 frame.delivery_id.into(),
@@ -171,6 +173,7 @@ impl Connection {
             ));
             self.submit_requests(broker, frame.token);
         }
+
         if let Some(link) = self.links.get(frame.token) {
             link.renew_request_credit(&mut self.engine);
         }
@@ -226,6 +229,7 @@ impl Connection {
         {
             return Ok(self.begin_rollback(broker, token, tag, &rollback)?);
         }
+
         let max_frame = self.engine.peer_max_frame_size();
         let request = requests::decode(
             &message,
@@ -234,16 +238,11 @@ impl Connection {
             broker.env().id,
             max_frame,
         )?;
-        match self.command(
-            broker,
-            TxnCommand::Request(
-                Asker {
-                    link: self.links.link_ref(token),
-                    tag,
-                },
-                request,
-            ),
-        ) {
+        let asker = Asker {
+            link: self.links.link_ref(token),
+            tag,
+        };
+        match self.command(broker, TxnCommand::Request(asker, request)) {
             Ok(()) => {}
             Err(Unfinished::Backlog) => return Ok(false),
             Err(Unfinished::PartialDelivery) => {
@@ -287,12 +286,14 @@ impl Connection {
             event,
             &mut self.coordinators.lend(&mut self.links, &mut self.engine),
         );
-        for token in closed {
+
+        if let Some(token) = closed {
             self.links.answered(token, abandoned as u32);
         }
         for (link, error) in failed {
             self.fail_link(broker, token_of(link), &error.into());
         }
+
         let Some((Asker { link, tag }, response)) = response else {
             return;
         };

@@ -77,6 +77,7 @@ impl Connection {
             .links
             .outbound(token)
             .map(|(_, outbound)| outbound.pump.consumer.state().queue);
+
         if !answered {
             self.await_settlements(broker, token);
         }
@@ -87,6 +88,7 @@ impl Connection {
         {
             self.end_subscription(broker, token, queue);
         }
+
         if answered {
             self.remove_link(broker, token);
         } else {
@@ -109,6 +111,7 @@ impl Connection {
                 self.await_settlements(broker, token);
             }
         }
+
         self.close_links(broker, Some(session), reason);
         if answered {
             self.remove_links(broker, session);
@@ -248,6 +251,7 @@ impl Connection {
             ),
             _ => format!("connection from {peer} ended: {fault}"),
         };
+
         if self
             .remote
             .as_ref()
@@ -437,6 +441,7 @@ impl Connection {
         }
     }
 
+    /// Answers each `detach`, `end` or `close` of the peer whose links have no pending work left.
     pub(super) fn send_deferred_closes(&mut self, broker: &mut Broker<'_>) {
         let mut deferred = std::mem::take(&mut self.teardown.deferred);
         deferred.retain(|close| !self.try_send_close(broker, *close));
@@ -452,6 +457,7 @@ impl Connection {
                 if link.has_pending_work() {
                     return false;
                 }
+
                 let refusal = self.teardown.refusals.remove(&token);
                 let _ = self.engine.detach(
                     link.wire.id,
@@ -474,6 +480,7 @@ impl Connection {
                 }) {
                     return false;
                 }
+
                 let _ = self.engine.end(session, None);
                 self.remove_links(broker, session);
                 self.visible.remove_session(session);

@@ -56,6 +56,7 @@ impl Remote {
         let Some(dialing) = &self.dialing else {
             return Ok(());
         };
+
         let step = match event {
             Event::SaslMechanisms(frame) => DialStep::Mechanisms(
                 &dialing.plan,
@@ -76,6 +77,7 @@ impl Remote {
             }
             _ => return Ok(()),
         };
+
         match self.login.log_in_at_peer(broker, step)? {
             DialReply::Begin(mechanism, response) => {
                 _ = engine.sasl_init(mechanism, Some(&response), None)
@@ -105,11 +107,9 @@ impl Remote {
             // The `close` with the reason follows.
             return Ok(());
         }
-        match (
-            dialing.protocol(),
-            open.offered_capabilities.contains(tunnel::CAPABILITY),
-            &dialing.plan,
-        ) {
+
+        let offers_lanes = open.offered_capabilities.contains(tunnel::CAPABILITY);
+        match (dialing.protocol(), offers_lanes, &dialing.plan) {
             (BridgeProtocol::Auto | BridgeProtocol::Lanes, true, _) => {
                 self.tunnel = Some(Tunnel::dial(engine, broker.env().mono_ms)?)
             }
@@ -132,6 +132,7 @@ impl Remote {
                 ));
             }
         }
+
         peer.client_id = open.container_id.into();
         self.report_opened(broker, peer);
         Ok(())

@@ -2,7 +2,7 @@
 
 use super::errors::Refused;
 use super::{Connection, txn_id};
-use crate::links::{Broker, DeliveryId, Settlement, Settling, TxnMark};
+use crate::links::{Broker, DeliveryId, Settlement, Settling, TxnMark, TxnWork};
 use crate::mail::TxnHandle;
 use bytes::Bytes;
 use packhorse_amqp10::codec::{self, DeliveryState, TransactionalState};
@@ -24,6 +24,7 @@ impl Connection {
         if self.teardown.has_revoked(session) {
             self.on_stale_disposition(broker, state);
         }
+
         let mut outcomes = std::mem::take(&mut self.outcomes);
         self.engine.take_outcomes(&mut outcomes);
         let mut rest = &outcomes[..];
@@ -42,6 +43,7 @@ impl Connection {
             }
             rest = &rest[accepted.max(1)..];
         }
+
         outcomes.clear();
         self.outcomes = outcomes;
     }
@@ -54,12 +56,13 @@ impl Connection {
         id: &[u8],
     ) -> usize {
         let token = outcomes[0].link_token;
-        let (Ok(handle), Some((_, outbound))) = (
-            txn_id::resolve(&self.session.txns, id),
-            self.links.outbound(token),
-        ) else {
+        let Ok(handle) = txn_id::resolve(&self.session.txns, id) else {
             return 0;
         };
+        let Some((_, outbound)) = self.links.outbound(token) else {
+            return 0;
+        };
+
         let run = outcomes.iter().take_while(|next| {
             next.link_token == token
                 && next.settled
@@ -86,41 +89,36 @@ impl Connection {
         let confirm = (!given.settled).then_some(u64::from(given.delivery_id));
         let Some((wire, outbound)) = self.links.outbound(token) else {
             // The link is closed, and its queue has taken the delivery back.
-            if let Some((link, tag)) = self.links.get(token).zip(confirm) {
+            if let Some(link) = self.links.get(token)
+                && let Some(tag) = confirm
+            {
                 link.wire
                     .after_settlement(&mut self.engine, Settling::Confirm(tag));
             }
             self.on_stale_disposition(broker, state);
             return Ok(());
         };
-        let in_txn = |broker: &mut Broker<'_>,
-                      handle: TxnHandle,
-                      state: Option<DeliveryState<'_>>| match state {
-            None | Some(DeliveryState::Received(_)) => Ok((Some(handle), None)),
-            Some(state) => outcome_of(&state)
-                .map(|outcome| (Some(handle), Some(outcome)))
-                .ok_or_else(|| {
-                    self.session
-                        .txns
-                        .mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
-                    unknown_outcome()
-                }),
-        };
-        let (txn, outcome) = match (
-            given.state,
-            state,
-            outbound.pump.consumer.enlisted_in(delivery),
-        ) {
-            _ if given.repeated => return Ok(()),
-            (Decision::Transactional, Some(DeliveryState::Transactional(state)), _) => in_txn(
-                broker,
-                txn_id::resolve(&self.session.txns, state.txn_id)?,
-                state.outcome.map(DeliveryState::from),
-            )?,
-            (_, _, Some(handle)) => in_txn(broker, handle, state.copied())?,
+
+        if given.repeated {
+            return Ok(());
+        }
+
+        let txns = &self.session.txns;
+        let enlisted = outbound.pump.consumer.enlisted_in(delivery);
+        let (txn, outcome) = match (given.state, state, enlisted) {
+            (Decision::Transactional, Some(DeliveryState::Transactional(state)), _) => {
+                let handle = txn_id::resolve(txns, state.txn_id)?;
+                let state = state.outcome.map(DeliveryState::from);
+                (Some(handle), outcome_in_txn(broker, txns, handle, state)?)
+            }
+            (_, _, Some(handle)) => (
+                Some(handle),
+                outcome_in_txn(broker, txns, handle, state.copied())?,
+            ),
             (Decision::Other | Decision::Declared, ..) => return Err(unknown_outcome()),
             (decision, ..) => (None, outcome(decision, state)),
         };
+
         // Outside transactions the engine has already applied the default outcome.
         if outcome.is_some() || txn.is_some() && given.settled {
             let settling = outbound.pump.consumer.settle(
@@ -152,6 +150,25 @@ impl Connection {
                 .mark_txn(broker, TxnMark::Failed(handle, Cause::Stale));
         }
     }
+}
+
+/// Translates the state of a delivery in a transaction. An unknown outcome fails the transaction.
+fn outcome_in_txn(
+    broker: &mut Broker<'_>,
+    txns: &TxnWork,
+    handle: TxnHandle,
+    state: Option<DeliveryState<'_>>,
+) -> Result<Option<Outcome>, Refused> {
+    let state = match state {
+        None | Some(DeliveryState::Received(_)) => return Ok(None),
+        Some(state) => state,
+    };
+
+    let Some(outcome) = outcome_of(&state) else {
+        txns.mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
+        return Err(unknown_outcome());
+    };
+    Ok(Some(outcome))
 }
 
 fn unknown_outcome() -> Refused {

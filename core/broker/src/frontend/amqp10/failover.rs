@@ -27,6 +27,7 @@ pub(super) fn put_servers(
         .filter(|server| server.tls == tls)
         .take_while(fits)
         .peekable();
+
     if servers.peek().is_some() {
         codec::put_symbol(map.next(), "failover-server-list");
         ValueWriter::list(map.next(), |list| {

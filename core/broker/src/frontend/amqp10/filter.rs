@@ -40,8 +40,9 @@ impl Filters {
             .iter()
             .filter_map(|(_, filter)| recognize(filter))
         {
-            match value.as_text().or(value.is_null().then_some("")) {
+            match value.as_text() {
                 _ if code == NO_LOCAL => no_local = true,
+                None if value.is_null() => {}
                 Some(text) if text.trim().is_empty() => {}
                 Some(text) => selectors.push(parse(text)?),
                 None => {
@@ -52,6 +53,7 @@ impl Filters {
                 }
             }
         }
+
         if selectors.len() > 1 {
             let texts: Vec<_> = selectors
                 .iter()
@@ -93,16 +95,18 @@ pub(super) fn echo(source: &Source<'_>) -> Vec<u8> {
 pub(super) fn encode(selector: Option<&str>, no_local: bool) -> Vec<u8> {
     let mut encoded = Vec::new();
     ValueWriter::map(&mut encoded, |map| {
-        let selector = selector.map(|text| ("jms-selector", SELECTOR, text));
-        for (key, code, text) in selector.into_iter().chain(no_local.then_some((
-            "no-local",
-            NO_LOCAL,
-            "NoLocalFilter{}",
-        ))) {
+        let mut put_filter = |key: &str, code: u64, text: &str| {
             codec::put_symbol(map.next(), key);
             let value = map.next();
             codec::put_descriptor(value, code);
             codec::put_string(value, text);
+        };
+
+        if let Some(text) = selector {
+            put_filter("jms-selector", SELECTOR, text);
+        }
+        if no_local {
+            put_filter("no-local", NO_LOCAL, "NoLocalFilter{}");
         }
     });
     encoded

@@ -16,7 +16,7 @@ use packhorse_txn::Cause;
 /// What operators see of a connection.
 #[derive(Default)]
 pub(super) struct Visible {
-    /// The number under which they know each session.
+    /// The number under which operators know each session.
     sessions: SortedMap<SessionId, u32>,
     sessions_begun: u32,
     /// An operator has closed the connection, and no longer sees it.
@@ -44,10 +44,12 @@ impl Connection {
         else {
             return;
         };
+
         // A bridge would not attach the links of this session again.
         if self.remote.is_some() {
             return self.force_close(broker, CloseReason::Stolen, reason);
         }
+
         // The engine drops the frames that follow on this session, which may be work for any coordinator.
         self.session
             .txns
@@ -58,6 +60,35 @@ impl Connection {
             Some(&Refused::new("amqp:resource-deleted", reason).error()),
         );
         self.remove_links(broker, session);
+    }
+
+    /// Describes a link, if it is open.
+    fn link_part<'a>(&self, link: &'a Link) -> Option<Part<'a>> {
+        let Link {
+            wire,
+            kind,
+            generation,
+        } = link;
+        let end = match kind {
+            Kind::Producer(inbound) => LinkEnd::Producer(&inbound.producer, wire.owed),
+            Kind::Consumer(outbound) => LinkEnd::Consumer(&outbound.pump),
+            Kind::Coordinator(_) => LinkEnd::Coordinator,
+            Kind::Opening(_) | Kind::Attaching | Kind::Closed => return None,
+        };
+
+        let session = self.visible.sessions.get(&wire.session).copied();
+        let credit = self.engine.credit(wire.id);
+        let link = LinkPart {
+            end,
+            session: session.unwrap_or(0),
+            name: clip(&wire.name).into(),
+            credit,
+        };
+        Some(Part {
+            number: *generation,
+            links: 0,
+            link: Some(link),
+        })
     }
 }
 
@@ -91,36 +122,10 @@ impl Inspect for Connection {
                 link: None,
             }],
             ClientKind::Session => sessions.iter().map(session_part).collect(),
-            ClientKind::Link => (self.links.iter())
-                .filter_map(
-                    |Link {
-                         wire,
-                         kind,
-                         generation,
-                     }| {
-                        let end = match kind {
-                            Kind::Producer(inbound) => {
-                                LinkEnd::Producer(&inbound.producer, wire.owed)
-                            }
-                            Kind::Consumer(outbound) => LinkEnd::Consumer(&outbound.pump),
-                            Kind::Coordinator(_) => LinkEnd::Coordinator,
-                            Kind::Opening(_) | Kind::Attaching | Kind::Closed => return None,
-                        };
-                        let session = sessions.get(&wire.session).copied();
-                        let credit = self.engine.credit(wire.id);
-                        let link = LinkPart {
-                            end,
-                            session: session.unwrap_or(0),
-                            name: clip(&wire.name).into(),
-                            credit,
-                        };
-                        Some(Part {
-                            number: *generation,
-                            links: 0,
-                            link: Some(link),
-                        })
-                    },
-                )
+            ClientKind::Link => self
+                .links
+                .iter()
+                .filter_map(|link| self.link_part(link))
                 .collect(),
         }
     }
@@ -151,6 +156,7 @@ impl Inspect for Connection {
                 "link"
             }
         };
+
         let id = ClientId {
             connection: self.id.0,
             number,

@@ -139,40 +139,28 @@ impl LinkTable {
 
     #[inline]
     pub(super) fn inbound(&mut self, token: u64) -> Option<(&mut Wire, &mut Inbound)> {
-        let Link {
-            wire,
-            kind: Kind::Producer(inbound),
-            ..
-        } = self.get(token)?
-        else {
-            return None;
-        };
-        Some((wire, inbound))
+        let link = self.get(token)?;
+        match &mut link.kind {
+            Kind::Producer(inbound) => Some((&mut link.wire, inbound)),
+            _ => None,
+        }
     }
 
     #[inline]
     pub(super) fn outbound(&mut self, token: u64) -> Option<(&mut Wire, &mut Outbound)> {
-        let Link {
-            wire,
-            kind: Kind::Consumer(outbound),
-            ..
-        } = self.get(token)?
-        else {
-            return None;
-        };
-        Some((wire, outbound))
+        let link = self.get(token)?;
+        match &mut link.kind {
+            Kind::Consumer(outbound) => Some((&mut link.wire, outbound)),
+            _ => None,
+        }
     }
 
     pub(super) fn coordinator(&mut self, token: u64) -> Option<(&mut Wire, &mut Coordinator)> {
-        let Link {
-            wire,
-            kind: Kind::Coordinator(coordinator),
-            ..
-        } = self.get(token)?
-        else {
-            return None;
-        };
-        Some((wire, coordinator))
+        let link = self.get(token)?;
+        match &mut link.kind {
+            Kind::Coordinator(coordinator) => Some((&mut link.wire, coordinator)),
+            _ => None,
+        }
     }
 
     pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = &Link> {

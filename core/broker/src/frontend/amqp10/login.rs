@@ -19,11 +19,12 @@ pub(super) fn offer(mechanisms: &[Mechanism], is_clustered: bool) -> Vec<&'stati
     } else {
         mechanisms
     };
-    offer
-        .iter()
-        .map(|mechanism| mechanism.name())
-        .chain(is_clustered.then_some(NodeLogin::MECHANISM))
-        .collect()
+
+    let mut names: Vec<_> = offer.iter().map(|mechanism| mechanism.name()).collect();
+    if is_clustered {
+        names.push(NodeLogin::MECHANISM);
+    }
+    names
 }
 
 impl Connection {

@@ -31,6 +31,7 @@ impl Connection {
         self.session.peer.properties = texts
             .filter(|(name, _)| !name.starts_with("packhorse:"))
             .collect();
+
         let exclusivity = exclusivity(open);
         let is_tunnel = open.desired_capabilities.contains(tunnel::CAPABILITY);
         let introduction = exclusivity.as_ref().map(|&exclusivity| Introduction {
@@ -38,12 +39,12 @@ impl Connection {
             claims_id: !is_tunnel,
             exclusivity,
         });
+
         // A refusal of the user takes precedence over that of an invalid policy.
-        let admitted = crate::links::check_no_virtual_host(
-            broker,
-            open.hostname.and_then(|it| it.strip_prefix("vhost:")),
-        )
-        .and_then(|()| {
+        let host = open
+            .hostname
+            .and_then(|hostname| hostname.strip_prefix("vhost:"));
+        let admitted = crate::links::check_no_virtual_host(broker, host).and_then(|()| {
             self.session
                 .admit_client(broker, introduction.unwrap_or_default())
         });
@@ -51,7 +52,7 @@ impl Connection {
             self.refuse_open(broker, &why);
         } else if is_tunnel && matches!(self.session.peer.user, crate::mail::Principal::External(_))
         {
-            // Its rights are needed while it is away, to keep topic messages for it.
+            // The bridge's rights are needed while it is away, to keep topic messages for it.
             let text =
                 "a bridge must log in with an account of this broker, not through OIDC or LDAP";
             self.refuse_open(broker, &Refused::new("amqp:unauthorized-access", text));
@@ -61,12 +62,14 @@ impl Connection {
             remote.tunnel = Some(Tunnel::accept(broker.env().mono_ms));
             remote.report_opened(broker, &self.session.peer);
         } else {
+            // Further input waits until the container id is granted.
             self.pipelined = Some(Vec::new());
         }
     }
 
     pub(super) fn accept_open(&mut self, broker: &mut Broker<'_>, capabilities: &[&str]) {
         self.answer_open(broker, capabilities, false);
+
         let peer = &self.session.peer;
         let container = clip(&peer.client_id);
         let user = peer.user.name();
@@ -106,6 +109,7 @@ impl Connection {
                 codec::put_boolean(map.next(), true);
             }
         });
+
         let reply = Open {
             container_id: &broker.env().config.broker_name,
             properties: Map::from_encoded(&properties, &self.limits).ok(),
@@ -123,13 +127,15 @@ fn exclusivity(open: &Open<'_>) -> Result<Option<Exclusivity>, Refused> {
     if !open.desired_capabilities.contains(SOLE_CONNECTION) {
         return Ok(None);
     }
+
     let policy = open
         .properties
         .and_then(|properties| properties.get(SOLE_CONNECTION_POLICY));
-    match policy
-        .filter(|policy| !matches!(policy.data(), Data::Null))
-        .map_or(Some(0), |policy| policy.as_integer())
-    {
+    let number = match policy {
+        Some(policy) if !matches!(policy.data(), Data::Null) => policy.as_integer(),
+        _ => Some(0),
+    };
+    match number {
         Some(0) => Ok(Some(Exclusivity::RefuseNew)),
         Some(1) => Ok(Some(Exclusivity::CloseOld)),
         other => {
@@ -150,10 +156,8 @@ fn client_session(properties: &Map<'_>) -> Option<(ClientSession, u64)> {
         Data::Binary(session) => session.try_into().ok()?,
         _ => return None,
     };
-    Some((
-        ClientSession(session),
-        properties
-            .get(transaction::NEXT_COMMIT_PROPERTY)?
-            .as_u64()?,
-    ))
+    let next_commit = properties
+        .get(transaction::NEXT_COMMIT_PROPERTY)?
+        .as_u64()?;
+    Some((ClientSession(session), next_commit))
 }

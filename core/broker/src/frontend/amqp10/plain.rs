@@ -29,7 +29,7 @@ use packhorse_amqp10::engine::{self, Decision, DeliveryOutcome, Event, Misuse, S
 use packhorse_model::{Outcome, QueueId, QueueName, SortedMap, SortedSet};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-/// Below RabbitMQ's default limit of 256.
+/// How many links share a session. This is below RabbitMQ's default limit of 256.
 const LINKS_PER_SESSION: u32 = 250;
 /// How long a closing bridge waits for outstanding settlements.
 const CLOSE_MS: u64 = 1_500;
@@ -57,6 +57,7 @@ pub(super) struct Plain {
     /// The sessions that links share, each with its number of links.
     sessions: Vec<(SessionId, u32)>,
     attaches: u64,
+    /// Why the bridge is closing, and until when it waits for settlements.
     closing: Option<(Stall, u64)>,
 }
 
@@ -144,11 +145,14 @@ impl Plain {
         links: &LinkTable,
         token: u64,
     ) -> Result<(), Error> {
-        let (Some((_, role)), Some(link)) = (self.by_token.get(&token).copied(), self.wake(token))
-        else {
+        let Some(&(_, role)) = self.by_token.get(&token) else {
+            return Ok(());
+        };
+        let Some(link) = self.wake(token) else {
             return Ok(());
         };
         link.stall = None;
+
         let queue = Destination {
             address: Some(link.name.as_str()),
             bare_is_topic: false,
@@ -186,8 +190,9 @@ impl Plain {
         self.attaches += 1;
         let name = format!("bridge-{}", self.attaches);
         let address = self.address(&self.links[&key].name);
-        // Without the capability, Artemis would create a topic and drop the messages.
+
         let address = Some(address.as_str());
+        // Without the capability, Artemis would create a topic and drop the messages.
         let capabilities = Symbols::one("queue");
         let source = Source {
             outcomes: Symbols::from_slice(&OUTCOMES),
@@ -213,6 +218,7 @@ impl Plain {
                 Target::default(),
             ),
         };
+
         let attach = Attach {
             name: &name,
             role,
@@ -223,9 +229,14 @@ impl Plain {
                 .then_some(broker.env().config.max_message_bytes),
             ..Attach::default()
         };
-        let id = engine
-            .attach(session, &attach, 0)
-            .inspect_err(|_| self.forget_session(session))?;
+        let id = match engine.attach(session, &attach, 0) {
+            Ok(id) => id,
+            Err(misuse) => {
+                self.forget_session(session);
+                return Err(misuse);
+            }
+        };
+
         // A rejection could make the peer drop the message, so a refusal detaches the link instead.
         let token = links.insert(Wire {
             id,
@@ -239,9 +250,9 @@ impl Plain {
         });
         links.get(token).expect("the link was just inserted").kind = Kind::Attaching;
         self.by_token.insert(token, key);
-        self.links
-            .entry(key)
-            .and_modify(|link| link.token = Some(token));
+        if let Some(link) = self.links.get_mut(&key) {
+            link.token = Some(token);
+        }
         engine.set_link_token(id, token)
     }
 
@@ -261,6 +272,7 @@ impl Plain {
         if let Some(session) = link.own_session {
             return Ok(session);
         }
+
         if let Some((session, count)) = self
             .sessions
             .iter_mut()
@@ -269,9 +281,10 @@ impl Plain {
             *count += 1;
             return Ok(*session);
         }
-        engine
-            .begin(0)
-            .inspect(|session| self.sessions.push((*session, 1)))
+
+        let session = engine.begin(0)?;
+        self.sessions.push((session, 1));
+        Ok(session)
     }
 }
 
@@ -293,6 +306,7 @@ impl Connection {
         else {
             return false;
         };
+
         match event {
             // The peer must not get at any queue by itself, because this connection has every permission.
             Event::Attach(attach) if !attach.answer => {
@@ -345,6 +359,8 @@ impl Connection {
             }
             _ => return false,
         }
+
+        // These events also get the handling for clients.
         !matches!(
             event,
             Event::Credit { .. } | Event::LinkFailed { .. } | Event::SessionFailed { .. }
@@ -364,6 +380,7 @@ impl Connection {
         else {
             return;
         };
+
         self.engine.take_outcomes(&mut self.outcomes);
         let is_new = |given: &DeliveryOutcome| {
             !given.repeated && (given.settled || given.state != Decision::Received)
@@ -372,6 +389,7 @@ impl Connection {
             if !given.settled {
                 let _ = self.engine.settle_outgoing(session, given.delivery_id);
             }
+
             let outcome = plain.judge(given.state, state);
             let token = given.link_token;
             let now_ms = broker.env().mono_ms;
@@ -380,6 +398,7 @@ impl Connection {
             else {
                 continue;
             };
+
             let outcome = link.on_answer(outcome, now_ms);
             if link.current_window(now_ms) == 0 {
                 outbound
@@ -420,19 +439,17 @@ impl Connection {
         let Some(link) = plain.wake(token) else {
             return;
         };
+
         let failed = self.links.get(token).map(|link| &*link);
         let now_ms = broker.env().mono_ms;
-        (link.token, link.was_refused) = (
-            None,
-            failed.is_some_and(|link| matches!(link.kind, Kind::Attaching)),
+        link.token = None;
+        link.was_refused = failed.is_some_and(|link| matches!(link.kind, Kind::Attaching));
+        let stall = Stall::new(
+            "link-refused",
+            format!("the link to the peer failed: {why}"),
         );
-        if link.back_off(
-            Stall::new(
-                "link-refused",
-                format!("the link to the peer failed: {why}"),
-            ),
-            now_ms,
-        ) {
+        let is_new_reason = link.back_off(stall, now_ms);
+        if is_new_reason {
             broker.log(
                 Level::Warn,
                 self.id,
@@ -442,6 +459,7 @@ impl Connection {
                 ),
             );
         }
+
         plain.by_token.remove(&token);
         let session = failed.map(|link| link.wire.session);
         if let Some((_, count)) = plain
@@ -453,7 +471,7 @@ impl Connection {
         }
     }
 
-    /// Returns when it needs another turn, or the reason to close the connection now.
+    /// Visits the bridge's links that are due. Returns when the bridge needs another turn, or the reason to close the connection now.
     pub(super) fn end_plain_turn(&mut self, broker: &mut Broker<'_>) -> Result<Option<u64>, Stall> {
         let now_ms = broker.env().mono_ms;
         while let Some(plain) = self.plain()
@@ -463,12 +481,14 @@ impl Connection {
             plain.due.pop_first();
             self.visit_bridge_link(broker, key);
         }
+
         let Some(plain) = self.plain() else {
             return Ok(None);
         };
         let Some((why, until_ms)) = plain.closing.clone() else {
             return Ok(plain.due.first().map(|(at_ms, _)| *at_ms));
         };
+
         let is_busy = |link: &Link| {
             link.has_pending_work()
                 || matches!(&link.kind, Kind::Consumer(outbound) if outbound.pump.consumer.state().has_unsettled)
@@ -491,6 +511,7 @@ impl Connection {
         } else {
             link.current_window(now_ms)
         };
+
         if token.is_none()
             && window > 0
             && let Err(misuse) = plain.attach(broker, &mut self.engine, &mut self.links, key)
@@ -502,6 +523,7 @@ impl Connection {
             plain.links.get_mut(&key)?.back_off(why, now_ms);
         }
         let flow = token.and_then(|token| self.apply_window(broker, token, window));
+
         let plain = self.remote.as_mut()?.plain.as_mut()?;
         let link = plain.links.get_mut(&key)?;
         let state = match (flow, &link.stall) {
@@ -524,6 +546,7 @@ impl Connection {
             session_of(&self.session.peer),
             PeerReport::Plain(key.0, key.1, status),
         );
+
         if now_ms < link.retry_at_ms {
             plain.due.insert((link.retry_at_ms, key));
         } else if link.window == 0

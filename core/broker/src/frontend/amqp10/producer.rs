@@ -15,6 +15,7 @@ use packhorse_amqp10::producer::Tag;
 use packhorse_model::{Identity, Numbered, SortedSet};
 use packhorse_txn::Cause;
 
+/// A link on which the peer sends.
 #[derive(Debug)]
 pub(super) struct Inbound {
     pub(super) producer: Box<Producer>,
@@ -76,6 +77,7 @@ impl Connection {
                 .upload(broker, &mut inbound.producer, Upload::Abort);
             return self.renew_producer_credit(broker, token);
         }
+
         if wire.settles_second
             && frame.settle_first
             && frame.last
@@ -84,6 +86,7 @@ impl Connection {
         {
             inbound.settle_first.insert(frame.delivery_id);
         }
+
         let mut identity = None;
         if frame.first
             && let Some(Numbering { producer, next, .. }) = inbound.numbering.as_deref_mut()
@@ -101,6 +104,7 @@ impl Connection {
             }));
             *next = (*next).max(number.saturating_add(1));
         }
+
         let mut envelope = Envelope::new(frame, identity);
         if frame.first && frame.last {
             let read = envelope
@@ -127,9 +131,11 @@ impl Connection {
             }
             self.on_fragment(broker, frame);
         }
+
         self.renew_producer_credit(broker, token);
     }
 
+    /// Handles one frame of a delivery that has several.
     fn on_fragment(&mut self, broker: &mut Broker<'_>, frame: &TransferEvent<'_>) {
         let Some((wire, inbound)) = self.links.inbound(frame.token) else {
             return;
@@ -137,6 +143,7 @@ impl Connection {
         let Some(mut partial) = inbound.partial.take() else {
             return;
         };
+
         let updated = partial.envelope.update(broker, &self.session.txns, frame);
         match updated.and_then(|()| {
             partial.push(
@@ -226,6 +233,7 @@ impl Connection {
         {
             why = why.with_info("delivery-tag", |out| codec::put_binary(out, tag));
         }
+
         if let Some(handle) = envelope.txn {
             self.session
                 .txns
@@ -258,6 +266,7 @@ impl Connection {
                 format!("a message was rejected: {why}"),
             );
         }
+
         if logged_by_queue
             && self.plain().is_some()
             && let Some(link) = self.links.get(token)
@@ -282,11 +291,11 @@ impl Connection {
         txn: Option<TxnHandle>,
         why: &Refused,
     ) {
-        let Some((tag, link)) =
-            confirm.zip(self.links.get(token).filter(|link| link.wire.may_reject))
-        else {
-            return self.fail_link(broker, token, why);
+        let (tag, link) = match (confirm, self.links.get(token)) {
+            (Some(tag), Some(link)) if link.wire.may_reject => (tag, link),
+            _ => return self.fail_link(broker, token, why),
         };
+
         let txn_id = txn.and_then(|handle| {
             Some(txn_id::encode(
                 self.session.txns.txn_state(handle)?.txn,
@@ -296,12 +305,13 @@ impl Connection {
         let outcome = Outcome::Rejected(Rejected {
             error: Some(why.error()),
         });
-        let state = txn_id.as_ref().map_or(outcome.into(), |txn_id| {
-            DeliveryState::Transactional(TransactionalState {
+        let state = match &txn_id {
+            Some(txn_id) => DeliveryState::Transactional(TransactionalState {
                 txn_id,
                 outcome: Some(outcome),
-            })
-        });
+            }),
+            None => outcome.into(),
+        };
         link.settle_incoming(&mut self.engine, tag, &state, 0);
     }
 
@@ -335,9 +345,11 @@ impl Connection {
         if let Some(credit) = credit {
             let _ = self.engine.grant(wire.id, credit);
         }
+
         for message in resumed {
             self.after_publish(broker, token, message.confirm, message.txn, message.result);
         }
+
         self.renew_producer_credit(broker, token);
         if self
             .links
@@ -375,6 +387,7 @@ impl Connection {
                 .txns
                 .mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
         }
+
         if let Some(producer) =
             self.session
                 .close_link(broker, session::Link::Producer(inbound.producer), reason)

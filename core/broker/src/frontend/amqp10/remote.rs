@@ -50,13 +50,15 @@ impl Remote {
 
     /// Passes on what the tunnel has received in one input.
     pub(super) fn report_received(&mut self, broker: &mut Broker<'_>, peer: &Peer) {
-        let tunnel = self.tunnel.as_mut().filter(|_| !self.reported);
-        if let Some(bytes) = tunnel.and_then(|tunnel| tunnel.take_received(broker.env().mono_ms)) {
+        if !self.reported
+            && let Some(tunnel) = &mut self.tunnel
+            && let Some(bytes) = tunnel.take_received(broker.env().mono_ms)
+        {
             broker.report_peer(session_of(peer), PeerReport::Received(bytes));
         }
     }
 
-    /// Returns whether the registry knows the connection. It then closes it at a shutdown, after the lanes.
+    /// Returns whether the registry knows the connection. At a shutdown, the registry closes such a connection after its lanes.
     pub(super) fn is_registered(&self) -> bool {
         self.tunnel.is_some() || self.plain.is_some()
     }
@@ -73,6 +75,7 @@ impl Connection {
         let Some(remote) = self.remote.as_deref_mut() else {
             return false;
         };
+
         let result = match (event, &mut remote.tunnel) {
             (Event::Closed { error, .. }, _) => {
                 self.note_failure(|| closed_by_peer(error.as_ref()));
@@ -88,7 +91,9 @@ impl Connection {
             }
             _ => return false,
         };
-        result.unwrap_or_else(|why| self.hang_up(broker, why));
+        if let Err(why) = result {
+            self.hang_up(broker, why);
+        }
         true
     }
 
@@ -103,6 +108,7 @@ impl Connection {
         else {
             return;
         };
+
         match (event, tunnel, plain) {
             (PeerEvent::Send(frames), Some(tunnel), _) => tunnel.push(frames),
             (PeerEvent::Ready, Some(tunnel), _) => tunnel.push_ready(broker.env().mono_ms),
@@ -120,7 +126,7 @@ impl Connection {
                 plain.close_when_settled(*why, broker.env().mono_ms)
             }
             (PeerEvent::Close(why), tunnel, None) => {
-                for tunnel in tunnel.iter_mut() {
+                if let Some(tunnel) = tunnel {
                     tunnel.write(&mut self.engine, broker);
                 }
                 self.hang_up(broker, *why);
@@ -154,6 +160,7 @@ impl Connection {
                 .failure
                 .get_or_insert_with(|| lost("the connection was closed"));
         }
+
         if remote.failure.is_none() {
             let result = match &mut remote.tunnel {
                 Some(tunnel) => tunnel.end_turn(&mut self.engine, broker).map(Some),
@@ -164,8 +171,10 @@ impl Connection {
                 Err(why) => self.hang_up(broker, why),
             }
         }
+
         let remote = self.remote.as_mut()?;
-        if !std::mem::replace(&mut remote.reported, true) {
+        if !remote.reported {
+            remote.reported = true;
             let dial = remote.dialing.as_ref().map(|dialing| dialing.token);
             let why = Box::new(remote.failure.clone()?);
             broker.report_peer(
@@ -185,15 +194,16 @@ fn closed_by_peer(error: Option<&codec::Error<'_>>) -> Stall {
     let Some(error) = error else {
         return lost("the peer closed the connection");
     };
-    let own = error
-        .description
-        .filter(|_| error.condition == PEER_CLOSED)
-        .and_then(|text| text.split_once(": "));
-    match own {
-        Some((code, text)) => Stall::by_peer(code, text),
-        None if error.condition == "amqp:unauthorized-access" => {
-            Stall::by_peer("login-refused", &describe(error))
-        }
-        None => Stall::by_peer("", &describe(error)),
+    if error.condition == PEER_CLOSED
+        && let Some(description) = error.description
+        && let Some((code, text)) = description.split_once(": ")
+    {
+        return Stall::by_peer(code, text);
     }
+
+    let code = match error.condition {
+        "amqp:unauthorized-access" => "login-refused",
+        _ => "",
+    };
+    Stall::by_peer(code, &describe(error))
 }

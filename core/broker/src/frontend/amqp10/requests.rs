@@ -31,7 +31,7 @@ impl From<Refused> for BadRequest {
     }
 }
 
-/// `max_frame` is the peer's `max-frame-size`, which the response must fit.
+/// Decodes a request. `max_frame` is the peer's `max-frame-size`, which the response must fit.
 pub(super) fn decode(
     message: &MessageView<'_>,
     limits: &Limits,
@@ -53,6 +53,7 @@ pub(super) fn decode(
             "flags 0x{flags:08x} are not valid for this request"
         ))
     };
+
     Ok(match request {
         Request::Declare => TxnRequest::Declare {
             client: session.peer.client_id.clone(),
@@ -67,6 +68,7 @@ pub(super) fn decode(
                 let why = "the commit token names another broker; use packhorse:broker from this broker's open";
                 return Err(Refused::new("amqp:precondition-failed", why).into());
             }
+
             let handle = txn_id::resolve(&session.txns, commit.txn_id)?;
             if session
                 .txns
@@ -76,6 +78,7 @@ pub(super) fn decode(
                 let why = "tx-commit is for local transactions; commit a branch by its xid";
                 return Err(Refused::new("amqp:not-allowed", why).into());
             }
+
             let token = Token {
                 broker,
                 session: ClientSession(commit.session),
@@ -95,7 +98,7 @@ pub(super) fn decode(
         Request::Recover(recover) => {
             let after = recover
                 .after
-                .map(|x| xid(x.format_id, x.global_id, x.branch_qualifier))
+                .map(|xa| xid(xa.format_id, xa.global_id, xa.branch_qualifier))
                 .transpose()?;
             let per_frame = max_frame.saturating_sub(PAGE_OVERHEAD_BYTES) / BRANCH_BYTES;
             TxnRequest::Recover {
@@ -103,42 +106,60 @@ pub(super) fn decode(
                 max: recover.max.min(per_frame).max(1),
             }
         }
-        Request::Start(x) => {
-            let verb = match x.flags {
+        Request::Start(xa) => {
+            let verb = match xa.flags {
                 flags::NONE => Verb::Start,
                 flags::JOIN => Verb::Join,
                 flags::RESUME => Verb::Resume,
                 other => return Err(bad_flags(other)),
             };
-            let xid = xid(x.format_id, x.global_id, x.branch_qualifier)?;
+            let xid = xid(xa.format_id, xa.global_id, xa.branch_qualifier)?;
             TxnRequest::Start {
                 xid,
                 verb,
-                timeout_ms: x.timeout,
+                timeout_ms: xa.timeout,
                 client: session.peer.client_id.clone(),
             }
         }
-        Request::End(x) => {
-            let verb = match x.flags {
+        Request::End(xa) => {
+            let verb = match xa.flags {
                 flags::SUCCESS => Verb::End,
                 flags::SUSPEND => Verb::Suspend,
                 flags::FAIL => Verb::Fail,
                 other => return Err(bad_flags(other)),
             };
-            branch(verb, x.format_id, x.global_id, x.branch_qualifier)?
+            branch(verb, xa.format_id, xa.global_id, xa.branch_qualifier)?
         }
-        Request::Prepare(x) => branch(Verb::Prepare, x.format_id, x.global_id, x.branch_qualifier)?,
-        Request::Commit(x) if x.one_phase => branch(
-            Verb::CommitOnePhase,
-            x.format_id,
-            x.global_id,
-            x.branch_qualifier,
+        Request::Prepare(xa) => branch(
+            Verb::Prepare,
+            xa.format_id,
+            xa.global_id,
+            xa.branch_qualifier,
         )?,
-        Request::Commit(x) => branch(Verb::Commit, x.format_id, x.global_id, x.branch_qualifier)?,
-        Request::Rollback(x) => {
-            branch(Verb::Rollback, x.format_id, x.global_id, x.branch_qualifier)?
-        }
-        Request::Forget(x) => branch(Verb::Forget, x.format_id, x.global_id, x.branch_qualifier)?,
+        Request::Commit(xa) if xa.one_phase => branch(
+            Verb::CommitOnePhase,
+            xa.format_id,
+            xa.global_id,
+            xa.branch_qualifier,
+        )?,
+        Request::Commit(xa) => branch(
+            Verb::Commit,
+            xa.format_id,
+            xa.global_id,
+            xa.branch_qualifier,
+        )?,
+        Request::Rollback(xa) => branch(
+            Verb::Rollback,
+            xa.format_id,
+            xa.global_id,
+            xa.branch_qualifier,
+        )?,
+        Request::Forget(xa) => branch(
+            Verb::Forget,
+            xa.format_id,
+            xa.global_id,
+            xa.branch_qualifier,
+        )?,
     })
 }
 
@@ -161,6 +182,7 @@ pub(super) fn encode_reply(reply: &Reply) -> Vec<u8> {
         Reply::Refused(refusal) => return encode_code(code, Some(&refusal.to_string())),
         _ => return encode_code(code, (code != Code::Ok).then(|| code.name())),
     };
+
     let mut list = Vec::new();
     let mut bytes = Vec::new();
     write_xids(

@@ -94,21 +94,19 @@ fn find_consumers(
         );
         return Err(Refused::new("amqp:resource-limit-exceeded", why));
     }
+
     let session = links.get(token).map(|link| link.wire.session);
     let mut enrolled = SortedMap::new();
     for link in links.tokens(session) {
         if let Some((_, outbound)) = links.outbound(link)
             && let Some(tags) = &outbound.tags
         {
-            enrolled.insert(
-                tags.consumer,
-                (
-                    link,
-                    tags.next.epoch == request.epoch && !outbound.pump.consumer.state().is_halted,
-                ),
-            );
+            let is_in_epoch =
+                tags.next.epoch == request.epoch && !outbound.pump.consumer.state().is_halted;
+            enrolled.insert(tags.consumer, (link, is_in_epoch));
         }
     }
+
     let find = |position: &Position| match enrolled.remove(&position.consumer) {
         Some((_, false)) => {
             let why = format!(
@@ -137,6 +135,7 @@ impl Connection {
                 "the previous rollback of this link is not answered yet",
             ));
         }
+
         let txn = request
             .txn_id
             .map(|id| txn_id::resolve(&self.session.txns, id))
@@ -147,9 +146,12 @@ impl Connection {
             request,
             self.engine.peer_max_frame_size(),
         )?;
-        if txn.is_some_and(|handle| self.command(broker, TxnCommand::Stop(handle)).is_err()) {
+        if let Some(handle) = txn
+            && self.command(broker, TxnCommand::Stop(handle)).is_err()
+        {
             return Ok(false);
         }
+
         let coordinator = self.links.link_ref(token);
         let mut unconfirmed_halts = 0;
         for (link, _) in &consumers {
@@ -158,6 +160,7 @@ impl Connection {
                 unconfirmed_halts += 1;
             }
         }
+
         self.rollbacks.0.insert(
             token,
             PendingRollback {
@@ -179,6 +182,7 @@ impl Connection {
         }
     }
 
+    /// Once all halts are confirmed, rolls the transaction back and returns the deliveries.
     fn undo_if_halted(&mut self, broker: &mut Broker<'_>, token: u64) {
         let Some(&PendingRollback {
             tag,
@@ -189,6 +193,7 @@ impl Connection {
         else {
             return;
         };
+
         // The transaction holds the older messages, so it goes first.
         if let Some(handle) = txn {
             let asker = Asker {
@@ -197,6 +202,7 @@ impl Connection {
             };
             let _ = self.command(broker, TxnCommand::RollBackStopped(asker, handle));
         }
+
         for (link, position) in &self.rollbacks.0[&token].consumers {
             let Some((wire, outbound)) = link.and_then(|link| self.links.outbound(link)) else {
                 continue;
@@ -210,11 +216,13 @@ impl Connection {
             outbound.pump.take_back(broker, &was_seen);
             tags.next.epoch = tags.next.epoch.wrapping_add(1);
         }
+
         if txn.is_none() {
             self.finish_rollback(broker, token);
         }
     }
 
+    /// Restores the consumers' credit, answers the peer and resumes delivery.
     pub(super) fn finish_rollback(&mut self, broker: &mut Broker<'_>, token: u64) {
         let Some(PendingRollback { tag, consumers, .. }) = self.rollbacks.0.remove(&token) else {
             return;
@@ -225,9 +233,10 @@ impl Connection {
             let count = self.engine.delivery_count(wire.id)?;
             self.engine
                 .reset_credit(wire.id, count, position.credit)
-                .ok()
-                .map(|()| count)
+                .ok()?;
+            Some(count)
         };
+
         let mut result = Vec::new();
         RollbackResult {
             delivery_counts: consumers.iter().map(restore).collect(),
@@ -236,6 +245,7 @@ impl Connection {
         if let Some(link) = self.links.get(token) {
             link.respond_encoded(&mut self.engine, tag, &result);
         }
+
         // The answer must precede the deliveries that use the restored credit.
         self.engine.settle_now();
         for link in consumers.iter().filter_map(|(link, _)| *link) {

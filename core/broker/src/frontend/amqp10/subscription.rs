@@ -18,13 +18,14 @@ pub(super) fn requested(
     container: &str,
     no_local: bool,
 ) -> TopicSpec {
-    let [shared, global] =
-        ["shared", "global"].map(|capability| source.capabilities.contains(capability));
+    let shared = source.capabilities.contains("shared");
+    let global = source.capabilities.contains("global");
     let durable = source.durable != TerminusDurability::None;
-    let name = link_name
-        .split_once('|')
-        .filter(|_| shared || global)
-        .map_or(link_name, |(name, _)| name);
+    let name = match link_name.split_once('|') {
+        Some((name, _)) if shared || global => name,
+        _ => link_name,
+    };
+
     let key = || SubscriptionKey {
         client_id: (!global).then(|| container.into()),
         name: name.into(),
@@ -94,6 +95,7 @@ impl Lookup {
                 .zip(found.address)
                 .ok_or_else(|| found.missing.expect("a failed lookup has a reason"))
         };
+
         let (binding, address) = find(attach.name).or_else(|_| find(name))?;
         Ok(Lookup {
             address,

@@ -41,11 +41,14 @@ impl Node<'_> {
 
     /// Returns whether an address without a prefix means a topic, if the capabilities say.
     pub(super) fn bare_is_topic(&self) -> Option<bool> {
-        let has = |capability| self.capabilities.contains(capability);
-        if self.wants_topic() || has("queue") {
-            Some(self.wants_topic())
+        if self.wants_topic() {
+            Some(true)
+        } else if self.capabilities.contains("queue") {
+            Some(false)
+        } else if self.capabilities.contains("shared") {
+            Some(true)
         } else {
-            has("shared").then_some(true)
+            None
         }
     }
 
@@ -151,6 +154,7 @@ impl Termini {
             }
             .encode(&mut termini.target);
         }
+
         if let Some(source) = attach.source {
             source.encode(&mut termini.source);
         }
@@ -184,9 +188,12 @@ impl Termini {
             capabilities: node.granted_capabilities(),
             ..Source::default()
         };
-        topic
-            .map_or(actual, |topic| subscription::describe(topic, actual))
-            .encode(&mut termini.source);
+        let actual = match topic {
+            Some(topic) => subscription::describe(topic, actual),
+            None => actual,
+        };
+        actual.encode(&mut termini.source);
+
         if let Some(AttachTarget::Target(target)) = attach.target {
             target.encode(&mut termini.target);
         }
@@ -207,7 +214,7 @@ impl Termini {
         }
     }
 
-    /// The echo is left out if it could make the reply too large for the peer.
+    /// Returns whether the reply surely fits the peer's frames. If not, the echo of the peer's terminus is left out.
     fn fits(&self, attach: &Attach<'_>, max_frame: u32) -> bool {
         REPLY_OVERHEAD_BYTES + attach.name.len() + self.source.len() + self.target.len()
             <= max_frame as usize

@@ -49,6 +49,7 @@ impl Envelope {
         let Some(DeliveryState::Transactional(state)) = &frame.state else {
             return Ok(());
         };
+
         let handle = txn_id::resolve(txns, state.txn_id)?;
         if *self.txn.get_or_insert(handle) != handle {
             //= amqp10 4.4.1 (one delivery in two transactions: neither can be committed)
@@ -92,14 +93,14 @@ impl Envelope {
         producer: &mut Producer,
         view: &MessageView<'_>,
     ) -> Result<(Head, usize), Refused> {
-        let to = || {
-            Ok::<_, Refused>((
-                view.properties().to.ok_or_else(no_destination)?,
-                content::is_for_topic(view),
-            ))
+        let to = if producer.producer_state().is_relay {
+            let address = view.properties().to.ok_or_else(no_destination)?;
+            Some((address, content::is_for_topic(view)))
+        } else {
+            None
         };
-        let to = producer.producer_state().is_relay.then(to).transpose()?;
         let durable = broker.check_message(producer, to, || view.properties().user_id)?;
+
         let env = broker.env();
         if self.identity.is_none() && env.config.duplicate_ids.max > 0 {
             self.identity = content::duplicate_id(view)?.map(Identity::Id);
@@ -170,9 +171,9 @@ impl Partial {
                 self.stream_if_large(broker, session, producer, limits)?;
             }
             Body::Large { scan, .. } => {
-                scan.as_mut()
-                    .map(|scan| scan.push(frame.payload))
-                    .transpose()?;
+                if let Some(scan) = scan {
+                    scan.push(frame.payload)?;
+                }
                 session.upload(
                     broker,
                     producer,
@@ -180,25 +181,27 @@ impl Partial {
                 )?;
             }
         }
+        if !frame.last {
+            return Ok(None);
+        }
+
         let (head, body) = match &mut self.body {
-            _ if !frame.last => return Ok(None),
             Body::Memory(bytes) => {
                 let (head, start) = self.envelope.read(broker, producer, bytes, limits)?;
-                (
-                    head,
-                    session::Body::Small(Payload::Shared(
-                        Bytes::from(std::mem::take(bytes)).slice(start..),
-                    )),
-                )
+                let content = Bytes::from(std::mem::take(bytes)).slice(start..);
+                (head, session::Body::Small(Payload::Shared(content)))
             }
             Body::Large { head, scan } => {
-                scan.as_ref().map(BodyScan::finish).transpose()?;
+                if let Some(scan) = scan {
+                    scan.finish()?;
+                }
                 (*head, session::Body::Uploaded)
             }
         };
         Ok(Some(self.envelope.message(head, body)))
     }
 
+    /// Moves a message that has outgrown memory into its file.
     fn stream_if_large(
         &mut self,
         broker: &mut Broker<'_>,
@@ -210,6 +213,7 @@ impl Partial {
             Body::Memory(bytes) if bytes.len() > LARGE_FROM_BYTES => bytes,
             _ => return Ok(()),
         };
+
         let ((head, start), scan) = if self.envelope.format == 0 {
             // The sections before the body may still be incomplete. Their size has its own limit.
             let Some(view) = MessageView::parse_prefix(bytes, None, limits)? else {
@@ -224,6 +228,7 @@ impl Partial {
         } else {
             (self.envelope.read(broker, producer, bytes, limits)?, None)
         };
+
         session.upload(
             broker,
             producer,

@@ -38,13 +38,11 @@ fn termini() -> (Option<Source<'static>>, Option<AttachTarget<'static>>) {
         address: ADDRESS,
         ..Target::default()
     };
-    (
-        Some(Source {
-            address: ADDRESS,
-            ..Source::default()
-        }),
-        Some(AttachTarget::Target(target)),
-    )
+    let source = Source {
+        address: ADDRESS,
+        ..Source::default()
+    };
+    (Some(source), Some(AttachTarget::Target(target)))
 }
 
 #[derive(Default)]
@@ -121,6 +119,7 @@ impl Tunnel {
         if link.replace(attach.link).is_some() {
             return Err(Misuse::NameInUse);
         }
+
         let (source, target) = termini();
         let reply = LinkReply {
             source,
@@ -138,7 +137,10 @@ impl Tunnel {
     /// Notes that the peer is alive, and returns the bytes that it has sent.
     pub(super) fn take_received(&mut self, now_ms: u64) -> Option<Vec<u8>> {
         self.heard_ms = now_ms;
-        Some(std::mem::take(&mut self.received)).filter(|bytes| !bytes.is_empty())
+        if self.received.is_empty() {
+            return None;
+        }
+        Some(std::mem::take(&mut self.received))
     }
 
     pub(super) fn push(&mut self, frames: Bytes) {
@@ -169,6 +171,7 @@ impl Tunnel {
             format: MESSAGE_FORMAT,
             ..SendParams::default()
         };
+
         while let (Some(link), Some(frames)) = (self.sender, self.unsent.front_mut()) {
             let piece = frames.slice(..frames.len().min(max_bytes));
             if engine.send(link, &params, &[Piece::Share(&piece)]).is_err() {
@@ -180,7 +183,7 @@ impl Tunnel {
         }
     }
 
-    /// Returns when it needs another turn, in monotonic milliseconds.
+    /// Checks the peer's health, and sends heartbeats, credit and frames. Returns when the tunnel needs another turn, in monotonic milliseconds.
     pub(super) fn end_turn(
         &mut self,
         engine: &mut Connection,
@@ -197,6 +200,7 @@ impl Tunnel {
         if held_bytes / usize::from(broker.env().config.shards) > MAX_UNSENT_BYTES_PER_SHARD {
             return Err(lost("the peer does not read"));
         }
+
         if now_ms >= self.heartbeat_ms {
             self.heartbeat_ms = now_ms + HEARTBEAT_MS;
             if self.has_sent_ready {
@@ -205,6 +209,7 @@ impl Tunnel {
                 self.unsent.push_back(Bytes::new());
             }
         }
+
         if let Some(link) = self
             .receiver
             .filter(|link| engine.credit(*link) < CREDIT / 2)

@@ -18,13 +18,16 @@ pub(super) fn encode(txn: TxnId, handle: TxnHandle) -> [u8; TxnId::BYTES + 8] {
 /// Returns the handle of the transaction, if it takes work on this connection.
 #[inline]
 pub(super) fn resolve(txns: &TxnWork, id: &[u8]) -> Result<TxnHandle, Refused> {
-    let known = id.split_last_chunk().and_then(|(txn, handle)| {
+    if let Some((txn, handle)) = id.split_last_chunk() {
         let handle = TxnHandle(u64::from_be_bytes(*handle));
-        txns.txn_state(handle)
-            .filter(|state| state.is_active && state.txn.to_bytes() == txn)
-            .map(|_| handle)
-    });
-    known.ok_or_else(|| unknown(id))
+        if let Some(state) = txns.txn_state(handle)
+            && state.is_active
+            && state.txn.to_bytes() == txn
+        {
+            return Ok(handle);
+        }
+    }
+    Err(unknown(id))
 }
 
 #[cold]

@@ -4,8 +4,9 @@ use crate::command::{Stall, Traffic};
 use packhorse_amqp10::engine::SessionId;
 use packhorse_model::Outcome;
 
-/// Range of the back-off.
-const RETRY_MS: (u64, u64) = (100, 5_000);
+/// The first and the longest delay of the back-off.
+const MIN_RETRY_MS: u64 = 100;
+const MAX_RETRY_MS: u64 = 5_000;
 /// After so many rejections in a row the fault is probably the peer's, and dead-lettering slows to one per back-off.
 const MAX_REJECTIONS: u32 = 10;
 
@@ -36,15 +37,24 @@ impl BridgeLink {
     ) -> Option<Outcome> {
         let is_accepted = matches!(answer, Ok(Outcome::Acknowledge));
         self.traffic.sent_total += 1;
-        *(if is_accepted {
-            &mut self.traffic.confirmed_total
+        if is_accepted {
+            self.traffic.confirmed_total += 1;
         } else {
-            &mut self.traffic.refused_total
-        }) += 1;
-        let outcome = answer.map_err(|why| self.back_off(why, now_ms)).ok()?;
+            self.traffic.refused_total += 1;
+        }
+
+        let outcome = match answer {
+            Ok(outcome) => outcome,
+            Err(why) => {
+                self.back_off(why, now_ms);
+                return None;
+            }
+        };
+        // During a back-off, a rejected message is sent again instead of being dead-lettered.
         if now_ms < self.retry_at_ms {
             return is_accepted.then_some(outcome);
         }
+
         self.rejections = if is_accepted {
             0
         } else {
@@ -60,21 +70,25 @@ impl BridgeLink {
         Some(outcome)
     }
 
-    /// Returns whether the reason is a new one.
+    /// Delays the link's next attempt. Returns whether the reason is a new one.
     pub(super) fn back_off(&mut self, why: Stall, now_ms: u64) -> bool {
         if now_ms >= self.retry_at_ms {
-            self.retry_delay_ms = (self.retry_delay_ms * 2).clamp(RETRY_MS.0, RETRY_MS.1);
+            self.retry_delay_ms = (self.retry_delay_ms * 2).clamp(MIN_RETRY_MS, MAX_RETRY_MS);
             self.retry_at_ms = now_ms + self.retry_delay_ms;
         }
-        self.stall.replace(why) != self.stall
+        let is_new = self.stall.as_ref() != Some(&why);
+        self.stall = Some(why);
+        is_new
     }
 
-    /// After a failure, one message at a time probes the peer.
+    /// Returns how many messages may be in flight. After a failure, one message at a time probes the peer.
     pub(super) fn current_window(&self, now_ms: u64) -> u32 {
-        if self.retry_delay_ms > 0 {
-            self.window.min((now_ms >= self.retry_at_ms).into())
-        } else {
+        if self.retry_delay_ms == 0 {
             self.window
+        } else if now_ms < self.retry_at_ms {
+            0
+        } else {
+            self.window.min(1)
         }
     }
 }
