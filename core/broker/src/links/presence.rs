@@ -19,6 +19,7 @@ struct Connection {
     watches: Option<LinkRef>,
 }
 
+#[derive(Debug)]
 struct Client {
     client_id: Arc<str>,
     /// The network address.

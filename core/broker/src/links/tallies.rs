@@ -8,7 +8,7 @@ use packhorse_model::SortedMap;
 pub(super) const CREDIT_TAG: u64 = u64::MAX - 1;
 
 /// The answers to one message so far.
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Tally {
     missing: usize,
     error: Option<Box<Error>>,

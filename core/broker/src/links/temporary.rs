@@ -30,7 +30,7 @@ pub(super) struct Temporaries {
 }
 
 /// A temporary destination that a link of this shard has created.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 struct OwnTemporary {
     name: QueueName,
     /// The shard that holds the destination.

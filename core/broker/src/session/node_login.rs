@@ -139,8 +139,8 @@ mod tests {
     }
 
     fn introduce(mut dialer: NodeLogin, mut acceptor: NodeLogin) -> (NodeLogin, NodeLogin) {
-        acceptor.meet(&dialer.introduction());
-        dialer.meet(&acceptor.introduction());
+        acceptor.on_introduction(&dialer.introduction());
+        dialer.on_introduction(&acceptor.introduction());
         (dialer, acceptor)
     }
 

@@ -75,7 +75,7 @@ impl PeerLogin {
                 Ok(DialReply::Begin(NodeLogin::MECHANISM, introduction))
             }
             (DialStep::Challenge(challenge), Some(login)) => {
-                login.meet(challenge);
+                login.on_introduction(challenge);
                 Ok(DialReply::Response(login.proof()?.into()))
             }
             (DialStep::Challenge(challenge), None) => self
@@ -120,7 +120,7 @@ impl PeerLogin {
         let mut login =
             NodeLogin::new(broker, false).ok_or_else(|| refusal("this broker is in no cluster"))?;
         // Even an unsuitable node gets the challenge, from which it can tell its operator what is wrong.
-        login.meet(introduction);
+        login.on_introduction(introduction);
 
         let challenge = login.introduction();
         self.node = Some(login);

@@ -35,6 +35,7 @@ enum State {
 }
 
 /// The destination of one copy.
+#[derive(Debug)]
 struct Target {
     to: Recipient,
     /// The sender has named the destination, and so counts as its creator.
