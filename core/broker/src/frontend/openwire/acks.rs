@@ -24,6 +24,7 @@ fn covered(
     if ack.kind == AckKind::Individual || ack.first_message_id == ack.last_message_id {
         return Some(last..=last);
     }
+
     match ack.first_message_id.map(|id| deliveries.find(&id)) {
         // If the client has reordered its messages, it may not have seen those between the two.
         Some(Some(first)) if first > last && ack.transaction_id.is_some() => None,
@@ -67,6 +68,7 @@ impl Subscriber {
         }
     }
 
+    /// Settles the deliveries that the client has hidden as duplicates, except for the sequence numbers in `kept`.
     #[cold]
     fn settle_suppressed(
         &mut self,
@@ -87,6 +89,7 @@ impl Subscriber {
                 *has_suppressed |= delivery.state == State::Suppressed;
                 return Some(delivery.state);
             }
+
             let settlement = Settlement {
                 delivery: delivery.id,
                 outcome: Some(outcome.clone()),
@@ -114,29 +117,32 @@ impl Connection {
             ack.kind,
             AckKind::Standard | AckKind::Individual | AckKind::Unmatched
         );
+        let mut txn = if consumes { ack.transaction_id } else { None };
+        let mut range = None;
+        let mut browses = false;
+        let mut is_first_standard = false;
+
         let acks_individually = self.consumers.acks_individually;
-        let mut subscriber = self.consumers.touch(key);
-        if let (Some(subscriber), Some(TransactionId::Local(_))) =
-            (&mut subscriber, ack.transaction_id)
-        {
-            subscriber.is_transacted = true;
-        }
-        let browses = subscriber
-            .as_ref()
-            .is_some_and(|subscriber| subscriber.browses);
-        let is_first_standard = ack.kind == AckKind::Standard
-            && subscriber
-                .as_mut()
-                .is_some_and(|subscriber| !std::mem::replace(&mut subscriber.acks_in_order, true));
-        let txn = ack.transaction_id.filter(|_| consumes && !browses);
-        let needs_first = txn.is_some() && self.client.has_reconnected;
-        let range = subscriber
-            .as_ref()
-            .and_then(|subscriber| covered(&subscriber.deliveries, ack, needs_first));
-        if let Some(subscriber) = subscriber {
-            if ack.kind != AckKind::Delivered {
-                subscriber.note_backlog(&mut self.output, range.as_ref().filter(|_| txn.is_some()));
+        if let Some(subscriber) = self.consumers.touch(key) {
+            if let Some(TransactionId::Local(_)) = ack.transaction_id {
+                subscriber.is_transacted = true;
             }
+            if ack.kind == AckKind::Standard {
+                is_first_standard = !subscriber.acks_in_order;
+                subscriber.acks_in_order = true;
+            }
+            if subscriber.browses {
+                browses = true;
+                txn = None;
+            }
+
+            let needs_first = txn.is_some() && self.client.has_reconnected;
+            range = covered(&subscriber.deliveries, ack, needs_first);
+            if ack.kind != AckKind::Delivered {
+                let transacted = if txn.is_some() { range.as_ref() } else { None };
+                subscriber.note_backlog(&mut self.output, transacted);
+            }
+
             if subscriber.has_suppressed && txn.is_some() {
                 // A commit is durable, so a message that a transacted session hides was never committed. It is delivered
                 // again, unless the ack names it as an end of its range, which shows that the application has it.
@@ -158,23 +164,51 @@ impl Connection {
                 );
             }
         }
+
         self.consumers.acks_individually |= ack.kind == AckKind::Individual && txn.is_none();
         if is_first_standard && self.client.resends && txn.is_none() && !browses {
             broker.note_ordered_session(self.output.session_digest(key));
         }
-        match (txn.map(|id| self.transactions.work_in(&id, true)), range) {
+
+        match (txn, range) {
+            (Some(id), range) => self.ack_in_transaction(broker, key, range, ack, &id)?,
             (None, Some(range)) if browses => {
                 self.apply_ack(broker, key, range, &MessageAck::default())
             }
             (None, Some(range)) => self.apply_ack(broker, key, range, ack),
             (None, None) => {}
-            (Some(Ok(Some(handle))), Some(range)) => self.enlist(broker, key, range, handle),
-            (Some(Ok(Some(_))), None) if self.listeners.contains(key) => {}
-            (Some(Ok(Some(handle))), None) => self
+        }
+
+        if suppresses_duplicate(ack)
+            && let Some(subscriber) = self.consumers.touch(key)
+        {
+            subscriber.resume_pull();
+        }
+        if matches!(ack.kind, AckKind::Redelivered | AckKind::Expired) {
+            self.replies.respond_when_durable(broker);
+        }
+        Ok(())
+    }
+
+    /// Adds an ack to its transaction. `range` is `None` if the ack is stale, which fails the transaction.
+    fn ack_in_transaction(
+        &mut self,
+        broker: &mut Broker<'_>,
+        key: Key,
+        range: Option<RangeInclusive<i64>>,
+        ack: &MessageAck<'_>,
+        id: &TransactionId<'_>,
+    ) -> Result<(), Error> {
+        match (self.transactions.work_in(id, true), range) {
+            (Ok(Some(handle)), Some(range)) => self.enlist(broker, key, range, handle),
+            // Advisories are no deliveries, so their acks cover nothing.
+            (Ok(Some(_)), None) if self.listeners.contains(key) => {}
+            (Ok(Some(handle)), None) => self
                 .session
                 .txns
                 .mark_txn(broker, TxnMark::Failed(handle, Cause::Stale)),
-            (Some(discarded), range) => {
+            // The transaction takes no work, so the ack only shows that the messages were seen.
+            (discarded, range) => {
                 if let Some(range) = range {
                     self.apply_ack(
                         broker,
@@ -189,17 +223,10 @@ impl Connection {
                 discarded?;
             }
         }
-        if suppresses_duplicate(ack)
-            && let Some(subscriber) = self.consumers.touch(key)
-        {
-            subscriber.resume_pull();
-        }
-        if matches!(ack.kind, AckKind::Redelivered | AckKind::Expired) {
-            self.replies.respond_when_durable(broker);
-        }
         Ok(())
     }
 
+    /// Applies an ack outside a transaction to each delivery in `range`.
     fn apply_ack(
         &mut self,
         broker: &mut Broker<'_>,
@@ -214,6 +241,7 @@ impl Connection {
         let Some(subscriber) = self.consumers.touch(key) else {
             return;
         };
+
         let Subscriber {
             deliveries,
             sources,
@@ -261,6 +289,7 @@ impl Connection {
                     Outcome::Acknowledge
                 }
             };
+
             let confirm = if *browses {
                 None
             } else {
@@ -278,7 +307,7 @@ impl Connection {
         });
     }
 
-    /// Deliveries that are enlisted already stay as they are: the client names them again until they have an outcome.
+    /// Acknowledges a range of deliveries in a transaction. Those that are enlisted already stay as they are, because the client names them again until they have an outcome.
     fn enlist(
         &mut self,
         broker: &mut Broker<'_>,
@@ -292,6 +321,7 @@ impl Connection {
         }
         let all = ranges.entry(key).or_insert(range.clone());
         *all = *all.start().min(range.start())..=*all.end().max(range.end());
+
         let Some(Subscriber {
             deliveries,
             sources,
@@ -300,6 +330,7 @@ impl Connection {
         else {
             return;
         };
+
         let mut accepted = Vec::new();
         deliveries.update(range, |delivery| {
             if let State::Enlisted(_) = delivery.state {
@@ -308,6 +339,7 @@ impl Connection {
             accepted.push((delivery.link, delivery.id));
             Some(State::Enlisted(handle))
         });
+
         for run in accepted.chunk_by(|a, b| a.0 == b.0) {
             let ids = run.iter().map(|(_, id)| *id);
             match sources.get_mut(&run[0].0) {
@@ -325,6 +357,7 @@ impl Connection {
         }
     }
 
+    /// Applies a transaction's outcome to the deliveries that were acknowledged in it.
     pub(super) fn on_decided(
         &mut self,
         broker: &mut Broker<'_>,
@@ -357,12 +390,13 @@ impl Connection {
                 DecidedBy::Client | DecidedBy::Broker => Some(State::RolledBack),
             });
         }
+
         if holds_copies && by == DecidedBy::Broker {
             self.revoke_copies(broker);
         }
     }
 
-    /// A client that misses a rollback would acknowledge its messages with the next transaction, unprocessed.
+    /// Closes the connection, so that the client drops its copies of rolled-back messages. A client that misses a rollback would acknowledge them with the next transaction, unprocessed.
     pub(super) fn revoke_copies(&mut self, broker: &mut Broker<'_>) {
         let text = "a transaction with received messages timed out, failed or was rolled back by an operator; \
                     the messages have returned to their queues, so reconnect to receive them again";
@@ -372,10 +406,7 @@ impl Connection {
 
 /// Returns the exception's text without its class name, which is never passed on.
 fn poison_cause(ack: &MessageAck<'_>) -> String {
-    format!(
-        "{:.1000}",
-        ack.poison_cause
-            .and_then(|cause| cause.message)
-            .unwrap_or("the consumer sent a poison ack".into())
-    )
+    let cause = ack.poison_cause.and_then(|cause| cause.message);
+    let text = cause.unwrap_or("the consumer sent a poison ack".into());
+    format!("{text:.1000}")
 }

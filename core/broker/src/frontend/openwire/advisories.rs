@@ -20,7 +20,7 @@ use packhorse_openwire::{
 use packhorse_selector::Selector;
 use std::sync::Arc;
 
-/// A connection that leaves this much of them unread is closed.
+/// A connection that leaves this many bytes of advisories unread is closed.
 const UNREAD_BYTES: usize = 64 << 20;
 /// By whether it is temporary and whether it is a topic: the kind of a destination, and its advisory topic.
 const KINDS: [[(DestinationKind, &str); 2]; 2] = [
@@ -66,7 +66,7 @@ impl<'a> Notice<'a> {
     }
 }
 
-/// A client parses these characters as options or a list, and can lose its connection over them.
+/// Returns whether a name may appear in an advisory. A client parses `?` and `,` as options or a list, and can lose its connection over them.
 fn is_safe(name: &str) -> bool {
     !name.contains(['?', ',']) && !name.trim().is_empty()
 }
@@ -85,12 +85,9 @@ impl Listeners {
         if changed.is_empty() {
             return;
         }
-        let topics = SortedSet::from_iter(
-            self.0
-                .values()
-                .flat_map(|it| &it.topics)
-                .filter(|it| is_watched(it)),
-        );
+
+        let all = self.0.values().flat_map(|listener| &listener.topics);
+        let topics: SortedSet<_> = all.filter(|topic| is_watched(topic)).collect();
         let topics = topics.into_iter().cloned().collect();
         let new = new.map(|key| (key.into(), changed));
         broker.watch_advisories(peer.origin, &peer.user, topics, new);
@@ -100,6 +97,7 @@ impl Listeners {
         self.0.contains_key(&consumer)
     }
 
+    /// Sends an advisory to the consumers of its topic, or to `only` one of them.
     fn send(
         &self,
         broker: &Broker<'_>,
@@ -124,12 +122,19 @@ impl Listeners {
         for (name, value) in added {
             writer.put(name, value);
         }
+
         let listeners = self
             .0
             .range(only.map_or(Key::MIN..=Key::MAX, |key| key..=key));
-        for (key, listener) in
-            listeners.filter(|(_, it)| it.topics.iter().any(|topic| topic.matches(notice.topic)))
-        {
+        for (key, listener) in listeners {
+            if !listener
+                .topics
+                .iter()
+                .any(|topic| topic.matches(notice.topic))
+            {
+                continue;
+            }
+
             let stamp = Stamp {
                 sender: &sender,
                 number: output.sequence.cast_unsigned(),
@@ -146,11 +151,13 @@ impl Listeners {
                 marshalled_properties: Some(&properties),
                 ..notice.base
             };
+            if let Some(selector) = &listener.selector
+                && !matches(selector, &message)
+            {
+                continue;
+            }
+
             match notice.subject {
-                _ if listener
-                    .selector
-                    .as_ref()
-                    .is_some_and(|selector| !matches(selector, &message)) => {}
                 Some(subject) => output.advise(*key, message, subject),
                 None => output.dispatch(*key, Some(message)),
             }
@@ -189,6 +196,7 @@ impl Listeners {
             operation,
             ..DestinationInfo::default()
         };
+
         if is_safe(name) {
             self.send(broker, output, only, &Notice::about(topic, change.into()));
         }
@@ -205,15 +213,16 @@ fn matches(selector: &Selector, message: &Message<'_>) -> bool {
 
 /// Describes the start or the end of a connection or a link.
 fn presence<'a>(
-    Advice {
+    advice: &'a Advice,
+    connection: &'a str,
+    destination: Destination<'a>,
+) -> Notice<'a> {
+    let Advice {
         about,
         topic,
         count,
         ..
-    }: &'a Advice,
-    connection: &'a str,
-    destination: Destination<'a>,
-) -> Notice<'a> {
+    } = advice;
     let connection_id = connection.into();
     let Key {
         session: session_id,
@@ -221,6 +230,7 @@ fn presence<'a>(
     } = about.link_id.into();
     let text = |text: &'a Option<String>| text.as_deref().map(Into::into);
     let client_id = Some(about.client_id.as_str().into());
+
     let (start, object_id, counter): (Command<'_>, _, _) = match about.kind {
         AdvisoryKind::Producer => {
             let producer_id = ProducerId {
@@ -276,6 +286,7 @@ fn presence<'a>(
             (info.into(), ObjectId::Connection(connection_id), None)
         }
     };
+
     let subject = if about.has_ended {
         RemoveInfo {
             object_id,
@@ -304,15 +315,14 @@ impl Connection {
             .iter()
             .map(|topic| Ok(Pattern::of_topic(&QueueName::new(&topic.name)?)));
         let topics = topics.collect::<Result<Vec<_>, Error>>()?;
-        self.listeners.0.extend((!topics.is_empty()).then(|| {
-            (
-                consumer,
-                Listener {
-                    topics: topics.clone(),
-                    selector,
-                },
-            )
-        }));
+        if !topics.is_empty() {
+            let listener = Listener {
+                topics: topics.clone(),
+                selector,
+            };
+            self.listeners.0.insert(consumer, listener);
+        }
+
         for (watch, kinds) in [Watch::Ordinary, Watch::Temporaries].into_iter().zip(KINDS) {
             if kinds
                 .iter()
@@ -324,6 +334,7 @@ impl Connection {
                 }
             }
         }
+
         self.listeners
             .update_watch(broker, &self.session.peer, topics, Some(consumer));
         self.check_unread_advisories(broker);
@@ -358,6 +369,7 @@ impl Connection {
         if about.kind != AdvisoryKind::Connection && !is_safe(&name) {
             return;
         }
+
         let destination = Destination {
             kind,
             name: name.as_str().into(),
@@ -382,6 +394,7 @@ impl Connection {
             };
             content::outgoing(&source, content, &mut scratch).ok()
         });
+
         let message_id = Stamp {
             sender: &generic_id,
             number: entry.sequence,
@@ -396,8 +409,9 @@ impl Connection {
             ..Message::default()
         });
         let id = message.message_id.to_string();
-        // Classic spells the name so.
+        // ActiveMQ Classic misspells the name in this way.
         let property = Some(("orignalMessageId", Primitive::String(id.as_str().into())));
+
         let notice = match about.kind {
             AdvisoryKind::NoConsumer => {
                 let base = Message {
@@ -428,6 +442,7 @@ impl Connection {
                 destination,
             ),
         };
+
         self.listeners
             .send(broker, &mut self.output, only.map(Key::from), &notice);
         self.check_unread_advisories(broker);

@@ -134,7 +134,10 @@ impl Connection {
 
     /// Returns the consumer whose message is partly written, unless the socket is gone.
     pub(super) fn streams_to(&self) -> Option<Key> {
-        self.output.mid_frame().filter(|_| self.lost.is_none())
+        if self.lost.is_some() {
+            return None;
+        }
+        self.output.mid_frame()
     }
 
     /// Runs the input that is no longer stalled, and serves the consumers that are due.
@@ -172,9 +175,13 @@ impl Connection {
 
     /// Ends a connection whose socket is gone, unless commands that had arrived are about to run.
     fn finish_loss(&mut self, broker: &mut Broker<'_>) {
-        let Some(why) = self.lost.clone().filter(|_| self.phase != Phase::Closed) else {
+        if self.phase == Phase::Closed {
+            return;
+        }
+        let Some(why) = self.lost.clone() else {
             return;
         };
+
         let awaits_disk = self.producers.is_backlogged() && broker.pauses_connection(self.id);
         if self.phase != Phase::Open || !self.is_stalled() || awaits_disk {
             self.on_lost(broker, &why);
@@ -199,24 +206,27 @@ impl Connection {
     /// Tells the peer why the broker closes the connection.
     #[cold]
     pub(super) fn fail(&mut self, broker: &mut Broker<'_>, error: &Error) {
-        if !self.is_closing() {
-            let level = if error.kind == ErrorKind::Stolen {
-                Level::Info
-            } else {
-                Level::Warn
-            };
-            broker.log(
-                level,
-                self.id,
-                format!(
-                    "connection from {} closed: {}",
-                    self.session.peer.address, error.text
-                ),
-            );
-            self.send_offer();
-            self.output.error(self.replies.take_over().command(), error);
-            self.begin_close(broker, CloseReason::Stolen);
+        if self.is_closing() {
+            return;
         }
+
+        let level = if error.kind == ErrorKind::Stolen {
+            Level::Info
+        } else {
+            Level::Warn
+        };
+        broker.log(
+            level,
+            self.id,
+            format!(
+                "connection from {} closed: {}",
+                self.session.peer.address, error.text
+            ),
+        );
+
+        self.send_offer();
+        self.output.error(self.replies.take_over().command(), error);
+        self.begin_close(broker, CloseReason::Stolen);
     }
 
     pub(super) fn begin_close(&mut self, broker: &mut Broker<'_>, reason: CloseReason) {
@@ -294,6 +304,7 @@ impl Frontend for Connection {
             | Event::Superseded
             | Event::Peer(_) => {}
         }
+
         self.resume(broker, was_stalled);
     }
 
@@ -302,28 +313,19 @@ impl Frontend for Connection {
     }
 
     fn tick(&mut self, broker: &mut Broker<'_>) {
-        if self
-            .offer_at_ms
-            .is_some_and(|at_ms| at_ms <= broker.env().mono_ms)
-        {
+        let now_ms = broker.env().mono_ms;
+        let is_due = |at_ms: u64| at_ms <= now_ms;
+        if self.offer_at_ms.is_some_and(is_due) {
             self.send_offer();
         }
-        if self
-            .phase_deadline_ms
-            .take_if(|at_ms| *at_ms <= broker.env().mono_ms)
-            .is_some()
-        {
+        if self.phase_deadline_ms.is_some_and(is_due) {
             self.enter(Phase::Closed, None);
         }
-        if self
-            .output
-            .deferred
-            .deadline_ms()
-            .is_some_and(|at_ms| at_ms <= broker.env().mono_ms)
-        {
+        if self.output.deferred.deadline_ms().is_some_and(is_due) {
             self.output.send_deferred();
         }
-        self.consumers.wake_due(broker.env().mono_ms);
+
+        self.consumers.wake_due(now_ms);
         self.serve_consumers(broker);
     }
 
@@ -332,25 +334,30 @@ impl Frontend for Connection {
         if self.lost.is_some() && self.phase != Phase::Closed {
             return Status::Open { deadline_ms: None };
         }
-        if self.streams_to().is_some_and(|key| {
-            !self
+
+        if let Some(key) = self.streams_to()
+            && !self
                 .consumers
                 .get(key)
                 .is_some_and(Subscriber::is_mid_frame)
-        }) {
+        {
             let text = "a large message was partly sent when it became unreadable or its consumer was closed";
             self.fail(broker, &Error::new(ErrorKind::Deleted, text));
         }
         if self.phase == Phase::Open && self.client.has_reconnected {
             self.output.send_probe();
         }
+
         let is_settled = self.replies.is_empty() && !self.transactions.has_questions();
-        let buffered_bytes = self.input.buffered();
-        let by_broker =
-            (self.is_stalled() && buffered_bytes > STALLED_BYTES).then_some(Pause::Broker);
-        // Unread messages alone must not pause: the client's reading thread also writes acks, and would deadlock.
-        let by_peer =
-            (self.output.excess() > broker.env().config.max_output_bytes).then_some(Pause::Peer);
+        let pause = if self.is_stalled() && self.input.buffered() > STALLED_BYTES {
+            Some(Pause::Broker)
+        } else if self.output.excess() > broker.env().config.max_output_bytes {
+            // Unread messages alone must not pause: the client's reading thread also writes acks, and would deadlock.
+            Some(Pause::Peer)
+        } else {
+            None
+        };
+
         let deadlines = [
             self.phase_deadline_ms.or(self.offer_at_ms),
             self.consumers.deadline_ms(),
@@ -358,9 +365,10 @@ impl Frontend for Connection {
         ];
         let turn = Turn {
             has_output: !self.output.buffer.fill().is_empty,
-            pause: by_broker.or(by_peer),
+            pause,
             deadline_ms: deadlines.into_iter().flatten().min(),
-            is_finished: self.phase == Phase::Closed || self.phase == Phase::Closing && is_settled,
+            is_finished: self.phase == Phase::Closed
+                || (self.phase == Phase::Closing && is_settled),
         };
         self.session.end_turn(broker, turn)
     }

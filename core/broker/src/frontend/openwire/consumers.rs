@@ -76,7 +76,8 @@ impl Consumers {
     /// Returns a consumer, which is served after the current input or event.
     pub(super) fn touch(&mut self, key: Key) -> Option<&mut Subscriber> {
         let slot = self.slots.get_mut(&key)?;
-        if !std::mem::replace(&mut slot.is_due, true) {
+        if !slot.is_due {
+            slot.is_due = true;
             self.due.push_back(key);
         }
         Some(&mut slot.subscriber)
@@ -111,13 +112,13 @@ impl Consumers {
         }
     }
 
-    /// The first consumer may fill the output again, so that position rotates.
+    /// Makes the blocked consumers due. The first one may fill the output again, so that position rotates.
     pub(super) fn unblock(&mut self) {
         self.blocked.rotate_left(self.blocked.len().min(1));
         while let Some(key) = self.blocked.pop_front() {
-            self.slots
-                .entry(key)
-                .and_modify(|slot| slot.is_blocked = false);
+            if let Some(slot) = self.slots.get_mut(&key) {
+                slot.is_blocked = false;
+            }
             self.touch(key);
         }
     }
@@ -182,6 +183,7 @@ impl Connection {
             broker.env().config.max_links,
             "consumers (limits.max_links)",
         )?;
+
         let mut options = ConsumerOptions::default();
         options.priority = info.priority.into();
         options.exclusive = info.exclusive;
@@ -198,6 +200,7 @@ impl Connection {
                 return Ok(());
             }
         }
+
         let subscriber = Subscriber::new(key, info.browser, info.prefetch_size);
         self.consumers.slots.insert(
             key,
@@ -208,10 +211,15 @@ impl Connection {
                 timer_ms: None,
             },
         );
-        self.open_sources(broker, info, options)
-            .inspect_err(|_| self.close_consumer(broker, key, Departure::UNUSED))
+
+        let opened = self.open_sources(broker, info, options);
+        if opened.is_err() {
+            self.close_consumer(broker, key, Departure::UNUSED);
+        }
+        opened
     }
 
+    /// Opens a link to each queue and topic that a consumer's destination names or matches.
     fn open_sources(
         &mut self,
         broker: &mut Broker<'_>,
@@ -228,6 +236,7 @@ impl Connection {
             .extract_if(.., is_pattern)
             .filter_map(|member| member.pattern())
             .collect();
+
         if !patterns.is_empty() {
             let watch = Watch::Queues {
                 patterns: &patterns,
@@ -243,6 +252,7 @@ impl Connection {
             .touch(key)
             .expect("the consumer was just added")
             .unopened = members.len();
+
         // The order decides the names of a durable composite's subscriptions.
         sort_by(&mut members, |a, b| a.name.cmp(&b.name));
         let mut topics = 0;
@@ -259,10 +269,11 @@ impl Connection {
                 is_retroactive: info.retroactive,
                 ..TopicSpec::default()
             };
-            let name = QueueName::new(&member.name)
-                .ok()
-                .filter(|_| member.kind == DestinationKind::Topic);
-            preceding.extend(name.map(|name| Pattern::of_topic(&name)));
+            if member.kind == DestinationKind::Topic
+                && let Ok(name) = QueueName::new(&member.name)
+            {
+                preceding.push(Pattern::of_topic(&name));
+            }
             topics += usize::from(member.is_topic());
             self.open_link(
                 broker,
@@ -272,6 +283,7 @@ impl Connection {
                 true,
             )?;
         }
+
         if let Some(name) = info.subscription_name
             && topics > 0
         {
@@ -286,9 +298,11 @@ impl Connection {
                 },
             );
         }
+
         self.subscribe_to_advisories(broker, key, &advisories, options.selector)
     }
 
+    /// Attaches the wildcard consumers that match a new queue.
     pub(super) fn extend_wildcards(&mut self, broker: &mut Broker<'_>, name: &QueueName) {
         let matching = self
             .consumers
@@ -370,18 +384,18 @@ impl Connection {
                 output: &mut self.output,
                 txns: &mut self.session.txns,
             });
-            if slot.subscriber.awaits_output()
-                && self.output.is_full()
-                && !std::mem::replace(&mut slot.is_blocked, true)
-            {
+            if slot.subscriber.awaits_output() && self.output.is_full() && !slot.is_blocked {
+                slot.is_blocked = true;
                 blocked.push_back(key);
             }
-            if let Some(at_ms) =
-                std::mem::replace(&mut slot.timer_ms, slot.subscriber.deadline_ms())
-            {
+
+            if let Some(at_ms) = slot.timer_ms {
                 timers.remove(&(at_ms, key));
             }
-            timers.extend(slot.timer_ms.map(|at_ms| (at_ms, key)));
+            slot.timer_ms = slot.subscriber.deadline_ms();
+            if let Some(at_ms) = slot.timer_ms {
+                timers.insert((at_ms, key));
+            }
         }
     }
 
@@ -431,6 +445,7 @@ impl Connection {
         }
     }
 
+    /// Closes a consumer, and returns each of its deliveries as seen or unseen.
     pub(super) fn close_consumer(
         &mut self,
         broker: &mut Broker<'_>,
@@ -446,24 +461,27 @@ impl Connection {
         else {
             return;
         };
+
         self.output.send_deferred();
         self.cancel_openings(broker, key);
         self.stop_advising(broker, key);
+
         let (last_seen, mut reason) = match departure {
             Departure::Orderly { last_seen } => (last_seen, CloseReason::Clean),
             Departure::Abrupt(reason) => (-1, reason),
         };
         // A transacted session begins its transaction before the application gets a message.
         let was_idle = is_transacted && !self.transactions.any_open();
-        if reason == CloseReason::Lost
-            && (was_idle || self.client.has_reconnected && self.output.probe.is_settled())
-        {
+        let has_read_all = self.client.has_reconnected && self.output.probe.is_settled();
+        if reason == CloseReason::Lost && (was_idle || has_read_all) {
+            // No message can have caused the loss, so none uses an attempt.
             reason = CloseReason::Stolen;
         }
         let is_clients_doing = matches!(reason, CloseReason::Clean | CloseReason::Lost);
         for source in sources.values_mut() {
             source.pump.consumer.revoke_credit(broker);
         }
+
         let is_lost = matches!(reason, CloseReason::Lost | CloseReason::Stolen);
         let mut served = SortedSet::new();
         deliveries.update(deliveries::ALL, |delivery| {
@@ -472,12 +490,14 @@ impl Connection {
             if reason == CloseReason::Lost && delivery.state != State::Prefetched {
                 reason = CloseReason::Stolen;
             }
+
             let outcome = match delivery.state {
                 State::RolledBack | State::Redelivered | State::Suppressed => Outcome::ReturnUnseen,
                 State::Seen if is_clients_doing => RETURN_SEEN,
                 State::Prefetched if delivery.sequence <= last_seen => RETURN_SEEN,
                 State::Prefetched | State::Seen | State::Enlisted(_) => return None,
             };
+
             let settlement = Settlement {
                 delivery: delivery.id,
                 outcome: Some(outcome),
@@ -491,6 +511,7 @@ impl Connection {
             );
             None
         });
+
         for (number, mut source) in sources {
             self.links.open.remove(&number);
             // Later messages may have gone to others meanwhile, so those of a lost consumer return flagged even if unsent.

@@ -99,10 +99,8 @@ impl Deliveries {
     ) {
         let mut kept = self.index_of(*range.start());
         let mut end = kept;
-        while let Some(&delivery) = self
-            .list
-            .get(end)
-            .filter(|delivery| delivery.sequence <= *range.end())
+        while let Some(&delivery) = self.list.get(end)
+            && delivery.sequence <= *range.end()
         {
             self.prefetched -= u32::from(delivery.state == State::Prefetched);
             if let Some(state) = next(delivery) {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 #[derive(Debug, Default)]
 pub(super) struct Temporaries {
-    /// The connection's own, each with the link whose end deletes it.
+    /// The connection's own temporary destinations, each with the link whose end deletes it.
     owned: SortedMap<Arc<str>, Box<Producer>>,
 }
 
@@ -90,7 +90,7 @@ impl Connection {
         Ok(())
     }
 
-    /// The name contains the connection id, which no other connection has. That makes it unique and shows its owner.
+    /// Creates or deletes a temporary destination. Its name must contain the connection id, which makes it unique and shows its owner.
     fn change_temporary(
         &mut self,
         broker: &mut Broker<'_>,
@@ -110,6 +110,7 @@ impl Connection {
             );
             return Err(Error::new(ErrorKind::Unauthorized, text));
         }
+
         match info.operation {
             DestinationOperation::Add if self.temporaries.owned.contains_key(&*member.name) => {}
             DestinationOperation::Add => {

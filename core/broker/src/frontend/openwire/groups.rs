@@ -18,6 +18,7 @@ impl Groups {
         let Some(id) = message.group_id else {
             return false;
         };
+
         let group = (link, DuplicateId::of(id.as_bytes()));
         if message.group_sequence == LAST_IN_GROUP {
             return !self.0.remove(&group);

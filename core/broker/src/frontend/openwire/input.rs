@@ -60,6 +60,7 @@ fn expects(response_required: bool, command_id: i32) -> Expects {
 }
 
 impl Connection {
+    /// Handles bytes from the socket.
     pub(super) fn take_input(&mut self, broker: &mut Broker<'_>, fresh: &[u8]) {
         if !self.is_closing() {
             self.run_input(broker, fresh);
@@ -67,10 +68,12 @@ impl Connection {
         }
     }
 
+    /// Runs the buffered input and then `fresh`, until a command stalls. Buffers the rest.
     pub(super) fn run_input(&mut self, broker: &mut Broker<'_>, fresh: &[u8]) {
         let mut bytes = std::mem::take(&mut self.input.bytes);
         if bytes.is_empty() {
-            bytes.extend_from_slice(&fresh[self.run_frames(broker, fresh)..]);
+            let consumed = self.run_frames(broker, fresh);
+            bytes.extend_from_slice(&fresh[consumed..]);
         } else {
             bytes.extend_from_slice(fresh);
             self.input.consumed += self.run_frames(broker, &bytes[self.input.consumed..]);
@@ -88,7 +91,7 @@ impl Connection {
         self.input.repeats = true;
     }
 
-    /// Returns how many bytes it has consumed.
+    /// Runs frames until one stalls or is incomplete. Returns how many bytes that has consumed.
     fn run_frames(&mut self, broker: &mut Broker<'_>, bytes: &[u8]) -> usize {
         let mut offset = 0;
         loop {
@@ -98,6 +101,7 @@ impl Connection {
             if self.is_stalled() {
                 return offset;
             }
+
             if let Some(split) = self.input.split.take() {
                 let mut rest = &bytes[offset..];
                 self.continue_split(broker, split, &mut rest);
@@ -107,11 +111,14 @@ impl Connection {
                 }
                 continue;
             }
+
             match self.run_frame(broker, &bytes[offset..]) {
-                Ok(Some(length)) if !std::mem::take(&mut self.input.repeats) => {
-                    self.input.to_skip = length
+                Ok(Some(_)) if self.input.repeats => {
+                    self.input.repeats = false;
+                    return offset;
                 }
-                Ok(_) => return offset,
+                Ok(Some(length)) => self.input.to_skip = length,
+                Ok(None) => return offset,
                 Err(error) => self.fail(broker, &error),
             }
         }
@@ -136,6 +143,7 @@ impl Connection {
             Ok(frame) => self.run_command(broker, &frame),
             Err(error) => self.fail(broker, &violation(error)),
         }
+
         if std::mem::take(&mut self.input.repeats) {
             self.input.split = Some(split);
         } else {
@@ -148,12 +156,14 @@ impl Connection {
         let Some(length) = frame_length(bytes).map_err(violation)? else {
             return Ok(None);
         };
+
         let too_large = |limit| format!("this frame must have at most {limit} bytes, got {length}");
         if self.phase != Phase::Open && length > LOGIN_FRAME_BYTES {
             return Err(violation(
                 too_large(LOGIN_FRAME_BYTES) + "; is the client using another protocol, or TLS?",
             ));
         }
+
         let limit = broker.env().config.max_message_bytes.min(MAX_WHOLE_BYTES) as usize;
         if self.phase == Phase::Open && length > limit.min(COMMAND_FRAME_BYTES) {
             let arrived = &bytes[..bytes.len().min(length)];
@@ -184,6 +194,7 @@ impl Connection {
                 Err(_) => {}
             }
         }
+
         let Some(bytes) = bytes.get(..length) else {
             return Ok(None);
         };
@@ -192,6 +203,7 @@ impl Connection {
         if self.input.awaits_frame {
             return Ok(None);
         }
+
         self.run_command(broker, &frame);
         Ok(Some(length))
     }
@@ -222,6 +234,7 @@ impl Connection {
             self.refuse_oversized(broker, start, length, text);
             return Ok(Some(length));
         }
+
         if content.len() <= LARGE_FROM_BYTES {
             return Ok(None);
         }

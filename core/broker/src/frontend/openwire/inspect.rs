@@ -31,6 +31,7 @@ impl Connection {
             }
             Owner::Temporary(_) => return None,
         };
+
         let name = format!(
             "{}:{}:{}",
             clip(&self.output.connection_id),
@@ -79,6 +80,7 @@ impl Inspect for Connection {
                 link: Some(self.link_part(number, owner)?),
             })
         };
+
         match kind {
             _ if self.is_closing() => Vec::new(),
             ClientKind::Connection => vec![part(0, None)],
@@ -99,6 +101,7 @@ impl Inspect for Connection {
         else {
             return self.fail(broker, &error);
         };
+
         let id = ClientId {
             connection: self.id.0,
             number,

@@ -91,7 +91,7 @@ pub(super) fn check_count(count: usize, limit: u32, what: &str) -> Result<(), Er
 }
 
 impl Connection {
-    /// With `for_command`, the running command waits for the result.
+    /// Begins to open a link. With `for_command`, the running command waits for the result.
     pub(super) fn open_link(
         &mut self,
         broker: &mut Broker<'_>,
@@ -106,6 +106,7 @@ impl Connection {
             broker.env().config.max_links,
             "links (limits.max_links)",
         )?;
+
         let link = self.links.draw();
         let address = member.as_ref().map(|member| member.address(broker));
         if let (Owner::Temporary(alias), Some(member)) = (&owner, &member) {
@@ -114,11 +115,16 @@ impl Connection {
         if let Owner::Producer(key) | Owner::Consumer(key) = owner {
             broker.name_link(link, key.into());
         }
+
         let begun = self
             .session
             .peer
             .open_link(broker, link, address.as_deref(), None, spec);
-        begun.inspect_err(|_| self.cancel_opening(broker, link.generation))?;
+        if let Err(error) = begun {
+            self.cancel_opening(broker, link.generation);
+            return Err(error);
+        }
+
         let tag = for_command.then(|| self.replies.tag());
         self.links
             .opening
@@ -127,14 +133,12 @@ impl Connection {
     }
 
     fn cancel_opening(&mut self, broker: &mut Broker<'_>, generation: u32) {
-        self.session.close_link(
-            broker,
-            Link::Opening(LinkRef {
-                generation,
-                ..self.links.origin
-            }),
-            CloseReason::Clean,
-        );
+        let link = LinkRef {
+            generation,
+            ..self.links.origin
+        };
+        self.session
+            .close_link(broker, Link::Opening(link), CloseReason::Clean);
     }
 
     fn finish_opening(&mut self, broker: &mut Broker<'_>, link: LinkRef) -> Opening {
@@ -173,6 +177,7 @@ impl Connection {
         else {
             unreachable!("a consumer's link has a destination")
         };
+
         pump.consumer.retain_on_rollback(broker);
         let subscriber = self
             .consumers
@@ -198,6 +203,7 @@ impl Connection {
             }
             return;
         }
+
         match self.links.open.get(&link).cloned() {
             Some(Owner::Producer(key)) => self.detach_producer(broker, key),
             Some(Owner::Consumer(key)) => self.on_source_ended(broker, key, link, &error),
@@ -269,6 +275,7 @@ impl Connection {
             // The command gets no error, because a failover client repeats it on its next socket.
             self.cancel_opening(broker, generation);
         }
+
         self.links.sessions.clear();
         self.close_range(broker, Key::MIN..=Key::MAX, departure);
         while let Some((_, temporary)) = self.links.open.pop_first() {

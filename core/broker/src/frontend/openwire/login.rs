@@ -61,6 +61,7 @@ impl Connection {
             // A consumer remembers the last number that it saw on the old socket, which must cover nothing here.
             self.output.sequence = broker.env().wall_ms.saturating_mul(SEQUENCES_PER_MS);
         }
+
         let user = info.user_name.map(Text::to_str);
         let password = info.password.map(|secret| secret.0.to_str());
         let step = self.session.log_in(
@@ -153,7 +154,7 @@ impl Connection {
         self.resume(broker, was_stalled);
     }
 
-    /// The user's connection limit applies only now, when a fenced connection no longer counts.
+    /// Admits the client and answers its login. The user's connection limit applies only now, when a fenced connection no longer counts.
     fn finish_login(&mut self, broker: &mut Broker<'_>) {
         let xa_mode = if self.client.has_reconnected {
             XaMode::Replaying
@@ -164,6 +165,7 @@ impl Connection {
         if let Err(error) = self.session.admit(broker, xa_mode) {
             return self.refuse_login(broker, &error, &error);
         }
+
         let Peer {
             user,
             client_id,
@@ -176,6 +178,7 @@ impl Connection {
             user.name()
         );
         broker.log(Level::Debug, self.id, text);
+
         self.enter(Phase::Open, None);
         self.replies
             .reply(broker, &mut self.output, self.client.expects, Ok(()));
@@ -201,6 +204,7 @@ impl Connection {
             &text,
         );
         self.session.log_out(broker);
+
         // A client that did not wait for the refusal, such as a replaying one, tries again only on a new socket.
         if self.client.has_reconnected || self.phase == Phase::Fencing || self.input.buffered() > 0
         {

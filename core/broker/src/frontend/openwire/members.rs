@@ -34,6 +34,7 @@ pub(super) fn split(destination: Destination<'_>) -> Result<Vec<Member<'static>>
             name: text.into_owned().into(),
         }]);
     }
+
     let parts = || {
         text.split(',')
             .map(str::trim)
@@ -46,6 +47,7 @@ pub(super) fn split(destination: Destination<'_>) -> Result<Vec<Member<'static>>
         );
         return Err(Error::new(ErrorKind::Invalid, text));
     }
+
     let mut members = Vec::new();
     for part in parts() {
         let qualified = SCHEMES
@@ -111,8 +113,11 @@ impl<'a> Member<'a> {
     }
 
     pub(super) fn pattern(&self) -> Option<Pattern> {
-        self.has_wildcards()
-            .then(|| Some(Pattern::of_topic(&QueueName::new(&self.name).ok()?)))?
+        if !self.has_wildcards() {
+            return None;
+        }
+        let name = QueueName::new(&self.name).ok()?;
+        Some(Pattern::of_topic(&name))
     }
 
     /// Returns whether this member gets every message that `other` gets.

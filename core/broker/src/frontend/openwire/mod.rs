@@ -47,13 +47,15 @@ impl Key {
     };
 
     fn all_in(session: i64) -> std::ops::RangeInclusive<Key> {
-        Key {
+        let first = Key {
             session,
-            value: i64::MIN,
-        }..=Key {
+            ..Key::MIN
+        };
+        let last = Key {
             session,
-            value: i64::MAX,
-        }
+            ..Key::MAX
+        };
+        first..=last
     }
 
     fn consumer_id(self, connection_id: &str) -> ConsumerId<'_> {

@@ -35,6 +35,7 @@ impl Connection {
             );
             return self.fail(broker, &Error::new(ErrorKind::NotImplemented, text));
         }
+
         self.enter(Phase::LoggedOut, None);
         let timeout_ms = info.max_inactivity_duration.clamp(0, MAX_INACTIVITY_MS) as u64;
         let send_ms = if timeout_ms == 0 {
@@ -51,6 +52,7 @@ impl Connection {
             },
         );
         self.client.inactivity_ms = timeout_ms;
+
         self.output.uses_jakarta = info
             .provider_version
             .is_some_and(|version| needs_jakarta(broker, &version.to_str()));
@@ -68,6 +70,7 @@ impl Connection {
         } else {
             Strings::Modified
         };
+
         self.output.send(BrokerInfo {
             broker_id: Some(BrokerId {
                 value: broker_id(broker).as_str().into(),
@@ -102,7 +105,7 @@ fn needs_jakarta(broker: &Broker<'_>, version: &str) -> bool {
     }
 }
 
-/// Clients compare this in `isSameRM`.
+/// Returns the broker's id for clients, which compare it in `isSameRM`.
 pub(super) fn broker_id(broker: &Broker<'_>) -> String {
     format!(
         "ID:packhorse-{:032x}",

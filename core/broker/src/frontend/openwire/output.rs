@@ -115,7 +115,9 @@ impl Output {
 
     pub(super) fn append_chunk(&mut self, bytes: &[u8], is_last: bool) {
         self.buffer.stream(Piece::Chunk { bytes, is_last });
-        self.mid_frame.take_if(|_| is_last);
+        if is_last {
+            self.mid_frame = None;
+        }
     }
 
     /// As [`Output::dispatch`], but adds the message to the deferred batch.
@@ -142,6 +144,7 @@ impl Output {
         DuplicateId::of(&[self.connection_id.as_bytes(), &key.session.to_be_bytes()].concat())
     }
 
+    /// Builds a dispatch, and gives its message the next sequence number.
     fn number<'a>(
         &mut self,
         consumer_id: ConsumerId<'a>,
@@ -194,7 +197,7 @@ impl Output {
         self.throw(command, &format!("{package}.jms.{class}"), text);
     }
 
-    /// The client reads the code from the end of the text.
+    /// Throws an `XAException`. The client reads the code from the end of the text.
     pub(super) fn xa_error(&mut self, command: Option<i32>, code: Code, text: &str) {
         let text = format!("{code}: {text}; xaErrorCode:{}", code.wire());
         self.throw(command, "javax.transaction.xa.XAException", &text);

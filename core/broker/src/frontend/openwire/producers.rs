@@ -68,11 +68,8 @@ pub(super) fn digest(id: &MessageId<'_>) -> DuplicateId {
     let producer = id.producer_id;
     let mut bytes = [0; 40];
     bytes[..16].copy_from_slice(&DuplicateId::of(producer.connection_id.as_bytes()).0);
-    bytes[16..].copy_from_slice(
-        [producer.session_id, producer.value, id.producer_sequence_id]
-            .map(i64::to_be_bytes)
-            .as_flattened(),
-    );
+    let numbers = [producer.session_id, producer.value, id.producer_sequence_id];
+    bytes[16..].copy_from_slice(numbers.map(i64::to_be_bytes).as_flattened());
     DuplicateId::of(&bytes)
 }
 
@@ -91,15 +88,17 @@ impl Connection {
             broker.env().config.max_links,
             "producers (limits.max_links)",
         )?;
+
         let mut members = info
             .destination
             .map(members::split)
             .transpose()?
             .unwrap_or_default();
         self.check_targets(broker, &members)?;
-        let member = members
-            .pop()
-            .filter(|_| !info.destination.is_some_and(members::is_composite));
+
+        // The producer of a composite is a relay, which addresses each copy.
+        let is_composite = info.destination.is_some_and(members::is_composite);
+        let member = if is_composite { None } else { members.pop() };
         self.open_link(
             broker,
             Owner::Producer(key),
@@ -117,11 +116,7 @@ impl Connection {
         Ok(())
     }
 
-    fn check_targets(
-        &mut self,
-        broker: &mut Broker<'_>,
-        members: &[Member<'_>],
-    ) -> Result<(), Error> {
+    fn check_targets(&self, broker: &Broker<'_>, members: &[Member<'_>]) -> Result<(), Error> {
         for member in members {
             let address = member.target(broker)?;
             broker.check_send(&self.session.peer.user, &address)?;
@@ -130,9 +125,9 @@ impl Connection {
     }
 
     pub(super) fn close_producer(&mut self, broker: &mut Broker<'_>, key: Key) {
-        self.producers
-            .backlogged
-            .take_if(|backlogged| *backlogged == key);
+        if self.producers.backlogged == Some(key) {
+            self.producers.backlogged = None;
+        }
         if let Some(link) = self
             .producers
             .senders
@@ -151,6 +146,7 @@ impl Connection {
         let Some(link) = sender.link.take() else {
             return;
         };
+
         let number = link.producer_state().link.generation;
         sender.link = self
             .session
@@ -192,13 +188,17 @@ impl Connection {
         let Some(handle) = self.transactions.work_in(id, false)? else {
             return Ok(());
         };
-        self.route(broker, message, Some(handle)).inspect_err(|_| {
+
+        let routed = self.route(broker, message, Some(handle));
+        if routed.is_err() {
             self.session
                 .txns
-                .mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed))
-        })
+                .mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
+        }
+        routed
     }
 
+    /// Chooses the link for a message, and publishes it to its destination or to each member of a composite.
     fn route(
         &mut self,
         broker: &mut Broker<'_>,
@@ -215,16 +215,12 @@ impl Connection {
             .into_iter()
             .find(can_carry)
         else {
-            return self
-                .open_link(
-                    broker,
-                    Owner::Producer(FALLBACK),
-                    None,
-                    LinkSpec::PRODUCER,
-                    false,
-                )
-                .map(|()| self.repeat_command());
+            let owner = Owner::Producer(FALLBACK);
+            self.open_link(broker, owner, None, LinkSpec::PRODUCER, false)?;
+            self.repeat_command();
+            return Ok(());
         };
+
         let pacing = match self.replies.current.command() {
             Some(_) if self.client.is_broker && txn.is_none() => Pacing::Bridged,
             None if txn.is_none() => Pacing::Unrefusable,
@@ -234,6 +230,7 @@ impl Connection {
         if !is_composite {
             return self.publish(broker, message, &sending);
         }
+
         // Outside a transaction, one of its own makes the send atomic.
         if txn.is_none() {
             let Some(handle) = self.begin_atomic_send(broker)? else {
@@ -241,24 +238,35 @@ impl Connection {
             };
             sending.txn = Some(handle);
         }
-        let original_destination = message.original_destination.or(Some(message.destination));
-        let result = members::split(message.destination).and_then(|members| {
-            self.check_targets(broker, &members)?;
-            members.iter().try_for_each(|member| {
-                let copy = Message {
-                    destination: member.destination(),
-                    original_destination,
-                    ..*message
-                };
-                self.publish(broker, &copy, &sending)
-            })
-        });
+
+        let result = self.publish_to_members(broker, message, &sending);
         if let Some(handle) = sending.txn
             && txn.is_none()
         {
             self.end_atomic_send(broker, handle, result.is_err());
         }
         result
+    }
+
+    fn publish_to_members(
+        &mut self,
+        broker: &mut Broker<'_>,
+        message: &Message<'_>,
+        sending: &Sending,
+    ) -> Result<(), Error> {
+        let members = members::split(message.destination)?;
+        self.check_targets(broker, &members)?;
+
+        let original_destination = message.original_destination.or(Some(message.destination));
+        for member in &members {
+            let copy = Message {
+                destination: member.destination(),
+                original_destination,
+                ..*message
+            };
+            self.publish(broker, &copy, sending)?;
+        }
+        Ok(())
     }
 
     fn publish(
@@ -279,31 +287,29 @@ impl Connection {
             .get_mut(&sending.via)
             .and_then(|sender| sender.link.as_mut())
             .expect("the link is open");
+
         let mut properties = Vec::new();
-        let user = self
-            .session
-            .peer
-            .user
-            .user()
-            .filter(|_| broker.env().populates_user_id && !self.client.is_broker);
-        let message = match user {
-            Some(user) => &Message {
+        let message = match self.session.peer.user.user() {
+            Some(user) if broker.env().populates_user_id && !self.client.is_broker => &Message {
                 user_id: Some(Into::into(&**user)),
                 ..*message
             },
-            None => message,
+            _ => message,
         };
+
         let message = match broker.check_message(link, None, || content::user_id(message)) {
             // A network connector would retry a refused message forever.
             Err(_) if self.client.is_broker => {
                 &content::with_unverified_user_id(message, &mut properties)?
             }
-            result => result.map(|_| message)?,
+            Err(error) => return Err(error),
+            Ok(_) => message,
         };
         if link.producer_state().is_relay {
             let to = Member::only(message.destination).target(broker)?;
             broker.check_message(link, Some((&to, Some(false))), || None)?;
         }
+
         buffer.clear();
         buffer.shrink_to(KEPT_BYTES);
         content::store_fields(message, broker.env().id, buffer)?;
@@ -317,6 +323,7 @@ impl Connection {
                 Body::Spooled(self.input.spool.open_reader(broker)?, Box::new(importer))
             }
         };
+
         let confirm = self.replies.confirm();
         let txn = sending.txn;
         let pacing = sending.pacing;
@@ -333,12 +340,15 @@ impl Connection {
             },
         );
         *backlogged = link.producer_state().has_backlog.then_some(sending.via);
+        // No answer will come for the tag. The command itself reports the error.
         if let (Err(_), Some(tag)) = (&result, confirm) {
             self.replies.complete(broker, &mut self.output, tag, Ok(()));
         }
-        result.map(|result| self.after_publish(broker, confirm, result))
+        self.after_publish(broker, confirm, result?);
+        Ok(())
     }
 
+    /// Returns a message's duplicate id. For a client that resends, the message id serves as one.
     fn identify(
         &self,
         broker: &Broker<'_>,
@@ -406,12 +416,15 @@ impl Connection {
         else {
             return;
         };
+
+        let (resumed, _credit) = self.session.on_signal(broker, link, signal, 0);
         for Resumed {
             confirm, result, ..
-        } in self.session.on_signal(broker, link, signal, 0).0
+        } in resumed
         {
             self.after_publish(broker, confirm, result);
         }
+
         if self
             .producers
             .attached(key)

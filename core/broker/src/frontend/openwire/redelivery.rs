@@ -99,6 +99,7 @@ pub(super) fn adapt<'a>(
         id,
         producer,
     } = buffers;
+
     // Either the message has never failed, or the queue's settings govern its retries.
     if deliver.deliveries > 0 && (!deliver.past.has_failed || deliver.past.delay_ms > 0) {
         let mut map = MapWriter::new(properties);
@@ -111,6 +112,7 @@ pub(super) fn adapt<'a>(
         );
         message.marshalled_properties = Some(properties);
     }
+
     if is_renumbered(deliver) {
         let Source {
             broker,

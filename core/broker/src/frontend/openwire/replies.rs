@@ -54,15 +54,14 @@ pub(super) struct Replies {
 
 impl Replies {
     pub(super) fn new(peer: &Peer) -> Replies {
-        let (current, current_tag, pending, logged, reported) = Default::default();
         Replies {
             origin: peer.origin,
             address: peer.address.clone(),
-            current,
-            current_tag,
-            pending,
-            logged,
-            reported,
+            current: Expects::Nothing,
+            current_tag: None,
+            pending: slab::Slab::new(),
+            logged: Throttle::default(),
+            reported: Throttle::default(),
         }
     }
 
@@ -131,6 +130,7 @@ impl Replies {
         }
     }
 
+    /// Counts one answer for a command. After the last, replies with the first error, if any.
     pub(super) fn complete(
         &mut self,
         broker: &mut Broker<'_>,
@@ -168,6 +168,7 @@ impl Replies {
                 size,
             });
         }
+
         match (result, expects.command()) {
             (Ok(()), Some(correlation_id)) => output.send(Response { correlation_id }),
             (Ok(()), None) => {}
@@ -175,7 +176,7 @@ impl Replies {
         }
     }
 
-    /// Log lines and errors without a command id are rate-limited, because every message can cause one.
+    /// Reports a failed command. Log lines and errors without a command id are rate-limited, because every message can cause one.
     #[cold]
     pub(super) fn refuse(
         &mut self,

@@ -152,10 +152,15 @@ impl Subscriber {
 
     pub(super) fn set_prefetch(&mut self, prefetch: i32) {
         self.demand.prefetch = prefetch.max(0) as u32;
-        self.set_pull(self.demand.pull.filter(|_| self.demand.prefetch == 0));
+        let pull = if self.demand.prefetch == 0 {
+            self.demand.pull
+        } else {
+            None
+        };
+        self.set_pull(pull);
     }
 
-    /// A timeout of 0 waits indefinitely, and a negative one not at all.
+    /// Asks for one message. A timeout of 0 waits indefinitely, and a negative one not at all.
     pub(super) fn pull(&mut self, timeout_ms: i64, now_ms: u64) {
         if self.demand.prefetch == 0 {
             let until_ms = (timeout_ms != 0).then(|| now_ms + timeout_ms.max(0) as u64);
@@ -219,12 +224,15 @@ impl Subscriber {
         let Some(source) = self.sources.get_mut(&link) else {
             return false;
         };
+
         let before = source.pump.consumer.state();
         match answer {
             Answer::Deliver(_) => {
-                if !self.run(outlet, link, Some(answer), self.ready.is_empty()) {
+                let has_pending = self.run(outlet, link, Some(answer), self.ready.is_empty());
+                if !has_pending {
                     return self.demand.grants_are_stale;
-                } else if before.has_pending {
+                }
+                if before.has_pending {
                     return false;
                 }
                 self.ready.push_back(link);
@@ -286,15 +294,19 @@ impl Subscriber {
         if self.unopened > 0 {
             return;
         }
+
         if matches!(self.demand.pull, Some(Pull::Waiting { until_ms: Some(at_ms) }) if at_ms <= outlet.broker.env().mono_ms)
         {
             self.set_pull(Some(Pull::Draining));
         }
         if self.credit() > 0 {
             self.surplus_until_ms = None;
-            self.demand.grants_are_stale |=
-                std::mem::take(&mut self.demand.is_idle) || self.sources.len() == 1;
+            if self.demand.is_idle || self.sources.len() == 1 {
+                self.demand.grants_are_stale = true;
+            }
+            self.demand.is_idle = false;
         }
+
         if let Some(Loading { link, .. }) = self.demand.loading {
             self.run(outlet, link, None, false);
         }
@@ -305,15 +317,26 @@ impl Subscriber {
                 self.ready.push_back(link);
             }
         }
+
         self.end_drain(outlet.output);
         self.return_surplus(outlet.broker);
-        let mut from = std::mem::take(&mut self.demand.grants_are_stale).then_some(0);
+        if self.demand.grants_are_stale {
+            self.renew_grants(outlet);
+        }
+    }
+
+    /// Lets each link pass its current window to its queue.
+    #[inline]
+    fn renew_grants(&mut self, outlet: &mut Outlet<'_, '_>) {
+        self.demand.grants_are_stale = false;
+        let mut from = Some(0);
         while let Some((&link, _)) = from.and_then(|from| self.sources.range(from..).next()) {
             self.run(outlet, link, None, false);
             from = link.checked_add(1);
         }
     }
 
+    /// Tells the client that its pull or browse has ended, once no queue has anything more.
     fn end_drain(&mut self, output: &mut Output) {
         let is_awaited =
             self.demand.pull.is_some() || self.demand.prefetch > 0 && !self.has_ended_browse;
@@ -333,23 +356,26 @@ impl Subscriber {
         }
     }
 
-    /// Each link is halted first, because a delivery that is under way would overtake the returned ones.
+    /// Begins to return the deliveries that have waited too long for credit. Each link is halted first, because a delivery that is under way would overtake the returned ones.
     fn return_surplus(&mut self, broker: &mut Broker<'_>) {
         if self.ready.is_empty() || self.credit() > 0 || self.browses {
             self.surplus_until_ms = None;
-        } else if *self
-            .surplus_until_ms
-            .get_or_insert(broker.env().mono_ms + SURPLUS_MS)
-            <= broker.env().mono_ms
-        {
-            self.surplus_until_ms = None;
-            self.demand.is_idle = true;
-            self.demand.grants_are_stale = true;
-            for Source { pump, .. } in self.sources.values_mut() {
-                let state = pump.consumer.state();
-                if state.has_pending && !state.is_halted {
-                    pump.consumer.halt(broker, state.link);
-                }
+            return;
+        }
+
+        let now_ms = broker.env().mono_ms;
+        let until_ms = *self.surplus_until_ms.get_or_insert(now_ms + SURPLUS_MS);
+        if now_ms < until_ms {
+            return;
+        }
+
+        self.surplus_until_ms = None;
+        self.demand.is_idle = true;
+        self.demand.grants_are_stale = true;
+        for Source { pump, .. } in self.sources.values_mut() {
+            let state = pump.consumer.state();
+            if state.has_pending && !state.is_halted {
+                pump.consumer.halt(broker, state.link);
             }
         }
     }
@@ -451,6 +477,7 @@ impl Sink for Dispatcher<'_> {
 }
 
 impl Dispatcher<'_> {
+    /// Encodes a message for the consumer, and records its delivery.
     fn dispatch(
         &mut self,
         broker: &Broker<'_>,
@@ -463,6 +490,7 @@ impl Dispatcher<'_> {
         let env = broker.env();
         let link = self.link.generation;
         let id = delivery.id.expect("no delivery is pre-settled");
+
         let source = content::openwire::Source {
             head: &deliver.head,
             overlay: deliver.overlay.as_deref(),
@@ -482,6 +510,7 @@ impl Dispatcher<'_> {
             Stored::Whole(content) => content,
             Stored::Outline(outline) => &outline.fields,
         };
+
         let mut scratch = std::mem::take(&mut output.scratch);
         let mut message = content::openwire::outgoing(&source, content, &mut scratch)?;
         let mut buffers;
@@ -492,14 +521,18 @@ impl Dispatcher<'_> {
         message.redelivery_counter = deliver.deliveries.try_into().unwrap_or(i32::MAX);
         message.group_first_for_consumer =
             !self.browses && !member.is_topic() && self.groups.record(link, &message);
+
         let temporary = message
             .reply_to
             .and_then(|reply_to| destinations::temporary_reply_to(broker, reply_to));
-        if let Some((reply_to, name)) = message.reply_to.zip(temporary.as_ref()) {
+        if let Some(reply_to) = message.reply_to
+            && let Some(name) = &temporary
+        {
             message.reply_to = Some(destinations::present_reply_to(
                 broker, self.link, reply_to, name,
             ));
         }
+
         if let Stored::Outline(&Outline { kind, length, .. }) = stored {
             message.kind = kind;
             message.content = None;
@@ -516,6 +549,7 @@ impl Dispatcher<'_> {
         } else {
             output.dispatch(self.key, Some(message));
         }
+
         let sequence = output.sequence;
         let duplicate = Duplicate::of(deliver);
         let message = digest(&message.message_id);

@@ -142,21 +142,24 @@ impl Transactions {
         id: &TransactionId<'_>,
         is_ack: bool,
     ) -> Result<Option<TxnHandle>, Error> {
-        if !matches!((&self.latest, id), (Some(Name::Branch(xid)), TransactionId::Xa(id)) if wire_xid(xid) == *id)
-        {
+        let is_latest = match (&self.latest, id) {
+            (Some(Name::Branch(xid)), TransactionId::Xa(id)) => wire_xid(xid) == *id,
+            _ => false,
+        };
+        if !is_latest {
             self.latest = Some(Name::of(id)?);
         }
+
         let association = self
             .latest
             .as_ref()
             .and_then(|name| self.open.get_mut(name))
             .ok_or(NoWork::Unknown)?;
         association.has_acks |= is_ack;
-        Ok(if let State::Active(handle) = association.state {
-            Some(handle)
-        } else {
-            None
-        })
+        match association.state {
+            State::Active(handle) => Ok(Some(handle)),
+            State::Replayed | State::Failed(_) => Ok(None),
+        }
     }
 }
 
@@ -195,10 +198,9 @@ impl Connection {
             );
             return Ok(());
         }
-        match (
-            Name::of(&info.transaction_id.ok_or(NoWork::Unknown)?),
-            info.operation,
-        ) {
+
+        let id = info.transaction_id.ok_or(NoWork::Unknown)?;
+        match (Name::of(&id), info.operation) {
             (Err(_), Operation::Begin) if self.replies.current == Expects::Nothing => {}
             (Err(error), _) => self.output.xa_error(
                 self.replies.take_over().command(),
@@ -248,7 +250,8 @@ impl Connection {
             association.sessions = association.sessions.saturating_add(1);
             return Ok(());
         }
-        // The home limits the transactions that have begun, and this also those that have failed to.
+
+        // The home limits the transactions that have begun. This limit also counts those that were refused.
         let limit = broker
             .env()
             .config
@@ -279,13 +282,14 @@ impl Connection {
                 },
             ),
         };
+
         self.transactions.is_beginning = true;
         let question = Question::Begin(name, self.replies.take_over());
         self.ask(broker, control, question, request);
         Ok(())
     }
 
-    /// The client does not wait for the answer to a begin, and sends its work even if that has failed.
+    /// Keeps a branch whose begin has failed from committing. The client does not wait for that answer, and sends its work anyway.
     fn report_dropped_work(&mut self, broker: &mut Broker<'_>, name: &Name) {
         if let Name::Branch(xid) = name {
             self.session
@@ -334,32 +338,24 @@ impl Connection {
 
     fn end_branch(&mut self, broker: &mut Broker<'_>, xid: Xid) {
         let name = Name::Branch(xid.clone());
-        if let Some(association) = self
-            .transactions
-            .open
-            .get_mut(&name)
-            .filter(|association| association.sessions > 1)
+        if let Some(association) = self.transactions.open.get_mut(&name)
+            && association.sessions > 1
         {
             association.sessions -= 1;
             return;
         }
+
         let (control, has_acks) = match self.transactions.open.remove(&name) {
-            Some(Association {
-                state: State::Replayed,
-                ..
-            }) => return,
-            Some(Association {
-                state: State::Failed(failure),
-                has_acks,
-                ..
-            }) => {
-                return self.end_dropped_work(broker, xid, has_acks, failure);
-            }
-            Some(Association {
-                control, has_acks, ..
-            }) => (control, has_acks),
+            Some(association) => match association.state {
+                State::Active(_) => (association.control, association.has_acks),
+                State::Replayed => return,
+                State::Failed(failure) => {
+                    return self.end_dropped_work(broker, xid, association.has_acks, failure);
+                }
+            },
             None => (self.session.peer.origin, false),
         };
+
         let question = Question::End {
             xid: xid.clone(),
             expects: self.replies.take_over(),
@@ -463,11 +459,13 @@ impl Connection {
             ..
         } = answer
         {
-            self.transactions
-                .atomic_send
-                .take_if(|send| matches!(send, AtomicSend::Ending(own) if *own == handle));
+            if matches!(self.transactions.atomic_send, Some(AtomicSend::Ending(own)) if own == handle)
+            {
+                self.transactions.atomic_send = None;
+            }
             return self.on_decided(broker, handle, committed, by);
         }
+
         let (_, Some((Asker { link, tag }, response))) =
             self.session.txns.on_txn_answer(broker, answer)
         else {
@@ -475,35 +473,7 @@ impl Connection {
         };
         match (self.transactions.questions.remove(tag as usize), response) {
             (Question::Begin(name, expects), response) => {
-                self.transactions.is_beginning = false;
-                let state = match response {
-                    TxnResponse::Begun(_, handle) => State::Active(handle),
-                    TxnResponse::Xa(Reply::Code(Code::Duplicate))
-                        if self.client.has_reconnected =>
-                    {
-                        State::Replayed
-                    }
-                    // A client ignores the response to a replayed begin, so the end must report that the work was dropped.
-                    failure @ TxnResponse::Xa(Reply::Code(
-                        Code::ResourceFailure | Code::Protocol,
-                    )) if self.client.has_reconnected => State::Failed(Box::new(failure)),
-                    failure if expects == Expects::Nothing => State::Failed(Box::new(failure)),
-                    failure => return self.answer(broker, expects, format_args!("begin"), failure),
-                };
-                if matches!(&state, State::Failed(failure) if leaves_branch_open(failure)) {
-                    self.report_dropped_work(broker, &name);
-                }
-                self.transactions.open.insert(
-                    name,
-                    Association {
-                        state,
-                        control: link,
-                        sessions: 1,
-                        has_acks: false,
-                    },
-                );
-                self.replies
-                    .reply(broker, &mut self.output, expects, Ok(()));
+                self.on_begun(broker, name, link, expects, response)
             }
             (
                 Question::End {
@@ -567,10 +537,52 @@ impl Connection {
                 self.transactions.is_beginning = false;
                 self.transactions.atomic_send = Some(AtomicSend::Begun(match response {
                     TxnResponse::Begun(_, handle) => Ok(handle),
-                    failure => into_result(failure).and(Err(NoWork::Unknown.into())),
+                    TxnResponse::Failed(error) => Err(error),
+                    _ => Err(NoWork::Unknown.into()),
                 }));
             }
         }
+    }
+
+    /// Records the result of a begin. A failure that the client would not notice now is kept for the end.
+    fn on_begun(
+        &mut self,
+        broker: &mut Broker<'_>,
+        name: Name,
+        link: LinkRef,
+        expects: Expects,
+        response: TxnResponse,
+    ) {
+        self.transactions.is_beginning = false;
+        let state = match response {
+            TxnResponse::Begun(_, handle) => State::Active(handle),
+            TxnResponse::Xa(Reply::Code(Code::Duplicate)) if self.client.has_reconnected => {
+                State::Replayed
+            }
+            // A client ignores the response to a replayed begin, so the end must report that the work was dropped.
+            failure @ TxnResponse::Xa(Reply::Code(Code::ResourceFailure | Code::Protocol))
+                if self.client.has_reconnected =>
+            {
+                State::Failed(Box::new(failure))
+            }
+            failure if expects == Expects::Nothing => State::Failed(Box::new(failure)),
+            failure => return self.answer(broker, expects, format_args!("begin"), failure),
+        };
+
+        if matches!(&state, State::Failed(failure) if leaves_branch_open(failure)) {
+            self.report_dropped_work(broker, &name);
+        }
+        self.transactions.open.insert(
+            name,
+            Association {
+                state,
+                control: link,
+                sessions: 1,
+                has_acks: false,
+            },
+        );
+        self.replies
+            .reply(broker, &mut self.output, expects, Ok(()));
     }
 
     /// Returns the transaction for the running send. With `None`, the command runs again when that has begun.
@@ -581,6 +593,7 @@ impl Connection {
         if let Some(AtomicSend::Begun(result)) = self.transactions.atomic_send.take() {
             return result.map(Some);
         }
+
         self.transactions.is_beginning = true;
         let request = TxnRequest::Declare {
             client: self.session.peer.client_id.clone(),
