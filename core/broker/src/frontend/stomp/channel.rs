@@ -84,7 +84,7 @@ pub(crate) struct Failure<'a> {
     pub(crate) of_command: Option<Option<&'a str>>,
 }
 
-/// What a front end may know about its channel.
+/// What the connection may know about its channel.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ChannelState {
     /// The number of the running command. The first is 1.
@@ -191,7 +191,7 @@ impl<E: Encoder> Channel<E> {
         self.transactions.get(name).copied().ok_or_else(unknown)
     }
 
-    /// Returns false if the command must run again after the wait, because it would interrupt a large message.
+    /// Runs one step of a command. Returns false if it must run again after the wait, because it would interrupt a large message.
     pub(crate) fn run_command(
         &mut self,
         broker: &mut Broker<'_>,
@@ -209,6 +209,7 @@ impl<E: Encoder> Channel<E> {
             self.wait = Some(Wait::Streaming);
             return Ok(false);
         }
+
         if let Some(id) = receipt {
             self.receipts.add(self.command, id);
         }
@@ -219,9 +220,10 @@ impl<E: Encoder> Channel<E> {
                 self.open(broker, link, Some(name.as_str()), LinkSpec::PRODUCER)?;
                 self.producers.creating = Some((alias, name));
             }
-            Command::OpenRelay => self
-                .next_link()
-                .and_then(|link| self.open(broker, link, None, LinkSpec::PRODUCER))?,
+            Command::OpenRelay => {
+                let link = self.next_link()?;
+                self.open(broker, link, None, LinkSpec::PRODUCER)?;
+            }
             Command::Upload(bytes) => {
                 self.session
                     .upload(broker, self.producers.relay(), Upload::Append(bytes))?
@@ -231,30 +233,9 @@ impl<E: Encoder> Channel<E> {
                 sources,
                 spec,
                 terms,
-            } if sources.members.len() > 1 || !sources.patterns.is_empty() => self.open_group(
-                broker,
-                sources,
-                spec,
-                *terms,
-                receipt.map_or(0, |_| self.command),
-            )?,
-            Command::Subscribe {
-                sources,
-                spec,
-                terms,
             } => {
-                let link = self.next_link()?;
-                self.subscriptions
-                    .expect(terms, receipt.map_or(0, |_| self.command));
-                let address = &sources.members[0].address;
-                let Some((exchange, key)) = crate::links::exchange_address(address) else {
-                    return self
-                        .open(broker, link, Some(address), LinkSpec::Consumer(spec))
-                        .and(Ok(true));
-                };
-                self.unbound = Some(Unbound::new(broker, link, exchange, key, spec)?.into());
-                self.check_link_limit(broker)
-                    .and_then(|()| self.continue_binding(broker))?;
+                let receipt = if receipt.is_some() { self.command } else { 0 };
+                self.subscribe(broker, sources, spec, terms, receipt)?;
             }
             Command::Unsubscribe {
                 subscriber,
@@ -311,11 +292,37 @@ impl<E: Encoder> Channel<E> {
         Ok(true)
     }
 
+    /// Begins to open a subscription. `receipt` is the command whose receipt must precede its messages, or 0.
+    fn subscribe(
+        &mut self,
+        broker: &mut Broker<'_>,
+        sources: Sources,
+        spec: ConsumerSpec,
+        terms: Box<Terms>,
+        receipt: u64,
+    ) -> Result<(), Error> {
+        if sources.members.len() > 1 || !sources.patterns.is_empty() {
+            return self.open_group(broker, sources, spec, *terms, receipt);
+        }
+
+        let link = self.next_link()?;
+        self.subscriptions.expect(terms, receipt);
+        let address = &sources.members[0].address;
+        let Some((exchange, key)) = crate::links::exchange_address(address) else {
+            return self.open(broker, link, Some(address), LinkSpec::Consumer(spec));
+        };
+
+        self.unbound = Some(Unbound::new(broker, link, exchange, key, spec)?.into());
+        self.check_link_limit(broker)?;
+        self.continue_binding(broker)
+    }
+
     fn declare(&self, broker: &mut Broker<'_>, request: Declaration) {
         let peer = &self.session.peer;
         broker.declare(peer.origin, &peer.user, request);
     }
 
+    /// Sends the next declaration of a subscription to an exchange, or opens its link after the last.
     fn continue_binding(&mut self, broker: &mut Broker<'_>) -> Result<(), Error> {
         let Some(unbound) = &mut self.unbound else {
             return Ok(());
@@ -325,10 +332,11 @@ impl<E: Encoder> Channel<E> {
             self.declare(broker, step);
             return Ok(());
         }
+
         let address = format!("queue://{}", unbound.queue);
         let spec = LinkSpec::Consumer(unbound.spec.clone());
-        self.next_link()
-            .and_then(|link| self.open(broker, link, Some(&address), spec))
+        let link = self.next_link()?;
+        self.open(broker, link, Some(&address), spec)
     }
 
     fn next_link(&mut self) -> Result<LinkRef, Error> {
@@ -392,6 +400,7 @@ impl<E: Encoder> Channel<E> {
         } else {
             Pacing::Unrefusable
         };
+
         let relay = self.producers.relay();
         let result = self.session.publish(
             broker,
@@ -408,14 +417,11 @@ impl<E: Encoder> Channel<E> {
 
     fn transact(&mut self, broker: &mut Broker<'_>, wait: Wait, request: TxnRequest) {
         self.wait = Some(wait);
-        self.session.txns.transact(
-            broker,
-            Asker {
-                link: self.session.peer.origin,
-                tag: self.command,
-            },
-            request,
-        );
+        let asker = Asker {
+            link: self.session.peer.origin,
+            tag: self.command,
+        };
+        self.session.txns.transact(broker, asker, request);
     }
 
     /// Abandons the running command, and answers it with an error. `txn` is a transaction that must not commit without it.
@@ -436,6 +442,7 @@ impl<E: Encoder> Channel<E> {
                 .txns
                 .mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
         }
+
         if let Some(id) = receipt {
             self.receipts.add(self.command, id);
         }
@@ -478,7 +485,7 @@ impl<E: Encoder> Channel<E> {
             .request_barrier(broker, self.session.peer.origin, self.command - 1);
     }
 
-    /// An error belongs to the running command.
+    /// Handles an event of the link layer. An error belongs to the running command.
     pub(crate) fn handle_event(
         &mut self,
         broker: &mut Broker<'_>,
@@ -525,7 +532,9 @@ impl<E: Encoder> Channel<E> {
             Answer::Deliver(_) | Answer::Drained { .. } | Answer::LargeLoaded(_) => {
                 self.serve(broker, link.generation, Some(answer));
                 if !self.subscriptions.is_streaming() {
-                    self.wait.take_if(|wait| *wait == Wait::Streaming);
+                    if self.wait == Some(Wait::Streaming) {
+                        self.wait = None;
+                    }
                     if self.output.fill().is_mid_frame && !self.session.peer.is_lost {
                         let text = "the large message that was being sent is damaged or gone";
                         self.fail_channel(broker, CloseReason::Stolen, text);
@@ -549,13 +558,11 @@ impl<E: Encoder> Channel<E> {
             Answer::Rejected { tag, error } => self.refuse(broker, Some(tag), &error),
             Answer::Discarded(error) => self.refuse(broker, None, &error),
             Answer::Producer(signal)
-                if let Some(relay) = self
-                    .producers
-                    .relay
-                    .as_mut()
-                    .filter(|it| it.producer_state().link == link) =>
+                if let Some(relay) = &mut self.producers.relay
+                    && relay.producer_state().link == link =>
             {
-                if let Some(resumed) = self.session.on_signal(broker, relay, signal, 0).0.pop() {
+                let (mut resumed, _credit) = self.session.on_signal(broker, relay, signal, 0);
+                if let Some(resumed) = resumed.pop() {
                     self.wait = None;
                     return check(resumed.result);
                 }
@@ -594,7 +601,8 @@ impl<E: Encoder> Channel<E> {
 
     fn on_txn_answer(&mut self, broker: &mut Broker<'_>, answer: TxnAnswer) {
         // No delivery waits for the outcome, because acknowledgements in a transaction ask for no confirm.
-        match self.session.txns.on_txn_answer(broker, answer).1 {
+        let (_, response) = self.session.txns.on_txn_answer(broker, answer);
+        match response {
             Some((_, TxnResponse::Begun(_, handle)))
                 if let Some(Wait::Begin(name)) = self.wait.take() =>
             {
@@ -602,14 +610,19 @@ impl<E: Encoder> Channel<E> {
             }
             Some((asker, TxnResponse::Discharged)) => self.receipts.on_answer(asker.tag),
             Some((asker, TxnResponse::Failed(error))) => {
-                self.wait.take_if(|_| asker.tag == self.command);
+                if asker.tag == self.command {
+                    self.wait = None;
+                }
                 self.refuse(broker, Some(asker.tag), &error);
             }
             _ => {}
         }
-        self.wait.take_if(
-            |wait| matches!(*wait, Wait::Outcome(handle) if self.session.txns.is_decided(handle)),
-        );
+
+        if let Some(Wait::Outcome(handle)) = self.wait
+            && self.session.txns.is_decided(handle)
+        {
+            self.wait = None;
+        }
     }
 
     /// Writes what waits, as far as there is space. Receipts go first.
@@ -622,7 +635,7 @@ impl<E: Encoder> Channel<E> {
         self.take_turns(broker);
     }
 
-    /// `has_unread` tells whether input waits behind the running command.
+    /// Writes what is due and ends the session's turn. `has_unread` tells whether input waits behind the running command.
     pub(crate) fn finish_turn(&mut self, broker: &mut Broker<'_>, has_unread: bool) -> Status {
         let is_finished =
             self.is_closing && (self.session.peer.is_lost || !self.receipts.has_barriers());
@@ -639,6 +652,7 @@ impl<E: Encoder> Channel<E> {
         } else {
             self.flush(broker);
         }
+
         let pause = (has_unread || self.receipts.is_full()).then_some(Pause::Broker);
         let has_output = !self.output.fill().is_empty;
         self.session.end_turn(
@@ -659,14 +673,11 @@ impl<E: Encoder> Channel<E> {
         reason: CloseReason,
         text: &str,
     ) {
-        self.close_channel(
-            broker,
-            reason,
-            Some(Failure {
-                text,
-                of_command: None,
-            }),
-        );
+        let failure = Failure {
+            text,
+            of_command: None,
+        };
+        self.close_channel(broker, reason, Some(failure));
     }
 
     /// Closes all links and rolls back open transactions. The remaining receipts follow, and then any `failure`.
@@ -676,9 +687,11 @@ impl<E: Encoder> Channel<E> {
         reason: CloseReason,
         failure: Option<Failure<'_>>,
     ) {
-        if std::mem::replace(&mut self.is_closing, true) {
+        if self.is_closing {
             return;
         }
+        self.is_closing = true;
+
         if let Some(Failure { text, of_command }) = failure {
             let level = if reason == CloseReason::Shutdown {
                 Level::Debug
@@ -692,6 +705,7 @@ impl<E: Encoder> Channel<E> {
                 peer.address
             );
             broker.log(level, peer.origin.connection, line);
+
             if of_command.is_some() {
                 self.receipts.cancel(self.command);
             }
@@ -701,6 +715,7 @@ impl<E: Encoder> Channel<E> {
                 error: Some(text.into()),
             }));
         }
+
         self.cancel_wait(broker);
         self.close_subscribers(broker, reason);
         for producer in self
@@ -718,6 +733,7 @@ impl<E: Encoder> Channel<E> {
                 "the link layer takes over a lost producer's backlog"
             );
         }
+
         if self.unbound.is_some() && reason != CloseReason::Shutdown {
             self.declare(broker, Declaration::Release);
         }

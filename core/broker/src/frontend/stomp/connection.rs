@@ -82,19 +82,20 @@ impl Connection {
     #[cold]
     pub(super) fn refuse(&mut self, broker: &mut Broker<'_>, error: &Error) {
         if self.phase != Phase::Open || self.channel.channel_state().is_closing {
-            return drop(self.fatal(broker, error.clone()));
+            self.fatal(broker, error.clone());
+            return;
         }
+
         // A transaction must not commit without part of its work. The exception is a reply whose requester has left: it
         // would have ended with its temporary destination, and a rollback would only dead-letter the request.
         let fails_transaction = match self.frame.command() {
             Command::Send => error.kind != ErrorKind::NotFound || !is_remote(&self.frame),
             command => matches!(command, Command::Ack | Command::Nack),
         };
-        let txn = self
-            .transaction()
-            .ok()
-            .flatten()
-            .filter(|_| fails_transaction);
+        let txn = match self.transaction() {
+            Ok(txn) if fails_transaction => txn,
+            _ => None,
+        };
         self.channel
             .refuse_command(broker, error, self.frame.get("receipt"), txn);
         self.sender.discard(broker);
@@ -177,12 +178,14 @@ impl Frontend for Connection {
                 "the broker is shutting down",
             );
         };
+
         let peer = &self.channel.session.peer;
         broker.log(
             Level::Debug,
             peer.origin.connection,
             format!("connection from {} ended: {how}", peer.address),
         );
+
         self.channel.on_socket_lost();
         if self.phase != Phase::Open && !self.input.has_unread() {
             self.channel.close_channel(broker, CloseReason::Lost, None);

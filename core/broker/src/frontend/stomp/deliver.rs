@@ -36,6 +36,7 @@ impl Encoder for ServerEncoder {
             key,
             ..
         } = &delivery.message;
+
         let history = Delivery {
             head,
             deliveries: *deliveries,
@@ -46,6 +47,7 @@ impl Encoder for ServerEncoder {
             Stored::Outline(outline) => Outgoing::streamed(history, outline),
         };
         message.transform(terms.transformation.as_deref());
+
         // Before version 1.2 an `ACK` has only this id, so one that a producer has repeated would name the wrong message.
         let is_ambiguous = |id: &str| self.version < Version::V1_2 && is_outstanding(id);
         let message_id = message
@@ -61,28 +63,34 @@ impl Encoder for ServerEncoder {
                     .to_string()
                     .into()
             });
+
         let has_ack = terms.ack != AckMode::Auto && self.version >= Version::V1_2;
         let mut frame = self.frame(output.next_frame(), Command::Message);
         frame
             .header("subscription", &terms.name)
             .header("message-id", &message_id)
             .optional("ack", has_ack.then_some(AckToken(id.subscriber, id.number)));
-        match terms.has_wildcards.then(|| message.topic()).flatten() {
-            Some(topic) => frame.header("destination", topic),
-            None => frame.header("destination", &terms.destination),
-        };
+        if terms.has_wildcards
+            && let Some(topic) = message.topic()
+        {
+            frame.header("destination", topic);
+        } else {
+            frame.header("destination", &terms.destination);
+        }
         if delivery.queue.has_virtual_topic() && !message.is_dead_letter() {
             frame.optional(
                 "original-destination",
                 message.destination().filter(|target| target.is_topic),
             );
         }
+
         match message.reply_to() {
             Some(target) if let Some(alias) = temporaries.alias_of(target.name) => {
                 frame.header("reply-to", alias)
             }
             target => frame.optional("reply-to", target),
         };
+
         let broker_ms = delivery
             .holder
             .map_or(env.broker_ms, |holder| holder.broker_ms);
@@ -95,6 +103,7 @@ impl Encoder for ServerEncoder {
                 trailer: self.frame_end().to_vec(),
             });
         }
+
         let hash = if terms.ack == AckMode::Auto {
             0
         } else {

@@ -61,7 +61,8 @@ pub(super) fn new_temporary(
 /// Splits a composite destination. Any other is its only member.
 fn split(text: &str) -> impl Iterator<Item = &str> + Clone {
     let is_list = is_composite(split_options(text.trim()).0);
-    text.split(move |it| is_list && it == ',').map(str::trim)
+    text.split(move |character| is_list && character == ',')
+        .map(str::trim)
 }
 
 /// Returns the destinations that a frame names.
@@ -90,6 +91,7 @@ pub(super) fn destination<'a>(
         let text = format!("the temporary destination \"{plain:.200}\" does not exist");
         return Err(Error::new(ErrorKind::NotFound, text));
     }
+
     let prefix = match target {
         Target { is_topic: true, .. } => "topic://",
         // The link layer refuses bare names that mean something else on other brokers.
@@ -98,6 +100,7 @@ pub(super) fn destination<'a>(
     };
     address.clear();
     address.extend([prefix, target.name, options]);
+
     let is_literal = !options.is_empty() && broker.options_in(address).is_empty();
     Ok(if is_literal {
         Target::parse(text, target.is_topic)

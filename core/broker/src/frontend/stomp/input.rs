@@ -78,6 +78,7 @@ impl Connection {
             let rest = self.run_frames(broker, fresh);
             self.input.unread.extend_from_slice(rest);
         }
+
         if self.channel.session.peer.is_lost && !self.is_waiting() {
             self.channel.close_channel(broker, CloseReason::Lost, None);
         }
@@ -91,9 +92,8 @@ impl Connection {
     /// Returns the input that must be kept.
     fn run_frames<'i>(&mut self, broker: &mut Broker<'_>, mut input: &'i [u8]) -> &'i [u8] {
         while !self.channel.channel_state().is_closing {
-            if self.is_waiting()
-                || input.is_empty() && matches!(self.input.step, Step::Decode | Step::Skip)
-            {
+            let needs_input = matches!(self.input.step, Step::Decode | Step::Skip);
+            if self.is_waiting() || (needs_input && input.is_empty()) {
                 return input;
             }
             match self.step(broker, &mut input) {
@@ -104,6 +104,7 @@ impl Connection {
         &[]
     }
 
+    /// Takes the current frame's next step, and returns the one after it.
     fn step(&mut self, broker: &mut Broker<'_>, input: &mut &[u8]) -> Result<Step, Error> {
         match self.input.step {
             step @ (Step::Decode | Step::Skip) => {
@@ -127,16 +128,18 @@ impl Connection {
                     Err(error) => Err(self.fatal(broker, invalid(error.to_string()))),
                 }
             }
-            Step::Prepare => self.prepare(broker).map(|()| {
-                if self.is_waiting() {
+            Step::Prepare => {
+                self.prepare(broker)?;
+                Ok(if self.is_waiting() {
                     Step::Prepare
                 } else {
                     Step::Decode
-                }
-            }),
-            Step::Run => self
-                .run(broker)
-                .map(|is_done| if is_done { Step::Finish } else { Step::Run }),
+                })
+            }
+            Step::Run => {
+                let is_done = self.run(broker)?;
+                Ok(if is_done { Step::Finish } else { Step::Run })
+            }
             Step::Finish => {
                 self.channel.finish_command();
                 Ok(Step::Decode)

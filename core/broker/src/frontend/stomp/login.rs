@@ -21,7 +21,7 @@ pub(super) struct Handshake {
     pub(super) has_client_id: bool,
     /// The credentials are being checked without their escapes. If that fails, they are checked as written.
     tries_unescaped: bool,
-    /// The broker's side.
+    /// The broker's side of the agreed heart-beats.
     heart_beat: HeartBeat,
 }
 
@@ -44,10 +44,14 @@ impl Connection {
                 .get(name)
                 .map(|text| if is_padded { text.trim() } else { text })
         };
-        let unescaped = |name| get(name).filter(|_| may_unescape).and_then(guess_unescaped);
+        let unescaped = |name| match get(name) {
+            Some(text) if may_unescape => guess_unescaped(text),
+            _ => None,
+        };
         let user = unescaped("login");
         let password = unescaped("passcode");
         self.handshake.tries_unescaped = user.is_some() || password.is_some();
+
         let user = user.as_deref().or(get("login"));
         let password = password.as_deref().or(get("passcode"));
         let step = self
@@ -81,8 +85,16 @@ impl Connection {
                 ));
             }
         }
+
+        self.admit(broker)
+    }
+
+    /// Admits a client whose credentials were accepted, and claims its client id if it has chosen one.
+    fn admit(&mut self, broker: &mut Broker<'_>) -> Result<(), Error> {
+        let session = &mut self.channel.session;
         check_no_virtual_host(broker, self.frame.get("host"))?;
         self.handshake.session = format!("ID:{:032x}", u128::from_be_bytes(broker.nonce())).into();
+
         let written = self
             .frame
             .identifier("client-id")?
@@ -94,6 +106,7 @@ impl Connection {
         let chosen = unescaped.as_deref().or(written).map(Arc::<str>::from);
         self.handshake.has_client_id = chosen.is_some();
         session.peer.client_id = chosen.as_ref().unwrap_or(&self.handshake.session).clone();
+
         // Any other header may be a credential.
         let shown = ["accept-version", "heart-beat", "host", "user-agent"];
         session.peer.properties = self
@@ -101,6 +114,7 @@ impl Connection {
             .headers()
             .filter(|(name, _)| shown.contains(name))
             .collect();
+
         session.admit(broker, XaMode::Explicit)?;
         match chosen {
             Some(client_id) => {
@@ -125,6 +139,7 @@ impl Connection {
         channel
             .encoder
             .connected(channel.output.next_frame(), server, session, *heart_beat);
+
         // The client may miss two heart-beats. A quarter of an interval allows for the network.
         let send_ms = heart_beat.send_ms * 3 / 4;
         let timeout_ms = heart_beat.receive_ms * 9 / 4;
@@ -136,6 +151,7 @@ impl Connection {
                 initial_delay_ms: 0,
             },
         );
+
         let peer = &channel.session.peer;
         let text = format!(
             "opened with STOMP {} as {} from {}",
@@ -187,6 +203,7 @@ impl Connection {
                 channel.fail_channel(broker, CloseReason::Lost, &text);
             }
         }
+
         self.resume(broker, result);
     }
 }

@@ -42,29 +42,22 @@ impl Sender {
 }
 
 impl Connection {
-    /// Handles the headers.
+    /// Handles the headers of a `SEND`: opens the relay, or begins to stream a large body of bytes.
     pub(super) fn begin_send(&mut self, broker: &mut Broker<'_>) -> Result<(), Error> {
         if !self.channel.channel_state().has_relay {
             return self.prepare_with(broker, Command::OpenRelay);
         }
-        if let Some(length) = self
-            .frame
-            .content_length()
-            .filter(|length| *length > LARGE_FROM_BYTES as u64)
+        if let Some(length) = self.frame.content_length()
+            && length > LARGE_FROM_BYTES as u64
             && !Body::is_declared_text(&self.frame)?
         {
-            self.sender.streaming = Some(self.encode(
-                broker,
-                Body {
-                    is_text: false,
-                    length: length as u32,
-                },
-                None,
-            )?);
-            self.prepare_with(
-                broker,
-                Command::Upload(Bytes::copy_from_slice(&self.sender.content)),
-            )?;
+            let body = Body {
+                is_text: false,
+                length: length as u32,
+            };
+            self.sender.streaming = Some(self.encode(broker, body, None)?);
+            let front = Bytes::copy_from_slice(&self.sender.content);
+            self.prepare_with(broker, Command::Upload(front))?;
         }
         Ok(())
     }
@@ -80,6 +73,7 @@ impl Connection {
             ));
             return Err(self.fatal(broker, error));
         }
+
         self.sender
             .body
             .append(broker, self.channel.session.peer.origin, piece);
@@ -102,6 +96,7 @@ impl Connection {
         let channel = &mut self.channel;
         let number = channel.channel_state().command;
         let env = broker.env();
+
         let mut members = members(&self.frame)?;
         let mut others = Vec::new();
         let to = destination(
@@ -121,8 +116,13 @@ impl Connection {
             )?;
         }
         let default_durable = channel.producers.address_next(broker, address, others)?;
+
         message_id.clear();
         let _ = write!(message_id, "{}:{number}", self.handshake.session);
+        let user = match channel.session.peer.user.user() {
+            Some(name) if env.populates_user_id => Some(&**name),
+            _ => None,
+        };
         let message = Incoming {
             frame: &self.frame,
             message_id,
@@ -133,25 +133,16 @@ impl Connection {
                 .map(|text| resolve(&channel.temporaries, text, false)),
             default_durable,
             transformed,
-            user: channel
-                .session
-                .peer
-                .user
-                .user()
-                .filter(|_| env.populates_user_id)
-                .map(|name| &**name),
+            user,
             broker_ms: env.broker_ms,
             wall_ms: env.wall_ms,
         };
-        let result = message.encode(body, content).map_err(Error::from);
-        // A malformed header also closes the connection in ActiveMQ Classic.
-        result.map_err(|error| {
-            if error.kind == ErrorKind::Invalid {
-                self.fatal(broker, error)
-            } else {
-                error
-            }
-        })
+
+        match message.encode(body, content).map_err(Error::from) {
+            // A malformed header also closes the connection in ActiveMQ Classic.
+            Err(error) if error.kind == ErrorKind::Invalid => Err(self.fatal(broker, error)),
+            result => result,
+        }
     }
 
     /// Returns the name of the transformation that the frame asks for.
@@ -178,6 +169,7 @@ impl Connection {
             },
             _ => (None, None),
         };
+
         let arrival = self.encode(broker, body, transformed)?;
 
         let Sender { body, content, .. } = &mut self.sender;
@@ -191,27 +183,22 @@ impl Connection {
         broker: &mut Broker<'_>,
     ) -> Result<(Arrival, session::Body<'static>), Error> {
         let length = self.sender.body.length();
-        self.encode(
-            broker,
-            Body {
-                is_text: false,
-                length: length as u32,
-            },
-            None,
-        )?;
+        let as_bytes = Body {
+            is_text: false,
+            length: length as u32,
+        };
+        self.encode(broker, as_bytes, None)?;
         let bytes_front = Bytes::copy_from_slice(&self.sender.content);
 
         let failure = self
             .transformation()
             .and_then(|name| check_transformation(name, length).err());
-        let arrival = self.encode(
-            broker,
-            Body {
-                is_text: true,
-                length: length as u32,
-            },
-            failure.map(Err),
-        )?;
+        let as_text = Body {
+            is_text: true,
+            length: length as u32,
+        };
+        let arrival = self.encode(broker, as_text, failure.map(Err))?;
+
         let importer = Importer::text_or_bytes(
             Bytes::copy_from_slice(&self.sender.content),
             bytes_front,
@@ -237,9 +224,12 @@ impl Connection {
             };
         self.sender.body.clear(broker);
 
-        let identity = duplicate_id
-            .filter(|_| broker.env().config.duplicate_ids.max > 0)
-            .map(Identity::Id);
+        let detects_duplicates = broker.env().config.duplicate_ids.max > 0;
+        let identity = if detects_duplicates {
+            duplicate_id.map(Identity::Id)
+        } else {
+            None
+        };
         let message = Message {
             head,
             body,

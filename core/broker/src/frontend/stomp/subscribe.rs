@@ -37,24 +37,22 @@ fn nack_outcome(frame: &Frame) -> Result<Outcome, Error> {
     })
 }
 
-/// The wildcards in the queue of a virtual topic are part of its name.
+/// Returns whether a destination is a pattern. Wildcards in the queue of a virtual topic, or in an exchange's address, are part of the name.
 fn has_wildcards(target: Target<'_>) -> bool {
-    target
-        .name
-        .split('.')
-        .any(|segment| matches!(segment, "*" | ">" | "#"))
-        && (target.is_topic
-            || !target.name.contains(".VirtualTopic.") && exchange_address(target.name).is_none())
+    let mut segments = target.name.split('.');
+    if !segments.any(|segment| matches!(segment, "*" | ">" | "#")) {
+        return false;
+    }
+    target.is_topic
+        || (!target.name.contains(".VirtualTopic.") && exchange_address(target.name).is_none())
 }
 
 fn consumer_options(frame: &Frame) -> Result<ConsumerOptions, Error> {
     let mut options = ConsumerOptions::default();
     if let Some(text) = frame.get("selector").filter(|text| !text.trim().is_empty()) {
-        options.selector = Some(
-            Selector::parse_converting(text)
-                .map_err(|error| invalid(error.to_string()))?
-                .into(),
-        );
+        let selector =
+            Selector::parse_converting(text).map_err(|error| invalid(error.to_string()))?;
+        options.selector = Some(selector.into());
     }
     options.priority = frame
         .value("activemq.priority", "a 32-bit integer")?
@@ -73,6 +71,7 @@ impl Connection {
                 "a durable subscription needs the header client-id in CONNECT",
             ));
         }
+
         let client_id = Some((*self.channel.session.peer.client_id).into());
         Ok(Some(SubscriptionKey {
             client_id,
@@ -94,6 +93,7 @@ impl Connection {
                 clip(id)
             )));
         }
+
         let ack = match frame.get("ack").map_or("auto", str::trim) {
             "auto" => AckMode::Auto,
             "client" => AckMode::Cumulative,
@@ -107,24 +107,26 @@ impl Connection {
                 .into());
             }
         };
+
         let browses = is_set(frame, "browser");
         if browses && target.is_topic {
             return Err(invalid(format!(
                 "only a queue can be browsed, got \"{target}\""
             )));
         }
+
         let prefetch = frame.value("activemq.prefetchSize", "a number of messages")?;
         let prefetch = prefetch.or(AddressOptions::from_query(options)?.prefetch);
         let destination = frame.required("destination")?;
         let window_bytes: Option<i64> =
             frame.value("consumer-window-size", "a number of bytes, or -1")?;
-        let is_limited = ack != AckMode::Auto && !browses;
-        let prefetch = prefetch
-            .or(window_bytes.map(|_| MAX_PREFETCH))
-            .filter(|_| is_limited);
-        let window_bytes = window_bytes
-            .filter(|_| is_limited)
-            .and_then(|bytes| bytes.try_into().ok());
+        let (prefetch, window_bytes) = match window_bytes {
+            // These deliveries are settled when they are written, so no limit applies.
+            _ if ack == AckMode::Auto || browses => (None, None),
+            Some(bytes) => (prefetch.or(Some(MAX_PREFETCH)), u64::try_from(bytes).ok()),
+            None => (prefetch, None),
+        };
+
         Ok(Terms {
             name: id.into(),
             destination: destination
@@ -141,7 +143,7 @@ impl Connection {
         })
     }
 
-    /// Also returns the last destination.
+    /// Returns what the frame subscribes to, and the last destination that it names.
     fn read_sources(&self, broker: &Broker<'_>) -> Result<(Sources, Target<'_>), Error> {
         let mut sources = Sources {
             members: Vec::new(),
@@ -180,6 +182,7 @@ impl Connection {
                 });
             }
         }
+
         // Options at the end of a list apply to all of it.
         let plain = sources
             .members
@@ -195,32 +198,8 @@ impl Connection {
         let (sources, target) = self.read_sources(broker)?;
         let terms = self.read_terms(target, &sources.options)?;
         let key = self.durable_key()?;
-        if (key.is_some() || terms.browses)
-            && (sources.members.len() > 1 || !sources.patterns.is_empty())
-        {
-            let text = format!(
-                "a STOMP browser or durable subscription must have one destination, got \"{:.200}\"",
-                terms.destination
-            );
-            return Err(Error::new(ErrorKind::NotImplemented, text));
-        }
-        let mut lasting = ["durable", "persistent"]
-            .into_iter()
-            .filter(|header| is_set(&self.frame, header));
-        if let Some(header) = lasting
-            .next()
-            .or(self.frame.get("x-queue-name").and(Some("x-queue-name")))
-            && exchange_address(target.name).is_some()
-        {
-            return Err(invalid(format!(
-                "{header} is not supported for an exchange; bind a queue, and subscribe to that"
-            )));
-        }
-        if key.is_some() && !target.is_topic {
-            return Err(invalid(format!(
-                "only a topic can have a durable subscription, got \"{target}\""
-            )));
-        }
+        self.check_subscription(&sources, target, &terms, key.is_some())?;
+
         let no_local = is_set(&self.frame, "activemq.noLocal") || is_set(&self.frame, "no-local");
         let no_local = no_local.then(|| ClientKey::of(&self.channel.session.peer.client_id));
         let spec = ConsumerSpec {
@@ -247,7 +226,46 @@ impl Connection {
         })
     }
 
-    /// With the name of a durable subscription, this also removes that.
+    /// Refuses the combinations of headers and destinations that are not supported.
+    fn check_subscription(
+        &self,
+        sources: &Sources,
+        target: Target<'_>,
+        terms: &Terms,
+        is_durable: bool,
+    ) -> Result<(), Error> {
+        let is_group = sources.members.len() > 1 || !sources.patterns.is_empty();
+        if is_group && (is_durable || terms.browses) {
+            let text = format!(
+                "a STOMP browser or durable subscription must have one destination, got \"{:.200}\"",
+                terms.destination
+            );
+            return Err(Error::new(ErrorKind::NotImplemented, text));
+        }
+
+        let mut lasting = ["durable", "persistent"]
+            .into_iter()
+            .find(|header| is_set(&self.frame, header));
+        if lasting.is_none() && self.frame.get("x-queue-name").is_some() {
+            lasting = Some("x-queue-name");
+        }
+        if let Some(header) = lasting
+            && exchange_address(target.name).is_some()
+        {
+            return Err(invalid(format!(
+                "{header} is not supported for an exchange; bind a queue, and subscribe to that"
+            )));
+        }
+
+        if is_durable && !target.is_topic {
+            return Err(invalid(format!(
+                "only a topic can have a durable subscription, got \"{target}\""
+            )));
+        }
+        Ok(())
+    }
+
+    /// Translates `UNSUBSCRIBE`. With the name of a durable subscription, it also removes that.
     pub(super) fn unsubscribe(&self) -> Result<Command<'static>, Error> {
         let durable = self.durable_key()?;
         let id = self.frame.identifier("id")?;
@@ -270,7 +288,7 @@ impl Connection {
         })
     }
 
-    /// Outside a transaction, a delivery that may be over is not an error.
+    /// Translates `ACK` or `NACK`. Outside a transaction, a delivery that may be over is not an error.
     pub(super) fn acknowledge(&self) -> Result<Command<'static>, Error> {
         let command = self.frame.command();
         let version = self.channel.encoder.version;
@@ -281,6 +299,7 @@ impl Connection {
                 "NACK needs STOMP 1.1 or later; set accept-version in CONNECT",
             ));
         }
+
         let text = self.frame.acknowledged(version)?;
         let subscription = self.frame.get("subscription");
         let by_message = |id: &str| match self
@@ -290,15 +309,16 @@ impl Connection {
             Found::PossiblyLate if version >= Version::V1_2 => Found::Unknown,
             found => found,
         };
-        let found = match AckToken::parse(text).filter(|_| version >= Version::V1_2) {
-            Some(AckToken(subscriber, number)) => self
+        let found = match AckToken::parse(text) {
+            Some(AckToken(subscriber, number)) if version >= Version::V1_2 => self
                 .channel
                 .find_delivery(AckTarget::Id(AckId { subscriber, number })),
-            None => match by_message(text) {
+            _ => match by_message(text) {
                 found @ Found::Unacknowledged(_) => found,
                 missing => guess_unescaped(text).map_or(missing, |text| by_message(&text)),
             },
         };
+
         match found {
             Found::Unacknowledged(last) => {
                 let failure = if rejects {

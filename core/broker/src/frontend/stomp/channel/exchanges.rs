@@ -34,6 +34,7 @@ impl Unbound {
             owner,
             ..DeclaredQueue::default()
         };
+
         let steps = [
             Declaration::Exchange(ExchangeChange::Inspect(source.clone())),
             Declaration::Queue(

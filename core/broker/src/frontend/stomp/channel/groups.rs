@@ -35,20 +35,28 @@ pub(super) struct Group {
 }
 
 impl Group {
+    /// Returns the member for a queue that matches a pattern, unless the client has also named it.
     fn member_for<E: Encoder>(&self, queue: &QueueName) -> Option<Member> {
         let Sources {
             members,
             patterns,
             options,
         } = &self.sources;
-        let destination = patterns
+        if !patterns
             .iter()
-            .any(|it| it.matches(queue.as_str()))
-            .then(|| E::queue_destination(queue))?;
-        let is_new = members
+            .any(|pattern| pattern.matches(queue.as_str()))
+        {
+            return None;
+        }
+
+        let destination = E::queue_destination(queue);
+        if members
             .iter()
-            .all(|member| member.destination != destination);
-        is_new.then(|| Member {
+            .any(|member| member.destination == destination)
+        {
+            return None;
+        }
+        Some(Member {
             address: format!("queue://{queue}{options}"),
             destination,
             has_wildcards: false,
@@ -58,7 +66,7 @@ impl Group {
 
 #[derive(Default)]
 pub(super) struct Groups {
-    /// By a number that no link has.
+    /// The groups, each under a number that no link has.
     all: SortedMap<u32, Group>,
     /// The group of each link, and the member of one that is opening.
     links: SortedMap<u32, u32>,
@@ -91,14 +99,12 @@ impl Groups {
             ..
         } = self.opening.remove(&generation)?;
         let group = self.of_link(generation)?;
-        Some((
-            Box::new(Terms {
-                destination,
-                has_wildcards,
-                ..group.terms.clone()
-            }),
-            group.receipt,
-        ))
+        let terms = Terms {
+            destination,
+            has_wildcards,
+            ..group.terms.clone()
+        };
+        Some((Box::new(terms), group.receipt))
     }
 
     pub(super) fn is_opening(&self) -> bool {
@@ -125,6 +131,7 @@ impl<E: Encoder> Channel<E> {
             receipt,
             links: SortedSet::new(),
         };
+
         let peer = &self.session.peer;
         if !group.sources.patterns.is_empty() {
             let watch = Watch::Queues {
@@ -137,14 +144,16 @@ impl<E: Encoder> Channel<E> {
                 }
             }
         }
+
         self.subscriptions
             .by_name
             .insert(group.terms.name.clone(), number);
         self.groups.all.insert(number, group);
         self.wait = (!members.is_empty()).then_some(Wait::Group(number));
-        members
-            .into_iter()
-            .try_for_each(|member| self.open_member(broker, number, member))
+        for member in members {
+            self.open_member(broker, number, member)?;
+        }
+        Ok(())
     }
 
     fn open_member(
@@ -161,17 +170,15 @@ impl<E: Encoder> Channel<E> {
             Some(&member.address),
             LinkSpec::Consumer(spec),
         )?;
+
         let group = self.groups.all.get_mut(&number).expect("the group is open");
         // Overlapping topics give a message once.
-        let topic = member
-            .address
-            .strip_prefix("topic://")
-            .and_then(|name| QueueName::new(name).ok());
-        group
-            .spec
-            .topic
-            .preceding
-            .extend(topic.as_ref().map(Pattern::of_topic));
+        if let Some(name) = member.address.strip_prefix("topic://")
+            && let Ok(topic) = QueueName::new(name)
+        {
+            group.spec.topic.preceding.push(Pattern::of_topic(&topic));
+        }
+
         group.links.insert(link.generation);
         self.groups.links.insert(link.generation, number);
         self.groups.opening.insert(link.generation, member);
@@ -195,6 +202,7 @@ impl<E: Encoder> Channel<E> {
         let Some(group) = self.groups.of_link(generation) else {
             return false;
         };
+
         let opening = self
             .groups
             .opening
@@ -204,19 +212,25 @@ impl<E: Encoder> Channel<E> {
             .subscriptions
             .terms(generation)
             .map(|terms| &terms.destination));
-        if group
+        let is_named = group
             .sources
             .members
             .iter()
-            .any(|it| Some(&it.destination) == destination)
-            || self.subscriptions.is_streamed(generation)
-        {
+            .any(|member| Some(&member.destination) == destination);
+        if is_named || self.subscriptions.is_streamed(generation) {
             return false;
         }
+
         self.close_member(broker, generation, CloseReason::Stolen);
-        self.wait
-            .take_if(|wait| matches!(wait, Wait::Group(_)) && !self.groups.is_opening());
+        self.end_group_wait();
         true
+    }
+
+    /// Lets a command that waits for a group continue, once no member is opening.
+    pub(super) fn end_group_wait(&mut self) {
+        if matches!(self.wait, Some(Wait::Group(_))) && !self.groups.is_opening() {
+            self.wait = None;
+        }
     }
 
     fn close_member(&mut self, broker: &mut Broker<'_>, generation: u32, reason: CloseReason) {
@@ -227,6 +241,7 @@ impl<E: Encoder> Channel<E> {
             }),
             None => self.close_subscriber(broker, generation, reason),
         }
+
         if let Some(group) = self
             .groups
             .links

@@ -13,7 +13,7 @@ const MAX_BYTES: usize = 32 << 20;
 /// Estimated memory of a receipt without its id.
 const OVERHEAD_BYTES: usize = 64;
 
-/// An error if it has one, and otherwise a receipt.
+/// An `ERROR` frame if `error` is set, and otherwise a `RECEIPT`.
 pub(crate) struct Reply {
     pub(crate) receipt: Option<Box<str>>,
     pub(crate) error: Option<Box<str>>,
@@ -32,13 +32,21 @@ struct Entry {
     unanswered: u32,
 }
 
+/// A barrier that has been requested.
+#[derive(Debug)]
+struct Barrier {
+    /// The last command before the barrier.
+    last: u64,
+    unanswered: u32,
+}
+
 #[derive(Default)]
 pub(super) struct Receipts {
     waiting: SortedMap<u64, Entry>,
     due: VecDeque<Reply>,
     bytes: usize,
-    /// The last command before each barrier, in ascending order, and the answers that the barrier still needs.
-    barriers: VecDeque<(u64, u32)>,
+    /// The incomplete barriers, in the order of their commands.
+    barriers: VecDeque<Barrier>,
     /// The last command before a completed barrier.
     durable: u64,
 }
@@ -67,6 +75,7 @@ impl Receipts {
             error: Some(text.into()),
         };
         self.bytes += reply.bytes();
+
         let must_wait = |command: &u64| {
             self.waiting
                 .range(..command)
@@ -75,13 +84,11 @@ impl Receipts {
         };
         match command.filter(must_wait) {
             Some(command) => {
-                _ = self.waiting.insert(
-                    command,
-                    Entry {
-                        reply,
-                        unanswered: 0,
-                    },
-                )
+                let entry = Entry {
+                    reply,
+                    unanswered: 0,
+                };
+                self.waiting.insert(command, entry);
             }
             None => self.due.push_back(reply),
         }
@@ -102,9 +109,11 @@ impl Receipts {
             return;
         };
         entry.unanswered -= 1;
-        if entry.unanswered == 0 && command <= self.durable {
-            self.due
-                .extend(self.waiting.remove(&command).map(|entry| entry.reply));
+        if entry.unanswered == 0
+            && command <= self.durable
+            && let Some(entry) = self.waiting.remove(&command)
+        {
+            self.due.push_back(entry.reply);
         }
     }
 
@@ -113,7 +122,7 @@ impl Receipts {
         let covered = self
             .barriers
             .back()
-            .map_or(self.durable, |(command, _)| *command);
+            .map_or(self.durable, |barrier| barrier.last);
         if self
             .waiting
             .range(..=last)
@@ -126,22 +135,24 @@ impl Receipts {
 
     /// Puts a barrier behind the commands up to `last`, whether or not they have receipts.
     pub(super) fn force_barrier(&mut self, broker: &mut Broker<'_>, link: LinkRef, last: u64) {
-        self.barriers
-            .push_back((last, broker.barrier(Receipt { link, tag: last })));
+        let unanswered = broker.barrier(Receipt { link, tag: last });
+        self.barriers.push_back(Barrier { last, unanswered });
     }
 
     pub(super) fn on_barrier(&mut self, last: u64) {
         if let Ok(index) = self
             .barriers
-            .binary_search_by_key(&last, |(command, _)| *command)
+            .binary_search_by_key(&last, |barrier| barrier.last)
         {
-            self.barriers[index].1 -= 1;
+            self.barriers[index].unanswered -= 1;
         }
-        while let Some((command, _)) = self
+
+        while let Some(barrier) = self
             .barriers
-            .pop_front_if(|(_, unanswered)| *unanswered == 0)
+            .pop_front_if(|barrier| barrier.unanswered == 0)
         {
-            let first = std::mem::replace(&mut self.durable, command) + 1;
+            let first = self.durable + 1;
+            self.durable = barrier.last;
             let answered = self
                 .waiting
                 .extract_if(first..=self.durable, |_, entry| entry.unanswered == 0);
@@ -162,16 +173,15 @@ impl Receipts {
     }
 
     pub(super) fn pop_due(&mut self) -> Option<Reply> {
-        self.due
-            .pop_front()
-            .inspect(|reply| self.bytes -= reply.bytes())
+        let reply = self.due.pop_front()?;
+        self.bytes -= reply.bytes();
+        Some(reply)
     }
 
     /// Withdraws the reply to a command.
     pub(super) fn cancel(&mut self, command: u64) -> Option<Reply> {
-        self.waiting
-            .remove(&command)
-            .map(|entry| entry.reply)
-            .inspect(|reply| self.bytes -= reply.bytes())
+        let reply = self.waiting.remove(&command)?.reply;
+        self.bytes -= reply.bytes();
+        Some(reply)
     }
 }

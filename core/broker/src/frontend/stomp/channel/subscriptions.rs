@@ -64,7 +64,7 @@ pub(crate) enum AckTarget<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Found {
     Unacknowledged(AckId),
-    /// It may be over: a cumulative acknowledgement or an unsubscribe can overtake the thread that processes it.
+    /// The delivery may be over: a cumulative acknowledgement or an unsubscribe can overtake the thread that processes it.
     PossiblyLate,
     Unknown,
 }
@@ -118,6 +118,7 @@ impl Prefetch {
             Some(mean_bytes) => free_bytes.div_ceil(mean_bytes.max(1)),
             None => 1,
         };
+
         let credit = by_size.min(self.terms.prefetch.saturating_sub(self.unacked).into()) as u32;
         Window {
             credit,
@@ -198,6 +199,7 @@ impl<E: Encoder> Channel<E> {
                 link: Some(link),
             }
         });
+
         let subscribers = self.subscriptions.subscribers.iter().map(
             |(number, Subscriber { pump, prefetch, .. })| {
                 let name = clip(&prefetch.terms.name).into();
@@ -215,6 +217,7 @@ impl<E: Encoder> Channel<E> {
                 }
             },
         );
+
         match kind {
             ClientKind::Connection if !self.is_closing => {
                 vec![Part {
@@ -231,7 +234,9 @@ impl<E: Encoder> Channel<E> {
     /// Gives up the large message that is being sent, because the socket is gone.
     pub(crate) fn on_socket_lost(&mut self) {
         self.subscriptions.streaming = None;
-        self.wait.take_if(|wait| *wait == Wait::Streaming);
+        if self.wait == Some(Wait::Streaming) {
+            self.wait = None;
+        }
     }
 
     pub(crate) fn free_spare(&mut self) {
@@ -251,11 +256,10 @@ impl<E: Encoder> Channel<E> {
                         .terms(number)
                         .or(self.groups.get(number).map(|group| &group.terms))
                 };
-                by_name
-                    .values()
-                    .copied()
-                    .filter(|it| terms(*it).is_some_and(|it| texts.contains(&&*it.destination)))
-                    .min()
+                let matches = |number: &u32| {
+                    terms(*number).is_some_and(|terms| texts.contains(&&*terms.destination))
+                };
+                by_name.values().copied().filter(matches).min()
             }
         }
     }
@@ -284,32 +288,33 @@ impl<E: Encoder> Channel<E> {
                 (found, !is_exact && unacked.last_number() > 0)
             }
         };
-        found.map_or(
-            if could_be_late {
-                Found::PossiblyLate
-            } else {
-                Found::Unknown
-            },
-            Found::Unacknowledged,
-        )
+
+        match found {
+            Some(id) => Found::Unacknowledged(id),
+            None if could_be_late => Found::PossiblyLate,
+            None => Found::Unknown,
+        }
     }
 
     pub(super) fn add_subscriber(&mut self, broker: &mut Broker<'_>, pump: Pump) {
         let generation = pump.consumer.state().link.generation;
-        let (terms, receipt) = self.groups.on_opened(generation).unwrap_or_else(|| {
-            let opening = self
-                .subscriptions
-                .opening
-                .take()
-                .expect("a subscription is opening");
-            self.subscriptions
-                .by_name
-                .insert(opening.0.name.clone(), generation);
-            self.wait = None;
-            opening
-        });
-        self.wait
-            .take_if(|wait| matches!(wait, Wait::Group(_)) && !self.groups.is_opening());
+        let (terms, receipt) = match self.groups.on_opened(generation) {
+            Some(member) => member,
+            None => {
+                let (terms, receipt) = self
+                    .subscriptions
+                    .opening
+                    .take()
+                    .expect("a subscription is opening");
+                self.subscriptions
+                    .by_name
+                    .insert(terms.name.clone(), generation);
+                self.wait = None;
+                (terms, receipt)
+            }
+        };
+        self.end_group_wait();
+
         let prefetch = Prefetch {
             terms,
             unacked: 0,
@@ -351,6 +356,7 @@ impl<E: Encoder> Channel<E> {
         else {
             return;
         };
+
         let mut writer = Writer {
             encoder: &self.encoder,
             output: &mut self.output,
@@ -363,7 +369,8 @@ impl<E: Encoder> Channel<E> {
             may_write: !self.session.peer.is_lost && self.receipts.is_durable(*receipt),
         };
         pump.pump(broker, &mut self.session.txns, answer, &mut writer);
-        if writer.is_suspended() && !std::mem::replace(awaits_turn, true) {
+        if writer.is_suspended() && !*awaits_turn {
+            *awaits_turn = true;
             turns.push_back(generation);
         }
     }
@@ -373,9 +380,12 @@ impl<E: Encoder> Channel<E> {
         if let Some(generation) = self.subscriptions.streaming {
             self.serve(broker, generation, None);
         }
+
         for _ in 0..self.subscriptions.turns.len() {
-            let has_space = self.output.fill().is_ready && self.subscriptions.streaming.is_none();
-            let Some(generation) = self.subscriptions.turns.pop_front_if(|_| has_space) else {
+            if !self.output.fill().is_ready || self.subscriptions.is_streaming() {
+                break;
+            }
+            let Some(generation) = self.subscriptions.turns.pop_front() else {
                 break;
             };
             self.subscriptions
@@ -395,22 +405,17 @@ impl<E: Encoder> Channel<E> {
         failure: Option<Outcome>,
         txn: Option<TxnHandle>,
     ) {
-        match self
-            .groups
-            .of_link(last.subscriber)
-            .filter(|group| group.terms.ack == AckMode::Cumulative)
-        {
-            Some(group) => {
-                for subscriber in Vec::from_iter(
-                    self.subscriptions
-                        .unacked
-                        .subscribers()
-                        .filter(|it| group.links.contains(it)),
-                ) {
+        match self.groups.of_link(last.subscriber) {
+            Some(group) if group.terms.ack == AckMode::Cumulative => {
+                let subscribers = self.subscriptions.unacked.subscribers();
+                let members: Vec<_> = subscribers
+                    .filter(|subscriber| group.links.contains(subscriber))
+                    .collect();
+                for subscriber in members {
                     self.settle_with(broker, AckId { subscriber, ..last }, &failure, txn);
                 }
             }
-            None => self.settle_with(broker, last, &failure, txn),
+            _ => self.settle_with(broker, last, &failure, txn),
         }
     }
 
@@ -449,10 +454,13 @@ impl<E: Encoder> Channel<E> {
                     .defer(txn, id, sent, failure.clone());
                 continue;
             }
+
             // A barrier does not cover the move to the dead-letter queue.
-            let confirm = failure
-                .as_ref()
-                .and_then(|_| self.receipts.expect_answer(self.command));
+            let confirm = if failure.is_some() {
+                self.receipts.expect_answer(self.command)
+            } else {
+                None
+            };
             let settlement = Settlement {
                 delivery: sent.delivery,
                 outcome: failure.clone(),
@@ -462,6 +470,7 @@ impl<E: Encoder> Channel<E> {
             pump.consumer
                 .settle(broker, &mut self.session.txns, settlement);
         }
+
         self.serve(broker, last.subscriber, None);
     }
 
@@ -475,6 +484,7 @@ impl<E: Encoder> Channel<E> {
         if commits {
             return self.stage(broker, txn, None);
         }
+
         let mut restored = self
             .subscriptions
             .unacked
@@ -499,6 +509,7 @@ impl<E: Encoder> Channel<E> {
         }
     }
 
+    /// Passes a transaction's settlements on to their queues, for one subscriber or for all.
     fn stage(&mut self, broker: &mut Broker<'_>, txn: TxnHandle, of: Option<u32>) {
         for (id, Sent { delivery, .. }, outcome) in
             self.subscriptions.unacked.take_deferred(txn, of)
@@ -521,7 +532,7 @@ impl<E: Encoder> Channel<E> {
         }
     }
 
-    /// Open transactions keep what they have settled.
+    /// Closes one subscriber. Open transactions keep what they have settled.
     pub(super) fn close_subscriber(
         &mut self,
         broker: &mut Broker<'_>,
@@ -533,6 +544,7 @@ impl<E: Encoder> Channel<E> {
             self.stage(broker, txn, Some(generation));
             previous = Some(txn);
         }
+
         let Subscriptions {
             subscribers,
             by_name,
@@ -553,6 +565,7 @@ impl<E: Encoder> Channel<E> {
         if awaits_turn && let Some(index) = turns.iter().position(|other| *other == generation) {
             turns.remove(index);
         }
+
         let reason = match reason {
             // The application may have seen the messages, so they return flagged, but without using an attempt.
             CloseReason::Clean if prefetch.unacked > 0 => CloseReason::Stolen,
@@ -603,6 +616,7 @@ impl<E: Encoder> Writer<'_, E> {
             is_outstanding,
         };
         let (message, bytes) = self.encoder.message(broker, self.output, heading, stored);
+
         if let Some(delivery) = delivery.id
             && !self.settles_when_written()
         {

@@ -14,15 +14,15 @@ pub(crate) struct AckId {
 
 /// Returns the ids of one subscriber, or of all.
 pub(super) fn all_of(subscriber: Option<u32>) -> RangeInclusive<AckId> {
-    let first = subscriber.unwrap_or(0);
-    let last = subscriber.unwrap_or(u32::MAX);
-    AckId {
-        subscriber: first,
+    let first = AckId {
+        subscriber: subscriber.unwrap_or(0),
         number: 0,
-    }..=AckId {
-        subscriber: last,
+    };
+    let last = AckId {
+        subscriber: subscriber.unwrap_or(u32::MAX),
         number: u64::MAX,
-    }
+    };
+    first..=last
 }
 
 pub(super) struct Sent {
@@ -79,15 +79,11 @@ impl Unacked {
     /// Returns the subscribers that have unacknowledged deliveries.
     pub(super) fn subscribers(&self) -> impl Iterator<Item = u32> {
         let from = |subscriber| {
-            self.sent
-                .range(
-                    AckId {
-                        subscriber,
-                        number: 0,
-                    }..,
-                )
-                .next()
-                .map(|(id, _)| id.subscriber)
+            let first = AckId {
+                subscriber,
+                number: 0,
+            };
+            self.sent.range(first..).next().map(|(id, _)| id.subscriber)
         };
         std::iter::successors(from(0), move |previous| from(previous.checked_add(1)?))
     }
