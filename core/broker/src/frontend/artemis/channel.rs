@@ -24,12 +24,12 @@ pub(super) const UNREPORTED_REFUSAL: &str =
     "a message was refused, and its producer waits for no response";
 
 pub(super) struct Channel {
-    /// Its `link` is the channel's id.
+    /// The address for the broker's answers. Its field `link` is the channel's id.
     pub(super) link: LinkRef,
     pub(super) replies: Replies,
     pub(super) sender: Sender,
     pub(super) consumers: Consumers,
-    /// It only waits for its last responses.
+    /// The channel only waits for its last responses.
     pub(super) is_closed: bool,
     work: Work,
     confirmations: Option<Confirmations>,
@@ -48,10 +48,12 @@ fn declaration(
     purges: bool,
     attributes: &QueueAttributes<'_>,
 ) -> Result<Declaration, Stop> {
-    let attribute = attributes
-        .first_set()
-        .or(purges.then_some("purge-on-no-consumers"));
-    if let Some(name) = attribute.or((max_consumers >= 0).then_some("max-consumers")) {
+    let unsupported = match attributes.first_set() {
+        None if purges => Some("purge-on-no-consumers"),
+        None if max_consumers >= 0 => Some("max-consumers"),
+        attribute => attribute,
+    };
+    if let Some(name) = unsupported {
         return refuse(
             ErrorKind::NotImplemented,
             format!(
@@ -130,9 +132,10 @@ impl Channel {
                 .consumers
                 .all
                 .values()
-                .any(|it| it.has_held() || it.has_unacknowledged())
+                .any(|consumer| consumer.has_held() || consumer.has_unacknowledged())
     }
 
+    /// Returns the correlation id of a packet's response, or `None` if it gets none.
     fn correlation(&self, shared: &Shared, packet: &Packet<'_>) -> Option<i64> {
         if self.version < VERSION && matches!(packet, Packet::Commit { .. }) {
             // `Message.acknowledge` does not wait, and an old client would take the response for that of its next call.
@@ -142,6 +145,7 @@ impl Channel {
         packet.correlation()
     }
 
+    /// Runs a packet about messages or local transactions, and passes any other on to [`Channel::run_xa`].
     pub(super) fn run(
         &mut self,
         broker: &mut Broker<'_>,
@@ -153,6 +157,7 @@ impl Channel {
         let confirm = self
             .correlation(shared, packet)
             .map(|_| self.replies.receipt().tag);
+
         match *packet {
             Packet::Send { ref message, .. } => {
                 self.sender
@@ -192,24 +197,8 @@ impl Channel {
             } => {
                 let is_cumulative = matches!(packet, Packet::Acknowledge { .. });
                 self.has_blocking_acks = responds;
-                self.has_cumulative_acks = self.has_cumulative_acks || is_cumulative;
-                let known = self
-                    .consumers
-                    .all
-                    .get_mut(&consumer)
-                    .and_then(|it| it.acknowledge(id, is_cumulative).then_some(it));
-                let Some(subscriber) = known else {
-                    return refuse(
-                        ErrorKind::Locked,
-                        "an acknowledged message had returned to its queue, after a reconnect or a rollback",
-                    );
-                };
-                if !self.work.holds_acks() {
-                    subscriber.release(broker, shared, None, None);
-                    if responds {
-                        return Ok(self.replies.when_durable(broker));
-                    }
-                }
+                self.has_cumulative_acks |= is_cumulative;
+                return self.acknowledge(broker, shared, consumer, id, is_cumulative);
             }
             Packet::ConsumerCredit { consumer, .. }
             | Packet::ForceDelivery { consumer, .. }
@@ -283,6 +272,38 @@ impl Channel {
         Ok(Reply::DONE)
     }
 
+    /// Handles an ack, which waits for durability if the client's acks are blocking.
+    fn acknowledge(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        consumer: i64,
+        id: i64,
+        is_cumulative: bool,
+    ) -> Result<Reply, Stop> {
+        let stale = || {
+            refuse(
+                ErrorKind::Locked,
+                "an acknowledged message had returned to its queue, after a reconnect or a rollback",
+            )
+        };
+        let Some(subscriber) = self.consumers.all.get_mut(&consumer) else {
+            return stale();
+        };
+        if !subscriber.acknowledge(id, is_cumulative) {
+            return stale();
+        }
+
+        if !self.work.holds_acks() {
+            subscriber.release(broker, shared, None, None);
+            if self.has_blocking_acks {
+                return Ok(self.replies.when_durable(broker));
+            }
+        }
+        Ok(Reply::DONE)
+    }
+
+    /// Runs an XA packet, and passes any other on to [`Channel::run_definition`].
     fn run_xa(
         &mut self,
         broker: &mut Broker<'_>,
@@ -315,31 +336,29 @@ impl Channel {
                 return Ok(Reply::DONE);
             }
             Packet::XaSetTimeout { seconds } => {
-                self.work.timeout_ms =
-                    u64::try_from(*seconds).map_or(self.work.timeout_ms, |seconds| seconds * 1000);
-                return Ok(self.replies.give(
-                    shared,
-                    &Packet::XaTimeoutSet {
-                        is_ok: *seconds >= 0,
-                    },
-                ));
+                if let Ok(seconds) = u64::try_from(*seconds) {
+                    self.work.timeout_ms = seconds * 1000;
+                }
+                let response = Packet::XaTimeoutSet {
+                    is_ok: *seconds >= 0,
+                };
+                return Ok(self.replies.give(shared, &response));
             }
             Packet::XaGetTimeout => {
-                let ms = Some(self.work.timeout_ms)
-                    .filter(|ms| *ms > 0)
-                    .unwrap_or(broker.env().config.transactions.branch_timeout_ms);
-                return Ok(self.replies.give(
-                    shared,
-                    &Packet::XaTimeout {
-                        seconds: (ms / 1000).try_into().unwrap_or(i32::MAX),
-                    },
-                ));
+                let timeout_ms = match self.work.timeout_ms {
+                    0 => broker.env().config.transactions.branch_timeout_ms,
+                    own => own,
+                };
+                let seconds = (timeout_ms / 1000).try_into().unwrap_or(i32::MAX);
+                return Ok(self.replies.give(shared, &Packet::XaTimeout { seconds }));
             }
             _ => return self.run_definition(broker, shared, names, packet),
         };
+
         self.transactor(broker, shared, names).run_xa(xid, verb)
     }
 
+    /// Runs a packet that queries, creates or deletes an address or a queue.
     fn run_definition(
         &mut self,
         broker: &mut Broker<'_>,
@@ -388,6 +407,7 @@ impl Channel {
                 new.is_shared = false;
                 new.is_restored = !responds;
                 new.is_durable &= !temporary;
+
                 // A JMS producer would recreate a missing temporary queue, and send where nobody reads.
                 if temporary
                     && shared.is_jms
@@ -436,10 +456,8 @@ impl Channel {
             let correlation = self.correlation(shared, packet);
             self.replies.owe(shared, correlation, answers);
         }
-        if let Some(confirmation) = self
-            .confirmations
-            .as_mut()
-            .and_then(|it| it.count(packet, size))
+        if let Some(confirmations) = &mut self.confirmations
+            && let Some(confirmation) = confirmations.count(packet, size)
         {
             self.replies.give(shared, &confirmation);
         }
@@ -454,6 +472,7 @@ impl Channel {
         concerns_message && !responds && !self.work.holds_sends()
     }
 
+    /// Cleans up after a packet that has failed, and answers it with an exception if it expects a response.
     #[cold]
     pub(super) fn on_failure(
         &mut self,
@@ -467,6 +486,7 @@ impl Channel {
         if code != QUEUE_EXISTS {
             shared.warn(broker, error);
         }
+
         match packet {
             Packet::Send { .. }
             | Packet::Acknowledge { .. }
@@ -490,11 +510,13 @@ impl Channel {
             }
             _ => {}
         }
-        self.correlation(shared, packet)
-            .map_or(Reply::Given, |correlation| {
-                self.replies
-                    .give(shared, &exception(code, error, correlation))
-            })
+
+        match self.correlation(shared, packet) {
+            Some(correlation) => self
+                .replies
+                .give(shared, &exception(code, error, correlation)),
+            None => Reply::Given,
+        }
     }
 
     /// Closes a consumer that the client has not closed.
@@ -519,7 +541,7 @@ impl Channel {
         shared.write(self.link.link, &Packet::ConsumerEnded { consumer });
     }
 
-    /// An error ends the connection.
+    /// Handles an answer for one of the channel's links. An error ends the connection.
     pub(super) fn handle(
         &mut self,
         broker: &mut Broker<'_>,
@@ -558,39 +580,49 @@ impl Channel {
                 self.end_consumer(broker, shared, names, id, &error)
             }
             Answer::Producer(signal)
-                if let Some(relay) = self
-                    .sender
-                    .relay
-                    .as_mut()
-                    .filter(|it| it.producer_state().link == link) =>
+                if let Some(relay) = &mut self.sender.relay
+                    && relay.producer_state().link == link =>
             {
-                for Resumed {
-                    confirm, result, ..
-                } in shared.session.on_signal(broker, relay, signal, 0).0
-                {
-                    shared.wait = None;
-                    match result {
-                        Published::Pending => {}
-                        Published::Staged(..) => {
-                            for tag in confirm {
-                                self.replies.answer(shared, tag);
-                            }
-                        }
-                        Published::Refused(error) => {
-                            shared.warn(broker, &error);
-                            if self.must_close_for(&error, confirm.is_some()) {
-                                return Err(UNREPORTED_REFUSAL);
-                            }
-
-                            self.work.fail(broker, shared, &error);
-                            for tag in confirm {
-                                self.replies.answer_with(shared, tag, refusal(&error))
-                            }
-                        }
-                    }
+                let (resumed, _credit) = shared.session.on_signal(broker, relay, signal, 0);
+                for message in resumed {
+                    self.on_resumed(broker, shared, message)?;
                 }
             }
             _ => {}
+        }
+        Ok(())
+    }
+
+    /// Answers a message that had waited in the producer's backlog. An error ends the connection.
+    fn on_resumed(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        message: Resumed,
+    ) -> Result<(), &'static str> {
+        let Resumed {
+            confirm, result, ..
+        } = message;
+        shared.wait = None;
+
+        match result {
+            Published::Pending => {}
+            Published::Staged(..) => {
+                if let Some(tag) = confirm {
+                    self.replies.answer(shared, tag);
+                }
+            }
+            Published::Refused(error) => {
+                shared.warn(broker, &error);
+                if self.must_close_for(&error, confirm.is_some()) {
+                    return Err(UNREPORTED_REFUSAL);
+                }
+
+                self.work.fail(broker, shared, &error);
+                if let Some(tag) = confirm {
+                    self.replies.answer_with(shared, tag, refusal(&error))
+                }
+            }
         }
         Ok(())
     }
@@ -610,6 +642,7 @@ impl Channel {
         while let Some(&id) = self.consumers.all.keys().next() {
             self.consumers.discard(broker, shared, names, id, reason);
         }
+
         self.sender.drop_large(broker);
         if let Some(relay) = std::mem::take(&mut self.sender).relay {
             shared.end_link(broker, Link::Producer(relay), reason);

@@ -29,7 +29,7 @@ const MAX_LOGIN_BYTES: usize = 72 << 10;
 const MAX_PACKET_BYTES: usize = LARGE_FROM_BYTES + MAX_FIELDS_BYTES;
 /// The socket is not read while this much input waits behind a packet.
 const MAX_STALLED_BYTES: usize = 64 << 10;
-/// Nor while waiting responses take this much memory.
+/// The socket is not read while waiting responses take this much memory.
 const MAX_REPLY_BYTES: usize = 16 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -54,7 +54,7 @@ pub(crate) struct Connection {
     phase: Phase,
     /// An incomplete packet, or the one that waits and all behind it.
     unread: BytesMut,
-    /// It precedes `unread`.
+    /// The large packet that is arriving or waiting. It precedes `unread`.
     split: Option<Box<SplitPacket>>,
     login: Login,
     grants: Grants,
@@ -67,6 +67,18 @@ fn ends_message(packet: &Packet<'_>) -> bool {
         Packet::SendChunk { end, .. } => end.0.is_some(),
         _ => false,
     }
+}
+
+/// Returns whether a client repeats the creation of a temporary queue after a reconnect.
+fn restores_temporary(packet: &Packet<'_>) -> bool {
+    matches!(
+        packet,
+        Packet::CreateQueue {
+            temporary: true,
+            responds: false,
+            ..
+        }
+    )
 }
 
 impl Connection {
@@ -114,6 +126,7 @@ impl Connection {
                 ),
             }
         }
+
         if self.is_closing() {
             input.len()
         } else {
@@ -183,6 +196,7 @@ impl Connection {
             frame.size += split.start.body_length;
             has_run = self.run_frame(broker, &frame);
         }
+
         if has_run {
             self.shared.split_body.clear(broker);
         } else {
@@ -191,29 +205,37 @@ impl Connection {
         Ok(has_run)
     }
 
-    /// Returns false if the packet must run again.
-    fn run_frame(
-        &mut self,
-        broker: &mut Broker<'_>,
-        Frame {
+    /// Runs a packet. Returns false if it must run again.
+    fn run_frame(&mut self, broker: &mut Broker<'_>, frame: &Frame<'_>) -> bool {
+        if !matches!(frame.channel, PING_CHANNEL | CONTROL_CHANNEL) {
+            return self.run_session_frame(broker, frame);
+        }
+
+        let result = match self.shared.failure.take() {
+            Some(failure) => Err(failure),
+            None => self.run_control(broker, &frame.packet),
+        };
+        match result {
+            Ok(()) => self.login.announce_backup(broker, &mut self.shared),
+            Err(Stop::Again) => return false,
+            Err(Stop::Failed(code, error)) => {
+                self.shared.warn(broker, &error);
+                self.shared
+                    .write(frame.channel, &exception(code, &error, UNCORRELATED));
+            }
+        }
+        true
+    }
+
+    /// As [`Connection::run_frame`], for the channel of a session.
+    #[inline]
+    fn run_session_frame(&mut self, broker: &mut Broker<'_>, frame: &Frame<'_>) -> bool {
+        let Frame {
             channel: id,
             packet,
             size,
-        }: &Frame<'_>,
-    ) -> bool {
+        } = frame;
         let failure = self.shared.failure.take();
-        if matches!(*id, PING_CHANNEL | CONTROL_CHANNEL) {
-            match failure.map_or_else(|| self.run_control(broker, packet), Err) {
-                Ok(()) => self.login.announce_backup(broker, &mut self.shared),
-                Err(Stop::Again) => return false,
-                Err(Stop::Failed(code, error)) => {
-                    self.shared.warn(broker, &error);
-                    self.shared
-                        .write(*id, &exception(code, &error, UNCORRELATED));
-                }
-            }
-            return true;
-        }
         let Connection {
             shared,
             names,
@@ -224,29 +246,26 @@ impl Connection {
         let Some(channel) = u32::try_from(*id)
             .ok()
             .and_then(|id| channels.get_mut(&id))
-            .filter(|it| !it.is_closed)
+            .filter(|channel| !channel.is_closed)
         else {
             let error = Error::new(
                 ErrorKind::Locked,
                 format!("there is no session on channel {id}"),
             );
-            for correlation in packet.correlation() {
+            if let Some(correlation) = packet.correlation() {
                 shared.write(*id, &refusal(&error)(correlation));
             }
             return true;
         };
+
         let result = match packet {
             _ if let Some(failure) = failure => Err(failure),
             Packet::Metadata { key, value, .. } | Packet::UniqueMetadata { key, value, .. } => {
                 shared.is_jms |= key == "jms-session";
                 shared.is_resource_adapter |= key == "resource-adapter" && value == "inbound";
+                let is_unique = matches!(packet, Packet::UniqueMetadata { .. });
                 login
-                    .on_metadata(
-                        broker,
-                        shared,
-                        (key, value),
-                        matches!(packet, Packet::UniqueMetadata { .. }),
-                    )
+                    .on_metadata(broker, shared, key, value, is_unique)
                     .map(|()| Reply::DONE)
             }
             &Packet::RequestCredit { bytes, address } => {
@@ -265,24 +284,15 @@ impl Connection {
             }
             _ => channel.run(broker, shared, names, packet),
         };
+
         let reply = match result {
             Ok(reply) => reply,
             Err(Stop::Again) => return false,
             // An earlier connection of the same client has restored the destination first, and is about to end.
-            Err(Stop::Failed(
-                _,
-                Error {
-                    kind: ErrorKind::Locked,
-                    ..
-                },
-            )) if matches!(
-                packet,
-                Packet::CreateQueue {
-                    temporary: true,
-                    responds: false,
-                    ..
-                }
-            ) && names.postpone(broker, shared) =>
+            Err(Stop::Failed(_, error))
+                if error.kind == ErrorKind::Locked
+                    && restores_temporary(packet)
+                    && names.postpone(broker, shared) =>
             {
                 return false;
             }
@@ -298,6 +308,7 @@ impl Connection {
                 channel.on_failure(broker, shared, names, packet, code, &error)
             }
         };
+
         channel.respond(shared, packet, *size, reply);
         if channel.is_closed && channels.values().all(|channel| channel.is_closed) {
             login.give_up_id(broker, shared);
@@ -345,14 +356,9 @@ impl Connection {
                         format!("channel {} cannot take a new session", session.channel),
                     );
                 };
-                self.channels.insert(
-                    id,
-                    Box::new(Channel::new(
-                        shared.draw_link(id)?,
-                        session,
-                        shared.has_reconnected,
-                    )),
-                );
+
+                let channel = Channel::new(shared.draw_link(id)?, session, shared.has_reconnected);
+                self.channels.insert(id, Box::new(channel));
                 shared.write(
                     CONTROL_CHANNEL,
                     &Packet::SessionCreated {
@@ -372,7 +378,7 @@ impl Connection {
         Ok(())
     }
 
-    /// The protocol has no packet that tells the client why its connection closes.
+    /// Closes the connection and logs why. The protocol has no packet that could tell the client.
     pub(super) fn fail(&mut self, broker: &mut Broker<'_>, reason: CloseReason, why: &str) {
         let peer = &self.shared.session.peer;
         broker.log(
@@ -388,11 +394,13 @@ impl Connection {
         if reason == CloseReason::Lost && self.shared.has_reconnected {
             reason = CloseReason::Stolen;
         }
+
         self.phase = if reason == CloseReason::Shutdown && self.phase != Phase::Closed {
             Phase::Draining
         } else {
             Phase::Closed
         };
+
         self.shared.wait = None;
         self.shared.drop_opened(broker);
         for channel in self.channels.values_mut() {
@@ -424,7 +432,10 @@ impl Frontend for Connection {
     /// Takes new input, if any, and runs packets until one must wait.
     fn receive(&mut self, broker: &mut Broker<'_>, fresh: &[u8]) {
         // No event ends this wait, so its packet looks again.
-        self.shared.wait.take_if(|wait| *wait == Wait::Streaming);
+        if self.shared.wait == Some(Wait::Streaming) {
+            self.shared.wait = None;
+        }
+
         if self.unread.is_empty() {
             let used = self.run_frames(broker, fresh);
             self.unread.extend_from_slice(&fresh[used..]);
@@ -439,6 +450,7 @@ impl Frontend for Connection {
                 unread
             };
         }
+
         if self.shared.session.peer.is_lost
             && matches!(
                 self.shared.wait,
@@ -454,24 +466,14 @@ impl Frontend for Connection {
         let names = &mut self.names;
         let was_waiting = shared.wait.is_some();
         match event {
-            Event::Link(
-                _,
-                Answer::Confirmed {
-                    first: first @ Grants::FIRST_TAG..,
-                    last,
-                },
-            ) => {
+            Event::Link(_, Answer::Confirmed { first, last }) if first >= Grants::FIRST_TAG => {
                 for tag in first..=last {
                     self.grants.on_capacity(shared, tag);
                 }
             }
-            Event::Link(
-                _,
-                Answer::Rejected {
-                    tag: tag @ Grants::FIRST_TAG..,
-                    ..
-                },
-            ) => self.grants.on_rejected(shared, tag),
+            Event::Link(_, Answer::Rejected { tag, .. }) if tag >= Grants::FIRST_TAG => {
+                self.grants.on_rejected(shared, tag)
+            }
             Event::Link(link, Answer::Ended(error)) if shared.wait == Some(Wait::Open(link)) => {
                 shared.failure = Some(error.into());
                 shared.wait = None;
@@ -482,12 +484,10 @@ impl Frontend for Connection {
                 }
             }
             Event::Transaction(answer) => {
-                if let (_, Some((asker, response))) =
-                    shared.session.txns.on_txn_answer(broker, answer)
-                    && let Some(channel) = self
-                        .channels
-                        .get_mut(&asker.link.link)
-                        .filter(|it| it.link == asker.link)
+                let (_, response) = shared.session.txns.on_txn_answer(broker, answer);
+                if let Some((asker, response)) = response
+                    && let Some(channel) = self.channels.get_mut(&asker.link.link)
+                    && channel.link == asker.link
                 {
                     channel
                         .transactor(broker, shared, names)
@@ -504,6 +504,7 @@ impl Frontend for Connection {
             }
             _ => {}
         }
+
         if was_waiting {
             self.receive(broker, &[]);
         }
@@ -513,6 +514,7 @@ impl Frontend for Connection {
         if self.is_closing() {
             return;
         }
+
         let shared = &mut self.shared;
         let login = &mut self.login;
         let result = match notice {
@@ -553,6 +555,7 @@ impl Frontend for Connection {
                 return self.fail(broker, CloseReason::Lost, &text);
             }
         };
+
         if !matches!(result, Err(Stop::Again)) {
             shared.failure = result.err();
             shared.wait = None;
@@ -561,12 +564,10 @@ impl Frontend for Connection {
     }
 
     fn tick(&mut self, broker: &mut Broker<'_>) {
-        if self
-            .shared
-            .wait
-            .take_if(|wait| matches!(*wait, Wait::Until(at_ms) if at_ms <= broker.env().mono_ms))
-            .is_some()
+        if let Some(Wait::Until(at_ms)) = self.shared.wait
+            && at_ms <= broker.env().mono_ms
         {
+            self.shared.wait = None;
             self.receive(broker, &[]);
         }
     }
@@ -576,9 +577,8 @@ impl Frontend for Connection {
         if shared.output.fill().has_space {
             shared.excess_bytes = 0;
         }
-        while let Some((channel, id)) = shared
-            .turns
-            .pop_front_if(|_| shared.output.fill().has_space)
+        while shared.output.fill().has_space
+            && let Some((channel, id)) = shared.turns.pop_front()
         {
             if let Some(subscriber) = self
                 .channels
@@ -589,6 +589,7 @@ impl Frontend for Connection {
                 subscriber.run(broker, shared, &self.names, None);
             }
         }
+
         let mut buffered_bytes = self.unread.len();
         let mut reply_bytes = 0;
         self.channels.retain(|_, channel| {
@@ -596,10 +597,17 @@ impl Frontend for Connection {
             reply_bytes += channel.replies.waiting_bytes();
             !channel.is_closed || channel.replies.waiting_bytes() > 0
         });
+
         let is_stalled = shared.wait.is_some() && self.unread.len() > MAX_STALLED_BYTES
             || reply_bytes > MAX_REPLY_BYTES;
-        let by_peer =
-            (shared.excess_bytes > broker.env().config.max_output_bytes).then_some(Pause::Peer);
+        let pause = if shared.excess_bytes > broker.env().config.max_output_bytes {
+            Some(Pause::Peer)
+        } else if is_stalled {
+            Some(Pause::Broker)
+        } else {
+            None
+        };
+
         let limit = 2 * crate::content::MAX_WHOLE_BYTES as usize;
         if buffered_bytes > limit && !self.is_closing() {
             self.fail(
@@ -610,14 +618,15 @@ impl Frontend for Connection {
                 ),
             );
         }
+
+        let deadline_ms = match self.shared.wait {
+            Some(Wait::Until(at_ms)) => Some(at_ms),
+            _ => None,
+        };
         let turn = Turn {
             has_output: !self.shared.output.fill().is_empty,
-            pause: by_peer.or(is_stalled.then_some(Pause::Broker)),
-            deadline_ms: if let Some(Wait::Until(at_ms)) = self.shared.wait {
-                Some(at_ms)
-            } else {
-                None
-            },
+            pause,
+            deadline_ms,
             is_finished: self.phase == Phase::Closed
                 || self.phase == Phase::Draining && reply_bytes == 0,
         };
@@ -654,7 +663,8 @@ impl Frontend for Connection {
 
     fn shrink(&mut self) {
         self.shared.output.free_spare();
-        (self.shared.buffers, self.shared.content) = Default::default();
+        self.shared.buffers = Default::default();
+        self.shared.content = Vec::new();
         self.shared.split_body.shrink();
         if self.unread.is_empty() {
             self.unread = BytesMut::new();

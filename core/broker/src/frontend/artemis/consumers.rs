@@ -13,9 +13,9 @@ use packhorse_model::SortedMap;
 
 #[derive(Default)]
 pub(super) struct Consumers {
-    /// By the client's ids.
+    /// The consumers, by the client's ids.
     pub(super) all: SortedMap<i64, Subscriber>,
-    /// Those ids, by the generations of the links.
+    /// The client's id of each consumer, by the generation of its link.
     ids: SortedMap<u32, i64>,
     is_started: bool,
     pre_acknowledges: bool,
@@ -37,6 +37,7 @@ impl Consumers {
         self.all.values().any(Subscriber::has_held)
     }
 
+    /// Opens a consumer's link, and adds the consumer when the packet runs again with that link.
     pub(super) fn create(
         &mut self,
         broker: &mut Broker<'_>,
@@ -51,6 +52,7 @@ impl Consumers {
                 format!("the session already has a consumer {}", new.id),
             );
         }
+
         let source = names.require(broker, shared, &new.queue.to_string())?;
         let Some(Link::Consumer(pump)) = shared.opened.take() else {
             let link = shared.draw_link(channel)?;
@@ -58,6 +60,7 @@ impl Consumers {
             let spec = source.consumer_spec(&filter_of(new.filter), new.browses, new.priority)?;
             return shared.begin_open(broker, link, Some(&address), None, spec);
         };
+
         names.on_consumer_opened(broker, shared, &source);
         self.ids
             .insert(pump.consumer.state().link.generation, new.id);
@@ -84,6 +87,7 @@ impl Consumers {
         }
         self.ids.remove(&link.generation);
         names.on_consumer_closed(&subscriber.source);
+
         if reason == CloseReason::Clean {
             subscriber.settle_deferred(broker, shared);
         }
@@ -123,11 +127,12 @@ impl Consumers {
         for subscriber in self
             .all
             .values_mut()
-            .filter(|it| !it.browses() && !it.pump.consumer.state().is_halted)
+            .filter(|consumer| !consumer.browses() && !consumer.pump.consumer.state().is_halted)
         {
             subscriber.pump.consumer.halt(broker, answer_to);
             count += 1;
         }
+
         if count == 0 {
             Ok(())
         } else {
@@ -165,6 +170,7 @@ impl Consumers {
         else {
             return;
         };
+
         for subscriber in self.all.values_mut() {
             if subscriber.oldest_unacknowledged() == Some(oldest) {
                 subscriber.acknowledge(oldest, false);
@@ -174,14 +180,14 @@ impl Consumers {
         }
     }
 
-    /// Follows [`Consumers::halt`].
+    /// Returns all deliveries to their queues and resumes the consumers. Call it after [`Consumers::halt`].
     pub(super) fn take_back_all(
         &mut self,
         broker: &mut Broker<'_>,
         shared: &mut Shared,
         names: &Destinations,
     ) {
-        for subscriber in self.all.values_mut().filter(|it| !it.browses()) {
+        for subscriber in self.all.values_mut().filter(|consumer| !consumer.browses()) {
             subscriber.take_back_all(broker, shared);
         }
         self.set_started(broker, shared, names, self.is_started);

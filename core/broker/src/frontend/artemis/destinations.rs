@@ -50,9 +50,9 @@ pub(super) struct Declaration {
     pub(super) is_durable: bool,
     pub(super) is_temporary: bool,
     pub(super) is_auto_created: bool,
-    /// It joins a subscription that exists.
+    /// The request may join a subscription that exists.
     pub(super) is_shared: bool,
-    /// The client repeats it after a reconnect.
+    /// The client repeats the request after a reconnect.
     pub(super) is_restored: bool,
 }
 
@@ -74,9 +74,9 @@ struct Transient {
 pub(super) struct Destinations {
     temporaries: SortedMap<String, OwnTemporary>,
     aliases: SortedMap<QueueName, String>,
-    /// Its non-durable subscriptions.
+    /// The connection's non-durable subscriptions.
     transients: SortedMap<String, Transient>,
-    /// How many consumers it has of each queue.
+    /// How many consumers the connection has of each queue.
     consumers: SortedMap<String, i32>,
     retries: u32,
 }
@@ -149,6 +149,34 @@ impl Source {
         self.is_configured && shared.is_resource_adapter
     }
 
+    /// Checks a request for a queue whose name this one has already. `is_queue` tells whether the request is for an anycast queue.
+    fn check_redeclaration(
+        &self,
+        shared: &Shared,
+        new: &Declaration,
+        is_queue: bool,
+    ) -> Result<(), Stop> {
+        let name = clip(&new.name);
+        let is_subscription = self.subscription.is_some();
+        if is_subscription == is_queue && !self.is_temporary {
+            return refuse(
+                ErrorKind::Locked,
+                format!("over Core, a queue and a subscription cannot both be named \"{name}\""),
+            );
+        }
+        if !new.is_shared && !self.is_kept_from_adapter(shared) {
+            return Err(Stop::Failed(
+                QUEUE_EXISTS,
+                Error::new(ErrorKind::Locked, format!("the queue \"{name}\" exists")),
+            ));
+        }
+
+        if new.is_durable && self.is_durable_subscription() {
+            self.check_join(new)?;
+        }
+        Ok(())
+    }
+
     /// Checks a request to join this durable subscription. As in Artemis, it never replaces the subscription.
     fn check_join(&self, new: &Declaration) -> Result<(), Stop> {
         let difference = if self.address != new.address {
@@ -158,6 +186,7 @@ impl Source {
         } else {
             return Ok(());
         };
+
         let text = format!(
             "the subscription \"{}\" exists with {difference}; unsubscribe first",
             clip(&self.name)
@@ -185,20 +214,21 @@ impl Source {
             Some(_) => &self.filter,
             None => filter,
         };
+
         let invalid = |text| Stop::Failed(INVALID_FILTER, Error::new(ErrorKind::Invalid, text));
         if let Some(word) = filter.unsupported() {
             return Err(invalid(format!("{word} is not supported in a filter")));
         }
+
         let mut options = ConsumerOptions::default();
         options.priority = priority;
         options.skips_acquired = browses;
         if !filter.selector.trim().is_empty() {
-            options.selector = Some(
-                Selector::parse(&filter.selector)
-                    .map_err(|error| invalid(error.to_string()))?
-                    .into(),
-            );
+            let selector =
+                Selector::parse(&filter.selector).map_err(|error| invalid(error.to_string()))?;
+            options.selector = Some(selector.into());
         }
+
         let no_local = filter.no_local.as_deref().map(ClientKey::of);
         Ok(LinkSpec::Consumer(ConsumerSpec {
             subscription: Subscription {
@@ -252,6 +282,7 @@ impl Destinations {
         } else if !ends_with_uuid(alias) {
             return None;
         }
+
         let names = [false, true]
             .map(|is_topic| (temporary_name(alias, is_topic, broker.env().id), is_topic));
         names
@@ -296,11 +327,11 @@ impl Destinations {
                 (address, is_topic)
             }
         };
-        let (name, is_topic) = temporary
-            .as_ref()
-            .map_or((name, is_topic), |(name, is_topic)| {
-                (name.as_str(), *is_topic)
-            });
+
+        let (name, is_topic) = match &temporary {
+            Some((name, is_topic)) => (name.as_str(), *is_topic),
+            None => (name, is_topic),
+        };
         out.clear();
         out.extend([prefix(is_topic), name]);
         Ok(is_topic)
@@ -330,9 +361,10 @@ impl Destinations {
         shared: &Shared,
         text: &str,
     ) -> Result<Option<Source>, Stop> {
-        let (address, name) = text
-            .split_once("::")
-            .map_or((None, text), |(address, name)| (Some(address), name));
+        let (address, name) = match text.split_once("::") {
+            Some((address, name)) => (Some(address), name),
+            None => (None, text),
+        };
         let key = key_of(name, true);
         let is_temporary = self.temporary(broker, shared, name).is_some();
         let existing = broker.find_existing(&shared.session.peer.user, name, Some(&key));
@@ -345,6 +377,7 @@ impl Destinations {
             is_temporary,
             is_configured: false,
         };
+
         let found = match self.transients.get(name) {
             Some(transient) => Some(transient.source.clone()),
             None if is_temporary || existing.is_queue => return Ok(Some(queue)),
@@ -368,6 +401,7 @@ impl Destinations {
                 }
             }),
         };
+
         match (found, address) {
             (Some(source), Some(address)) if source.address != address => refuse(
                 ErrorKind::Locked,
@@ -384,7 +418,7 @@ impl Destinations {
         replies: &mut Replies,
         name: &str,
     ) -> Result<Reply, Stop> {
-        let [a, b, c] = &mut <[Vec<u8>; 3]>::default();
+        let [filter_buffer, address_buffer, name_buffer] = &mut <[Vec<u8>; 3]>::default();
         let source = self.find(broker, shared, name)?;
         let auto_create = look_up(broker, shared, name).auto_creates;
         let mut info = QueueInfo {
@@ -394,8 +428,11 @@ impl Destinations {
             configured: Some(false),
             ..QueueInfo::default()
         };
+
         if let Some(source) = source {
-            info.filter = source.filter_text(shared).map(|text| Text::new(&text, a));
+            info.filter = source
+                .filter_text(shared)
+                .map(|text| Text::new(&text, filter_buffer));
             info.configured = Some(source.is_configured);
 
             let Source {
@@ -417,13 +454,14 @@ impl Destinations {
             };
             info.auto_created = info.durable && subscription.is_none() && auto_create;
             info.consumers = self.consumers.get(&name).copied().unwrap_or(0);
-            info.address = Some(Text::new(&address, b));
-            info.name = Some(Text::new(&name, c));
+            info.address = Some(Text::new(&address, address_buffer));
+            info.name = Some(Text::new(&name, name_buffer));
         }
+
         Ok(replies.give(shared, &Packet::QueueInfo { info }))
     }
 
-    /// The list of queues has the one that `text` names, and this connection's non-durable subscriptions.
+    /// Answers a query about an address. Its list of queues has the one that `text` names, and this connection's non-durable subscriptions.
     pub(super) fn describe_address(
         &self,
         broker: &Broker<'_>,
@@ -446,6 +484,7 @@ impl Destinations {
         } else {
             None
         };
+
         let transients = self
             .transients
             .values()
@@ -462,6 +501,7 @@ impl Destinations {
                 .iter_mut()
                 .map(|(name, buffer)| Text::new(name, buffer)),
         );
+
         let exists = is_topic
             || !queues.is_empty()
             || address
@@ -478,6 +518,7 @@ impl Destinations {
         Ok(replies.give(shared, &Packet::AddressInfo { info }))
     }
 
+    /// Creates what a Core queue stands for: a temporary destination, a queue or a subscription.
     pub(super) fn declare(
         &mut self,
         broker: &mut Broker<'_>,
@@ -486,10 +527,13 @@ impl Destinations {
         mut new: Declaration,
     ) -> Result<Reply, Stop> {
         if let Some((address, name)) = new.address.split_once("::").or(new.name.split_once("::")) {
-            new.address = address.into();
-            new.name = name.into();
+            let name = name.to_owned();
+            new.address = address.to_owned();
+            new.name = name;
         }
         check_address(&new.address)?;
+
+        // The client's old connection may still own the temporary destination.
         if new.is_restored
             && shared.opened.is_none()
             && !self.temporaries.contains_key(&new.address)
@@ -498,6 +542,7 @@ impl Destinations {
         {
             return Err(Stop::Again);
         }
+
         let is_own_address = new.name == new.address;
         let is_topic = look_up(broker, shared, &new.address).is_topic;
         // The JMS client takes `TOPIC::QUEUE` for an anycast queue.
@@ -505,48 +550,31 @@ impl Destinations {
         if shared.opened.is_none()
             && let Some(existing) = self.find(broker, shared, &new.name)?
         {
-            let name = clip(&new.name);
-            let is_subscription = existing.subscription.is_some();
             if new.is_restored {
                 return Ok(Reply::DONE);
-            } else if is_subscription == is_queue && !existing.is_temporary {
-                return refuse(
-                    ErrorKind::Locked,
-                    format!(
-                        "over Core, a queue and a subscription cannot both be named \"{name}\""
-                    ),
-                );
-            } else if !new.is_shared && !existing.is_kept_from_adapter(shared) {
-                return Err(Stop::Failed(
-                    QUEUE_EXISTS,
-                    Error::new(ErrorKind::Locked, format!("the queue \"{name}\" exists")),
-                ));
-            } else if new.is_durable && existing.is_durable_subscription() {
-                existing.check_join(&new)?;
             }
+            existing.check_redeclaration(shared, &new, is_queue)?;
         }
-        let is_temporary_topic =
-            new.is_temporary && is_own_address && new.filter.selector == NO_MESSAGES;
-        if is_temporary_topic
-            || new.is_temporary && is_own_address && new.filter == Filter::default()
-        {
-            return self
-                .open_temporary(broker, shared, replies, &new.name, is_temporary_topic)
-                .map(|()| Reply::DONE);
-        } else if is_queue
-            && (new.filter != Filter::default()
-                || new.is_temporary
-                || !is_own_address && !new.is_auto_created)
-        {
-            return refuse(
-                ErrorKind::NotImplemented,
-                "an anycast queue must have the name of its address, and no filter",
-            );
-        } else if is_queue {
+
+        let has_filter = new.filter != Filter::default();
+        let is_temporary_topic = new.filter.selector == NO_MESSAGES;
+        if new.is_temporary && is_own_address && (is_temporary_topic || !has_filter) {
+            self.open_temporary(broker, shared, replies, &new.name, is_temporary_topic)?;
+            return Ok(Reply::DONE);
+        }
+
+        if is_queue {
+            if has_filter || new.is_temporary || (!is_own_address && !new.is_auto_created) {
+                return refuse(
+                    ErrorKind::NotImplemented,
+                    "an anycast queue must have the name of its address, and no filter",
+                );
+            }
             let address = format!("queue://{}", new.name);
             broker.create_destination(replies.receipt(), &shared.session.peer.user, &address)?;
             return Ok(Reply::After(1));
         }
+
         // The client restores a subscription, but not its temporary topic.
         if new.is_restored
             && !is_topic
@@ -592,6 +620,7 @@ impl Destinations {
                 ),
             );
         }
+
         let name = temporary_name(alias, is_topic, broker.env().id);
         let Some(owner) = shared.opened.take() else {
             let existing = look_up(broker, shared, name.as_str());
@@ -605,6 +634,7 @@ impl Destinations {
             broker.adopt_temporary(link, name.clone(), alias.into());
             return shared.begin_open(broker, link, Some(name.as_str()), None, LinkSpec::PRODUCER);
         };
+
         self.aliases.insert(name.clone(), alias.into());
         self.temporaries.insert(
             alias.into(),
@@ -640,6 +670,7 @@ impl Destinations {
                 "a durable subscription can leave out only the messages of its own client id",
             );
         }
+
         let source = Source {
             subscription: Some(key),
             name,
@@ -667,6 +698,7 @@ impl Destinations {
                 source.consumer_spec(&source.filter, false, 0)?,
             );
         }
+
         self.drop_anchor(broker, shared, &source.name);
         if is_durable {
             shared.drop_opened(broker);
@@ -713,17 +745,15 @@ impl Destinations {
         *count -= 1;
         if *count == 0 {
             self.consumers.remove(&source.name);
-            if self
-                .transients
-                .get(&source.name)
-                .is_some_and(|it| it.anchor.is_none() && !it.source.is_temporary)
-            {
+            if self.transients.get(&source.name).is_some_and(|transient| {
+                transient.anchor.is_none() && !transient.source.is_temporary
+            }) {
                 self.transients.remove(&source.name);
             }
         }
     }
 
-    /// The JMS client deletes only subscriptions and temporary destinations, so it must have mistaken any other queue for one.
+    /// Deletes what a Core queue stands for. The JMS client deletes only subscriptions and temporary destinations, so it must have mistaken any other queue for one.
     pub(super) fn delete(
         &mut self,
         broker: &mut Broker<'_>,
@@ -785,15 +815,13 @@ impl Destinations {
         shared: &Shared,
         name: &str,
     ) -> Result<Source, Stop> {
-        self.find(broker, shared, name)?.map_or_else(
-            || {
-                refuse(
-                    ErrorKind::NotFound,
-                    format!("there is no queue \"{}\"", clip(name)),
-                )
-            },
-            Ok,
-        )
+        match self.find(broker, shared, name)? {
+            Some(source) => Ok(source),
+            None => refuse(
+                ErrorKind::NotFound,
+                format!("there is no queue \"{}\"", clip(name)),
+            ),
+        }
     }
 
     pub(super) fn close_all(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {

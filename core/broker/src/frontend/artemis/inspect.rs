@@ -23,12 +23,16 @@ impl Inspect for Connection {
 
     fn parts(&self, kind: ClientKind) -> Vec<Part<'_>> {
         if kind == ClientKind::Connection {
-            return Vec::from_iter((!self.is_closing()).then_some(Part {
+            if self.is_closing() {
+                return Vec::new();
+            }
+            return vec![Part {
                 number: 0,
                 links: self.shared.open_links,
                 link: None,
-            }));
+            }];
         }
+
         let mut parts = Vec::new();
         for channel in self.channels.values().filter(|channel| !channel.is_closed) {
             let session = channel.link.generation;
@@ -43,19 +47,20 @@ impl Inspect for Connection {
                     },
                 )
             });
-            let links = relay.chain(channel.consumers.all.values().map(|it| {
-                let end = LinkEnd::Consumer(&it.pump);
-                let name = clip(&it.source.name).into();
+            let links = relay.chain(channel.consumers.all.values().map(|consumer| {
+                let end = LinkEnd::Consumer(&consumer.pump);
+                let name = clip(&consumer.source.name).into();
                 (
-                    it.pump.consumer.state().link,
+                    consumer.pump.consumer.state().link,
                     LinkPart {
                         end,
                         session,
                         name,
-                        credit: it.allowed(),
+                        credit: consumer.allowed(),
                     },
                 )
             }));
+
             if kind == ClientKind::Link {
                 parts.extend(links.map(|(link, part)| Part {
                     number: link.generation,

@@ -16,7 +16,8 @@ const CLIENT_ID: &str = "jms-client-id";
 const DEFAULT_TTL_MS: u64 = 60_000;
 const MAX_TTL_MS: u64 = 86_400_000;
 /// The client expects data within each of its check periods, also while its pings are not read.
-const PING_INTERVAL_MS: (u64, u64) = (100, 10_000);
+const MAX_PING_INTERVAL_MS: u64 = 10_000;
+const MIN_PING_INTERVAL_MS: u64 = 100;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Claim {
@@ -51,6 +52,7 @@ impl Login {
         }
     }
 
+    /// Logs in with the first session's credentials, and requires the same of later sessions.
     pub(super) fn check(
         &mut self,
         broker: &mut Broker<'_>,
@@ -67,11 +69,13 @@ impl Login {
                 Error::new(ErrorKind::NotImplemented, text),
             ));
         }
+
         // Newer clients do not try to reattach. They restore a session with the version that it had negotiated.
         shared.has_reconnected |= new.version < self.client_version;
         let user = new.user.as_deref();
         let password = new.password.as_deref();
         let credentials = Some(DuplicateId::of(format!("{user:?}{password:?}").as_bytes()));
+
         if !shared.session.peer.is_authenticated {
             self.credentials = credentials;
             shared.session.peer.client_id = clip(&new.name).into();
@@ -116,6 +120,7 @@ impl Login {
                 );
             }
         }
+
         self.restart_timers(broker, shared);
         Ok(())
     }
@@ -126,11 +131,10 @@ impl Login {
 
     fn restart_timers(&self, broker: &Broker<'_>, shared: &mut Shared) {
         let timeout_ms = self.ttl_ms();
-        let (least, most) = PING_INTERVAL_MS;
         let send_ms = if timeout_ms == 0 {
-            most
+            MAX_PING_INTERVAL_MS
         } else {
-            (timeout_ms / 4).clamp(least, most)
+            (timeout_ms / 4).clamp(MIN_PING_INTERVAL_MS, MAX_PING_INTERVAL_MS)
         };
         shared.session.start_heartbeats(
             broker,
@@ -179,12 +183,13 @@ impl Login {
             .find(|server| server.tls == self.is_encrypted && is_trusted);
         let backup = server
             .map(|server| Connector::new(&server.address.host, server.address.port, server.tls));
-        if let Some(member) = self
-            .topology
-            .as_mut()
-            .filter(|member| backup.is_some() && member.backup != backup)
+
+        if let Some(member) = &mut self.topology
+            && backup.is_some()
+            && member.backup != backup
         {
-            (member.backup, member.event) = (backup, env.wall_ms.max(member.event + 1));
+            member.backup = backup;
+            member.event = env.wall_ms.max(member.event + 1);
             shared.write(
                 PING_CHANNEL,
                 &Packet::Topology {
@@ -199,7 +204,8 @@ impl Login {
         &mut self,
         broker: &mut Broker<'_>,
         shared: &mut Shared,
-        (key, value): (&str, &str),
+        key: &str,
+        value: &str,
         is_unique: bool,
     ) -> Result<(), Stop> {
         match self.claim {

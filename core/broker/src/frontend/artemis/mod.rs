@@ -30,7 +30,7 @@ const SUBSCRIPTION_DIFFERS: i32 = 118;
 enum Stop {
     /// It runs again after the connection's wait.
     Again,
-    /// With the type of the client's exception.
+    /// The packet has failed, and the client gets an exception of this type.
     Failed(i32, Error),
 }
 

@@ -65,6 +65,7 @@ impl Replies {
         self.waiting.len() * ENTRY_BYTES + self.encoded_bytes
     }
 
+    /// Sends a packet, behind any responses that still wait.
     pub(super) fn give(&mut self, shared: &mut Shared, packet: &Packet<'_>) -> Reply {
         if self.waiting.is_empty() {
             shared.write(self.link.link, packet);
@@ -80,6 +81,7 @@ impl Replies {
         Reply::Given
     }
 
+    /// Adds an empty response that is sent after `unanswered` answers.
     pub(super) fn owe(&mut self, shared: &mut Shared, correlation: Option<i64>, unanswered: u32) {
         if correlation.is_some() || unanswered > 0 {
             self.waiting.push_back(Entry {
@@ -98,7 +100,7 @@ impl Replies {
     }
 
     pub(super) fn answer(&mut self, shared: &mut Shared, tag: u64) {
-        for entry in self.entry(tag) {
+        if let Some(entry) = self.entry(tag) {
             entry.unanswered -= 1;
         }
         self.write_due(shared);
@@ -182,11 +184,13 @@ impl Confirmations {
             }
             _ => self.may_be_restoring = false,
         }
+
         self.last = self.last.wrapping_add(1);
         self.bytes += size;
-        (self.bytes >= self.window_bytes).then(|| {
-            self.bytes = 0;
-            Confirmed { command: self.last }
-        })
+        if self.bytes < self.window_bytes {
+            return None;
+        }
+        self.bytes = 0;
+        Some(Confirmed { command: self.last })
     }
 }

@@ -40,7 +40,7 @@ pub(super) fn append_body(broker: &mut Broker<'_>, link: LinkRef, body: &mut Spo
 
 /// A message that arrives in chunks.
 struct LargeMessage {
-    /// In its wire form.
+    /// The message's header, in its wire form.
     header: Vec<u8>,
     body: Spool,
 }
@@ -96,7 +96,7 @@ impl Sender {
             .map_or(0, |large| large.header.len() + large.body.buffered_bytes())
     }
 
-    /// The relay takes the id by which the client's `noLocal` subscriptions know their connection.
+    /// Opens the channel's producer, unless it is open. It takes the id by which the client's `noLocal` subscriptions know their connection.
     pub(super) fn open_relay(
         &mut self,
         broker: &mut Broker<'_>,
@@ -116,12 +116,13 @@ impl Sender {
             let link = shared.draw_link(channel)?;
             return shared.begin_open(broker, link, None, id, LinkSpec::PRODUCER);
         };
+
         relay.transacted_duplicates = OnDuplicate::FailTransaction;
         self.relay = Some(relay);
         Ok(())
     }
 
-    /// An unfinished message is dropped: its stream has failed in the client.
+    /// Begins a message that arrives in chunks. An unfinished earlier one is dropped, because its stream has failed in the client.
     pub(super) fn begin_large(&mut self, broker: &mut Broker<'_>, header: &Header<'_>) {
         self.drop_large(broker);
 
@@ -158,6 +159,7 @@ impl Sender {
                 "the first part of the large message is missing or was refused",
             );
         };
+
         let LargeMessage { header, mut body } = *large;
         let header = Header::get(&mut &header[..]).expect("the header was encoded here");
 
@@ -195,6 +197,7 @@ impl Sender {
         result
     }
 
+    /// Routes a complete message, converts it to its stored form and publishes it.
     fn send(
         &mut self,
         broker: &mut Broker<'_>,
@@ -209,13 +212,8 @@ impl Sender {
             .find(property::ROUTING_TYPE)
             .and_then(Value::as_integer);
         let address = header.address.unwrap_or_default().read(&mut self.address);
-        let is_topic = names.route(
-            broker,
-            shared,
-            address,
-            routing.map(|it| it == i64::from(MULTICAST)),
-            &mut self.target,
-        )?;
+        let is_multicast = routing.map(|routing| routing == i64::from(MULTICAST));
+        let is_topic = names.route(broker, shared, address, is_multicast, &mut self.target)?;
 
         let env = broker.env();
         let limits = CoreLimits {
@@ -226,13 +224,10 @@ impl Sender {
             name: &self.target[prefix(is_topic).len()..],
             is_topic,
         };
-        let user = shared
-            .session
-            .peer
-            .user
-            .user()
-            .filter(|_| env.populates_user_id)
-            .map(|name| &**name);
+        let user = match shared.session.peer.user.user() {
+            Some(name) if env.populates_user_id => Some(&**name),
+            _ => None,
+        };
         let incoming = Incoming {
             header,
             to,
@@ -242,14 +237,18 @@ impl Sender {
             broker_ms: env.broker_ms,
             wall_ms: env.wall_ms,
         };
+
         let mut buffer = std::mem::take(&mut shared.content);
         let (Arrival { head, duplicate_id }, start, importer) =
             sent.encode(&incoming, &mut shared.buffers, &mut buffer)?;
         let content = &buffer[start..];
 
-        let identity = duplicate_id
-            .filter(|_| env.config.duplicate_ids.max > 0)
-            .map(Identity::Id);
+        let identity = if env.config.duplicate_ids.max > 0 {
+            duplicate_id.map(Identity::Id)
+        } else {
+            None
+        };
+
         let relay = self
             .relay
             .as_mut()
@@ -257,6 +256,7 @@ impl Sender {
         broker.check_message(relay, Some((&self.target, Some(false))), || {
             stored_user_id(&head, content, content.len() as u64)
         })?;
+
         let body = match importer {
             Some(importer) => Body::Spooled(sent.open_reader(broker)?, importer),
             None => Body::whole(content),
@@ -279,6 +279,7 @@ impl Sender {
                 pacing,
             },
         );
+
         buffer.shrink_to(KEPT_BYTES);
         shared.content = buffer;
         shared.wait = relay.producer_state().has_backlog.then_some(Wait::Backlog);
@@ -300,14 +301,14 @@ pub(super) struct Sending {
 struct CreditRequest {
     channel: u32,
     bytes: i32,
-    /// In its wire form.
+    /// The address that the credit is for, in its wire form.
     address: Vec<u8>,
 }
 
 /// The grants of credit that wait for full queues. A client waits for credit without a timeout, unlike for a response.
 #[derive(Default)]
 pub(super) struct Grants {
-    /// By tag.
+    /// The requests, by the tag of their answers.
     waiting: SortedMap<u64, CreditRequest>,
     count: u64,
 }
@@ -316,6 +317,7 @@ impl Grants {
     /// Keeps these tags apart from those of responses.
     pub(super) const FIRST_TAG: u64 = 1 << 63;
 
+    /// Grants credit at once, or asks the address's queue first if that has limits.
     pub(super) fn request(
         &mut self,
         broker: &mut Broker<'_>,

@@ -23,7 +23,7 @@ pub(super) enum Wait {
     Halts(usize),
     /// The end of a large message that the client has acknowledged already.
     Streaming,
-    /// A monotonic time.
+    /// The packet runs again at this monotonic time.
     Until(u64),
 }
 
@@ -36,9 +36,9 @@ pub(crate) struct Shared {
     pub(super) failure: Option<Stop>,
     /// The client continues after a lost connection.
     pub(super) has_reconnected: bool,
-    /// The JMS client says so on its first session.
+    /// The client is the JMS client, which says so on its first session.
     pub(super) is_jms: bool,
-    /// So does the resource adapter on a session of a message-driven bean.
+    /// The client is the resource adapter, which says so on the session of a message-driven bean.
     pub(super) is_resource_adapter: bool,
     /// The channels and ids of the consumers that wait for space in the output.
     pub(super) turns: VecDeque<(u32, i64)>,
@@ -137,6 +137,7 @@ impl Shared {
                 format!("a connection may have {limit} {what} (limits.max_links)"),
             );
         }
+
         peer.open_link(broker, link, address, client_id, spec)?;
         self.retry_after(Wait::Open(link))
     }

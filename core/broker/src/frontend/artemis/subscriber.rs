@@ -30,9 +30,9 @@ struct Flow {
     consumer: i64,
     is_stopped: bool,
     browses: bool,
-    /// A browser's deliveries, and those of a session that pre-acknowledges.
+    /// Deliveries are settled when written, as for a browser or a session that pre-acknowledges.
     needs_no_acks: bool,
-    /// Bytes. A packet may begin while this is positive.
+    /// The credit in bytes. A packet may begin while this is positive.
     credit: i64,
     /// The client has withdrawn its credit, and may not receive again for long.
     is_withdrawn: bool,
@@ -42,13 +42,14 @@ struct Flow {
     sent: VecDeque<Sent>,
     /// The large message that is partly written.
     streaming: Option<DeliveryId>,
-    /// A commit waits for its end, so it needs no credit.
+    /// A commit waits for the end of the partly written message, which therefore needs no credit.
     must_finish: bool,
-    /// It has become unreadable, which the protocol cannot express.
+    /// The partly written message has become unreadable, which the protocol cannot express.
     is_broken: bool,
 }
 
 impl Flow {
+    /// Estimates how many messages the credit covers.
     fn allowed(&self) -> u32 {
         let messages = self
             .mean_bytes
@@ -60,10 +61,12 @@ impl Flow {
         }
     }
 
+    /// Answers a forced delivery, if one is requested, with the marker for an empty queue. Returns the bytes written.
     fn end_forced(&mut self, output: &mut Output) -> usize {
         let Some(sequence) = self.forced.take() else {
             return 0;
         };
+
         let mut buffer = Vec::new();
         let mut properties = PropertyWriter::new(&mut buffer);
         properties.put(property::FORCED_DELIVERY, Value::Long(sequence));
@@ -74,6 +77,7 @@ impl Flow {
                 ..Header::default()
             },
         };
+
         Packet::Deliver {
             message,
             consumer: self.consumer,
@@ -153,8 +157,12 @@ impl Subscriber {
         if bytes == 1 && self.flow.mean_bytes.is_none() && !self.browses() {
             self.pump.consumer.mark_exactly(broker);
         }
+
         let flow = &mut self.flow;
-        (flow.is_withdrawn, flow.forced) = (bytes == 0, flow.forced.filter(|_| bytes != 0));
+        flow.is_withdrawn = bytes == 0;
+        if flow.is_withdrawn {
+            flow.forced = None;
+        }
         flow.credit = match bytes {
             ..0 => i64::MAX,
             0 => flow.credit.min(0),
@@ -188,6 +196,7 @@ impl Subscriber {
         if flow.is_stopped {
             shared.excess_bytes += flow.end_forced(output);
         }
+
         let is_open = !session.peer.is_lost && !self.pump.consumer.state().is_halted;
         let mut writer = Writer {
             flow,
@@ -202,13 +211,15 @@ impl Subscriber {
         };
         self.pump
             .pump(broker, &mut session.txns, answer, &mut writer);
+
         if writer.flow.is_withdrawn
             && self.pump.consumer.state().has_pending
             && !self.pump.consumer.state().subscription.browses
         {
             self.pump.consumer.return_pending(broker);
         }
-        if !output.fill().has_space && !std::mem::replace(&mut self.awaits_turn, true) {
+        if !output.fill().has_space && !self.awaits_turn {
+            self.awaits_turn = true;
             shared
                 .turns
                 .push_back((self.flow.channel, self.flow.consumer));
@@ -245,12 +256,9 @@ impl Subscriber {
         let Some(last) = self.position(number) else {
             return self.flow.needs_no_acks;
         };
-        self.held.extend(
-            self.flow
-                .sent
-                .drain(if is_cumulative { 0 } else { last }..=last)
-                .map(|sent| sent.delivery),
-        );
+        let first = if is_cumulative { 0 } else { last };
+        let acknowledged = self.flow.sent.drain(first..=last);
+        self.held.extend(acknowledged.map(|sent| sent.delivery));
         true
     }
 
@@ -264,6 +272,7 @@ impl Subscriber {
             self.flow.must_finish = true;
             return false;
         }
+
         self.flow.sent.remove(index);
         self.pump.consumer.on_expired(broker, delivery);
         true
@@ -286,12 +295,17 @@ impl Subscriber {
         txn: Option<TxnHandle>,
         outcome: Option<&Outcome>,
     ) {
+        if self.held.is_empty() {
+            return;
+        }
+
         let consumer = &mut self.pump.consumer;
         let txns = &mut shared.session.txns;
-        let txn = txn.filter(|_| !self.held.is_empty());
-        let staged = txn.map_or(0, |handle| {
-            consumer.accept_in(broker, txns, handle, self.held.iter().copied())
-        });
+        let staged = match txn {
+            Some(handle) => consumer.accept_in(broker, txns, handle, self.held.iter().copied()),
+            None => 0,
+        };
+
         for delivery in self.held.drain(..).skip(staged) {
             if self.flow.streaming == Some(delivery) && txn.is_none() && outcome.is_none() {
                 self.deferred = Some(delivery);
@@ -315,7 +329,7 @@ impl Subscriber {
         self.flow.sent.front().map(|sent| sent.number)
     }
 
-    /// Gives that delivery back flagged as redelivered, unless it has the flag already. This uses no attempt.
+    /// Returns the oldest unacknowledged delivery flagged as redelivered, unless it has the flag already. This uses no attempt.
     pub(super) fn flag_next(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
         if let Some(Sent { delivery, .. }) = self.flow.sent.pop_front_if(|sent| sent.is_first) {
             let outcome = Some(Outcome::ReturnLost { attempted: false });
@@ -338,6 +352,7 @@ impl Subscriber {
         self.pump.take_back(broker, &|delivery| {
             self.held.binary_search(&delivery).is_ok()
         });
+
         self.held.clear();
         self.flow.sent.clear();
         self.flow.streaming = None;
@@ -368,6 +383,7 @@ impl Writer<'_> {
         let env = broker.env();
         let flow = &mut *self.flow;
         *self.last_delivery += 1;
+
         let outgoing = Outgoing {
             delivery: stomp::Delivery {
                 head,
@@ -380,10 +396,13 @@ impl Writer<'_> {
                 is_topic: self.source.subscription.is_some(),
             },
             alias_of: &|name| self.names.client_name(broker, self.user, name),
-            wall_offset_ms: env
-                .wall_ms
-                .saturating_sub_unsigned(delivery.holder.map_or(env.broker_ms, |it| it.broker_ms)),
+            wall_offset_ms: env.wall_ms.saturating_sub_unsigned(
+                delivery
+                    .holder
+                    .map_or(env.broker_ms, |holder| holder.broker_ms),
+            ),
         };
+
         // The count includes this delivery, unless a browser only looks at the message.
         let count = i32::from(!flow.browses).saturating_add_unsigned(*deliveries);
         let consumer = flow.consumer;
@@ -411,15 +430,16 @@ impl Writer<'_> {
                 )
             }
         };
+
         let size = packet.encode(flow.channel.into(), self.output.next_frame()) as i64;
         flow.credit -= size;
-        flow.mean_bytes = Some(
-            flow.mean_bytes
-                .map_or(0, |mean| mean - mean / 8)
-                .max(size + unsent),
-        );
+        let decayed = flow.mean_bytes.map_or(0, |mean| mean - mean / 8);
+        flow.mean_bytes = Some(decayed.max(size + unsent));
+
         // The message ends the client's wait, unless it expires first.
-        flow.forced.take_if(|_| head.expires_ms().is_none());
+        if flow.forced.is_some() && head.expires_ms().is_none() {
+            flow.forced = None;
+        }
         if let Some(id) = delivery.id
             && !flow.needs_no_acks
         {

@@ -45,7 +45,7 @@ pub(super) struct Work {
     rollback: Option<u64>,
     /// The tag of the latest recovery.
     recovery: Option<u64>,
-    /// 0 stands for the broker's default.
+    /// The timeout for new branches. 0 stands for the broker's default.
     pub(super) timeout_ms: u64,
 }
 
@@ -112,14 +112,11 @@ fn xa_result(code: Code) -> Packet<'static> {
 
 impl Transactor<'_, '_> {
     fn ask_as(&mut self, tag: u64, request: TxnRequest) {
-        self.shared.session.txns.transact(
-            self.broker,
-            Asker {
-                link: self.replies.receipt().link,
-                tag,
-            },
-            request,
-        );
+        let link = self.replies.receipt().link;
+        self.shared
+            .session
+            .txns
+            .transact(self.broker, Asker { link, tag }, request);
     }
 
     fn ask(&mut self, request: TxnRequest) -> Reply {
@@ -127,6 +124,7 @@ impl Transactor<'_, '_> {
         Reply::After(1)
     }
 
+    /// Returns the local transaction. If there is none yet, begins one and makes the packet run again.
     fn local(&mut self) -> Result<TxnHandle, Stop> {
         if let State::Local(handle) = self.work.state {
             return Ok(handle);
@@ -148,7 +146,8 @@ impl Transactor<'_, '_> {
                 "the branch was rolled back when its connection was lost",
             ),
             State::Starting(_) => refuse(ErrorKind::Locked, "the branch has not started yet"),
-            _ => self.work.transacts_sends.then(|| self.local()).transpose(),
+            _ if self.work.transacts_sends => Ok(Some(self.local()?)),
+            _ => Ok(None),
         }
     }
 
@@ -159,6 +158,7 @@ impl Transactor<'_, '_> {
             State::Interrupted => (None, Some(RETURN_SEEN)),
             State::Idle | State::Starting(_) => (None, None),
         };
+
         for (_, subscriber) in self
             .consumers
             .all
@@ -182,12 +182,14 @@ impl Transactor<'_, '_> {
         if !matches!(self.work.state, State::Idle | State::Local(_)) {
             return refuse(ErrorKind::Locked, "the session works in an XA branch");
         }
+
         self.consumers
             .finish_streams(self.broker, self.shared, self.names)?;
         if self.work.transacts_sends && (self.consumers.has_held() || self.work.failure.is_some()) {
             self.local()?;
         }
         self.pass_acks(None);
+
         match std::mem::take(&mut self.work.state) {
             State::Local(handle) => {
                 let fail = self.work.failure.is_some();
@@ -208,13 +210,14 @@ impl Transactor<'_, '_> {
         }
     }
 
-    /// The client also gives up a branch this way, instead of ending it.
+    /// Rolls the session's work back. The client also gives up a branch this way, instead of ending it.
     pub(super) fn roll_back(&mut self, has_seen_next: bool) -> Result<Reply, Stop> {
         self.consumers
             .halt(self.broker, self.shared, self.replies.receipt().link)?;
         if has_seen_next {
             self.consumers.mark_next_seen(self.broker, self.shared);
         }
+
         self.work.failure = None;
         let reply = match std::mem::take(&mut self.work.state) {
             State::Local(handle) => self.ask(TxnRequest::Discharge {
@@ -232,15 +235,13 @@ impl Transactor<'_, '_> {
                 );
                 Reply::DONE
             }
-            state => {
-                self.work.state = if let State::Starting(_) = state {
-                    state
-                } else {
-                    State::Idle
-                };
+            starting @ State::Starting(_) => {
+                self.work.state = starting;
                 Reply::DONE
             }
+            State::Idle | State::Interrupted => Reply::DONE,
         };
+
         self.consumers
             .take_back_all(self.broker, self.shared, self.names);
         Ok(reply)
@@ -260,7 +261,7 @@ impl Transactor<'_, '_> {
         })
     }
 
-    /// Only a suspension has no xid.
+    /// Runs an XA verb. Only a suspension has no xid, and means the current branch.
     pub(super) fn run_xa(
         &mut self,
         xid: Option<&wire::Xid<'_>>,
@@ -271,15 +272,19 @@ impl Transactor<'_, '_> {
         } else {
             None
         };
-        let named = xid
-            .map(|xid| Xid::new(xid.format, xid.global, xid.qualifier).map_err(|_| Code::Invalid));
+        let named = match xid {
+            Some(xid) => Xid::new(xid.format, xid.global, xid.qualifier).map_err(|_| Code::Invalid),
+            None => current.clone().ok_or(Code::Protocol),
+        };
+
         let ends = matches!(verb, Verb::End | Verb::Fail | Verb::Suspend);
         let is_interrupted = matches!(self.work.state, State::Interrupted);
         if verb == Verb::Rollback {
             self.consumers
                 .halt(self.broker, self.shared, self.replies.receipt().link)?;
         }
-        let code = match named.unwrap_or(current.clone().ok_or(Code::Protocol)) {
+
+        let code = match named {
             _ if ends && is_interrupted => {
                 self.leave_branch()?;
                 Code::RolledBackCommunication
@@ -305,7 +310,7 @@ impl Transactor<'_, '_> {
             }
             Ok(xid) => {
                 self.leave_branch()?;
-                for xid in current {
+                if let Some(xid) = current {
                     self.ask_as(
                         UNANSWERED,
                         TxnRequest::Branch {
@@ -314,6 +319,7 @@ impl Transactor<'_, '_> {
                         },
                     )
                 }
+
                 self.work.state = State::Starting(xid.clone());
                 let client = self.shared.session.peer.client_id.clone();
                 return Ok(self.ask(TxnRequest::Start {
@@ -324,6 +330,7 @@ impl Transactor<'_, '_> {
                 }));
             }
         };
+
         if verb == Verb::Rollback {
             self.end_rollback();
         }
@@ -348,12 +355,8 @@ impl Transactor<'_, '_> {
     }
 
     pub(super) fn on_response(&mut self, tag: u64, mut response: TxnResponse) {
-        if self
-            .work
-            .rollback
-            .take_if(|rollback| *rollback == tag)
-            .is_some()
-        {
+        if self.work.rollback == Some(tag) {
+            self.work.rollback = None;
             self.end_rollback();
         }
         if let Some((_, error)) = self
@@ -364,6 +367,7 @@ impl Transactor<'_, '_> {
             response = TxnResponse::Failed(error);
             self.shared.wait = None;
         }
+
         if tag != UNANSWERED
             && let State::Starting(xid) = &self.work.state
         {
@@ -373,6 +377,7 @@ impl Transactor<'_, '_> {
                 State::Idle
             };
         }
+
         let replies = &mut *self.replies;
         let shared = &mut *self.shared;
         match response {
