@@ -26,7 +26,7 @@ pub(super) enum State {
 
 pub(super) struct Channel {
     id: u16,
-    /// Controls its transactions.
+    /// The control link of the channel's transactions.
     pub(super) link: LinkRef,
     pub(super) state: State,
     pub(super) publisher: Publisher,
@@ -60,7 +60,7 @@ impl Channel {
         }
     }
 
-    /// `failed` is the error in what the frame has waited for.
+    /// Runs a frame. `failed` is the error in what the frame has waited for.
     #[inline]
     pub(super) fn run(
         &mut self,
@@ -101,33 +101,24 @@ impl Channel {
                 } => {
                     self.enlist(broker, shared)?;
                     self.publisher
-                        .begin(broker, shared, (exchange, key), mandatory)?;
+                        .begin(broker, shared, exchange, key, mandatory)?;
                 }
-                Method::Ack { tag, multiple } => consumers.acknowledge(
-                    broker,
-                    shared,
-                    (tag, multiple),
-                    &Outcome::Acknowledge,
-                    defers,
-                )?,
+                Method::Ack { tag, multiple } => {
+                    let outcome = Outcome::Acknowledge;
+                    consumers.acknowledge(broker, shared, tag, multiple, &outcome, defers)?
+                }
                 Method::Nack {
                     tag,
                     multiple,
                     requeue,
-                } => consumers.acknowledge(
-                    broker,
-                    shared,
-                    (tag, multiple),
-                    &failure(requeue),
-                    defers,
-                )?,
-                Method::Reject { tag, requeue } => consumers.acknowledge(
-                    broker,
-                    shared,
-                    (tag, false),
-                    &failure(requeue),
-                    defers,
-                )?,
+                } => {
+                    let outcome = failure(requeue);
+                    consumers.acknowledge(broker, shared, tag, multiple, &outcome, defers)?
+                }
+                Method::Reject { tag, requeue } => {
+                    let outcome = failure(requeue);
+                    consumers.acknowledge(broker, shared, tag, false, &outcome, defers)?
+                }
                 _ if shared.streaming.is_some() => return shared.retry_after(Wait::Streaming),
                 _ => self.request(broker, shared, method)?,
             },
@@ -192,7 +183,7 @@ impl Channel {
             }
             Method::CancelOk { .. } => None,
             Method::Recover { requeue: true } | Method::RecoverAsync { requeue: true } => {
-                consumers.acknowledge(broker, shared, (0, true), &RETURN_SEEN, false)?;
+                consumers.acknowledge(broker, shared, 0, true, &RETURN_SEEN, false)?;
                 matches!(method, Method::Recover { .. }).then_some(Method::RecoverOk)
             }
             Method::Recover { .. } | Method::RecoverAsync { .. } => {
@@ -212,35 +203,44 @@ impl Channel {
                 self.is_transacted = true;
                 Some(Method::TxSelectOk)
             }
-            Method::TxCommit | Method::TxRollback => {
-                let Some(handle) = self.enlist(broker, shared)? else {
-                    return refuse(PRECONDITION_FAILED, "channel is not transactional");
-                };
-                let fail = method == Method::TxRollback;
-                let asker = |tag| Asker {
-                    link: self.link,
-                    tag,
-                };
-                self.consumers
-                    .end_transaction(broker, shared, (!fail).then_some(handle));
-                shared.session.txns.transact(
-                    broker,
-                    asker(if fail { ROLLBACK } else { COMMIT }),
-                    TxnRequest::Discharge {
-                        handle,
-                        fail,
-                        token: None,
-                    },
-                );
-                self.txn = None;
-                shared.is_dirty = true;
-                None
-            }
+            Method::TxCommit => return self.discharge(broker, shared, COMMIT),
+            Method::TxRollback => return self.discharge(broker, shared, ROLLBACK),
             _ => self.declarer.run(broker, shared, method)?,
         };
-        for reply in reply {
+
+        if let Some(reply) = reply {
             shared.write(self.id, reply);
         }
+        Ok(())
+    }
+
+    /// Ends the transaction, with [`COMMIT`] or [`ROLLBACK`] as `tag`. The reply waits for the outcome.
+    fn discharge(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        tag: u64,
+    ) -> Result<(), Stop> {
+        let Some(handle) = self.enlist(broker, shared)? else {
+            return refuse(PRECONDITION_FAILED, "channel is not transactional");
+        };
+
+        let fail = tag == ROLLBACK;
+        let commits = if fail { None } else { Some(handle) };
+        self.consumers.end_transaction(broker, shared, commits);
+
+        let asker = Asker {
+            link: self.link,
+            tag,
+        };
+        let request = TxnRequest::Discharge {
+            handle,
+            fail,
+            token: None,
+        };
+        shared.session.txns.transact(broker, asker, request);
+        self.txn = None;
+        shared.is_dirty = true;
         Ok(())
     }
 
@@ -254,17 +254,15 @@ impl Channel {
         if !self.is_transacted || self.txn.is_some() {
             return Ok(self.txn);
         }
+
         let request = TxnRequest::Declare {
             client: shared.session.peer.client_id.clone(),
         };
-        shared.session.txns.transact(
-            broker,
-            Asker {
-                link: self.link,
-                tag: BEGIN,
-            },
-            request,
-        );
+        let asker = Asker {
+            link: self.link,
+            tag: BEGIN,
+        };
+        shared.session.txns.transact(broker, asker, request);
         shared.retry_after(Wait::Transaction(self.id))
     }
 
@@ -320,24 +318,30 @@ impl Channel {
         }
     }
 
+    /// Closes the channel's links and rolls back its transaction.
     pub(super) fn shut(
         &mut self,
         broker: &mut Broker<'_>,
         shared: &mut Shared,
         reason: CloseReason,
     ) {
-        if std::mem::replace(&mut self.state, State::Closing) == State::Open {
-            let own_waits = [
-                Wait::Backlog(self.id),
-                Wait::Transaction(self.id),
-                Wait::Return(self.id),
-            ];
-            shared.wait.take_if(|wait| own_waits.contains(wait));
-            self.publisher.shut(broker, shared);
-            self.consumers.shut(broker, shared, reason);
-            if self.is_transacted {
-                shared.session.txns.close_control(broker, self.link);
-            }
+        let was_open = self.state == State::Open;
+        self.state = State::Closing;
+        if !was_open {
+            return;
+        }
+
+        let own_waits = [
+            Wait::Backlog(self.id),
+            Wait::Transaction(self.id),
+            Wait::Return(self.id),
+        ];
+        shared.wait.take_if(|wait| own_waits.contains(wait));
+
+        self.publisher.shut(broker, shared);
+        self.consumers.shut(broker, shared, reason);
+        if self.is_transacted {
+            shared.session.txns.close_control(broker, self.link);
         }
     }
 

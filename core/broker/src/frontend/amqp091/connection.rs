@@ -78,6 +78,7 @@ impl Connection {
                 self.shared.output.next_frame().extend(PROTOCOL_HEADER);
             }
         }
+
         while self.phase != Phase::Closed && self.shared.wait.is_none() {
             let mut rest = input;
             let limit = if self.shared.session.peer.is_authenticated {
@@ -112,9 +113,11 @@ impl Connection {
                     return &[];
                 }
             }
+
             input = rest;
             self.shared.finish_frame(broker);
         }
+
         if self.phase == Phase::Closed {
             &[]
         } else {
@@ -150,10 +153,9 @@ impl Connection {
             (Phase::Closing(_), ..) => {}
             _ if let Some(failure) = failure => return Err(failure),
             (Phase::Handshake, 0, Frame::Method(method)) => {
-                self.phase = if self.login.run(broker, shared, *method)? {
-                    Phase::Open
-                } else {
-                    Phase::Handshake
+                let is_open = self.login.run(broker, shared, *method)?;
+                if is_open {
+                    self.phase = Phase::Open;
                 }
             }
             (Phase::Open, 1.., Frame::Method(Method::ChannelOpen)) => {
@@ -207,9 +209,11 @@ impl Connection {
         why: &str,
         (class, method): (u16, u16),
     ) {
-        let Some(channel) = self.channels.get_mut(&id).filter(|_| code / 100 == 4) else {
-            return self.fail(broker, (code, name), why, (class, method));
+        let channel = match self.channels.get_mut(&id) {
+            Some(channel) if (400..500).contains(&code) => channel,
+            _ => return self.fail(broker, (code, name), why, (class, method)),
         };
+
         channel.shut(broker, &mut self.shared, CloseReason::Stolen);
         self.shared
             .warn(broker, &Error::new(ErrorKind::Invalid, why));
@@ -224,6 +228,7 @@ impl Connection {
         );
     }
 
+    /// Closes the connection with an error, and waits briefly for the client's answer.
     #[cold]
     fn fail(
         &mut self,
@@ -232,26 +237,29 @@ impl Connection {
         why: &str,
         (class, method): (u16, u16),
     ) {
-        if !self.is_closing() {
-            let peer = &self.shared.session.peer;
-            broker.log(
-                Level::Warn,
-                peer.origin.connection,
-                format!("AMQP 0-9-1 connection from {} closed: {why}", peer.address),
-            );
-            self.shut(broker, CloseReason::Stolen);
-            self.shared.write(
-                0,
-                Method::Close {
-                    code,
-                    text: &format!("{name} - {why}"),
-                    class,
-                    method,
-                },
-            );
-            if !self.shared.session.peer.is_lost {
-                self.phase = Phase::Closing(broker.env().mono_ms + CLOSE_TIMEOUT_MS);
-            }
+        if self.is_closing() {
+            return;
+        }
+
+        let peer = &self.shared.session.peer;
+        broker.log(
+            Level::Warn,
+            peer.origin.connection,
+            format!("AMQP 0-9-1 connection from {} closed: {why}", peer.address),
+        );
+
+        self.shut(broker, CloseReason::Stolen);
+        self.shared.write(
+            0,
+            Method::Close {
+                code,
+                text: &format!("{name} - {why}"),
+                class,
+                method,
+            },
+        );
+        if !self.shared.session.peer.is_lost {
+            self.phase = Phase::Closing(broker.env().mono_ms + CLOSE_TIMEOUT_MS);
         }
     }
 
@@ -262,7 +270,8 @@ impl Connection {
         for mut channel in std::mem::take(&mut self.channels).into_values() {
             channel.shut(broker, &mut self.shared, reason);
         }
-        // Otherwise the next start does it.
+
+        // After a shutdown, the next start deletes the exclusive queues.
         if reason != CloseReason::Shutdown {
             self.shared.release_queues(broker);
         }
@@ -276,15 +285,53 @@ impl Connection {
         let shared = &mut self.shared;
         for _ in 0..=shared.turns.len() {
             let may_write = shared.output.fill().is_ready && shared.streaming.is_none();
-            let Some(link) = first
-                .take()
-                .or_else(|| shared.turns.pop_front_if(|_| may_write))
-            else {
+            let next = match first.take() {
+                None if may_write => shared.turns.pop_front(),
+                streaming => streaming,
+            };
+            let Some(link) = next else {
                 break;
             };
             if let Some(channel) = self.channels.get_mut(&(link.link as u16)) {
                 channel.take_turn(broker, shared, link);
             }
+        }
+    }
+
+    /// Closes the channels whose consumers have exceeded their `x-consumer-timeout`.
+    fn close_late_channels(&mut self, broker: &mut Broker<'_>, now_ms: u64) {
+        let mut late = Vec::new();
+        for (id, channel) in self.channels.iter_mut() {
+            if let Some(timeout_ms) = channel.consumers.find_late(&mut self.shared, now_ms) {
+                late.push((*id, timeout_ms));
+            }
+        }
+
+        for (id, ms) in late {
+            let text = format!(
+                "delivery acknowledgement on channel {id} timed out: x-consumer-timeout is {ms} ms"
+            );
+            self.raise(broker, id, super::PRECONDITION_FAILED, &text, NO_METHOD);
+        }
+    }
+
+    /// Tells a client that has asked for it when its publishing becomes blocked or unblocked.
+    fn report_blocked(&mut self, broker: &Broker<'_>) {
+        if !self.login.wants_blocked || self.phase != Phase::Open {
+            return;
+        }
+
+        let is_blocked = broker.blocks_connection(self.shared.session.peer.origin.connection);
+        if is_blocked != self.is_blocked {
+            self.is_blocked = is_blocked;
+            let method = if is_blocked {
+                Method::Blocked {
+                    reason: "a queue or the disk is full",
+                }
+            } else {
+                Method::Unblocked
+            };
+            self.shared.write(0, method);
         }
     }
 }
@@ -310,7 +357,10 @@ impl Frontend for Connection {
     /// Takes new input, if any, and runs frames until one must wait.
     fn receive(&mut self, broker: &mut Broker<'_>, fresh: &[u8]) {
         // No event ends this wait, so its frame looks again.
-        self.shared.wait.take_if(|wait| *wait == Wait::Streaming);
+        if self.shared.wait == Some(Wait::Streaming) {
+            self.shared.wait = None;
+        }
+
         if self.unread.is_empty() {
             let rest = self.run_frames(broker, fresh);
             self.unread.extend_from_slice(rest);
@@ -321,6 +371,7 @@ impl Frontend for Connection {
             unread.advance(unread.len() - left);
             self.unread = unread;
         }
+
         if self.shared.session.peer.is_lost
             && matches!(
                 self.shared.wait,
@@ -340,17 +391,14 @@ impl Frontend for Connection {
             {
                 shared.wait = (count > 1).then(|| Wait::Answers(count - 1));
                 if let Event::Declared(result) = event {
-                    let is_open = self.phase == Phase::Open;
-                    let stop = |error: Error| {
-                        if is_open {
-                            error.into()
-                        } else {
-                            Stop::Failed(NOT_ALLOWED, error.text)
+                    shared.census = None;
+                    match *result {
+                        Ok(census) => shared.census = Some(census),
+                        Err(error) if self.phase == Phase::Open => {
+                            shared.failure = Some(error.into())
                         }
-                    };
-                    shared.census = result
-                        .map_err(|error| shared.failure = Some(stop(error)))
-                        .ok();
+                        Err(error) => shared.failure = Some(Stop::Failed(NOT_ALLOWED, error.text)),
+                    }
                 }
             }
             Event::Link(link, Answer::Ended(error)) if link == shared.session.peer.origin => {
@@ -369,12 +417,10 @@ impl Frontend for Connection {
                 }
             }
             Event::Transaction(answer) => {
-                if let (_, Some((asker, response))) =
-                    shared.session.txns.on_txn_answer(broker, answer)
-                    && let Some(channel) = self
-                        .channels
-                        .get_mut(&(asker.link.link as u16))
-                        .filter(|it| it.link == asker.link)
+                let (_, response) = shared.session.txns.on_txn_answer(broker, answer);
+                if let Some((asker, response)) = response
+                    && let Some(channel) = self.channels.get_mut(&(asker.link.link as u16))
+                    && channel.link == asker.link
                     && let Err(Stop::Failed(code, text)) =
                         channel.on_txn_response(broker, shared, asker.tag, response)
                 {
@@ -397,6 +443,7 @@ impl Frontend for Connection {
             }
             _ => {}
         }
+
         if was_waiting {
             self.receive(broker, &[]);
         }
@@ -436,31 +483,15 @@ impl Frontend for Connection {
     fn tick(&mut self, broker: &mut Broker<'_>) {
         if matches!(self.phase, Phase::Closing(at_ms) if at_ms <= broker.env().mono_ms) {
             self.phase = Phase::Closed;
-        } else if self
-            .shared
-            .wait
-            .take_if(|wait| *wait == Wait::NextTurn)
-            .is_some()
-        {
+        } else if self.shared.wait == Some(Wait::NextTurn) {
+            self.shared.wait = None;
             self.receive(broker, &[]);
         }
+
         let now_ms = broker.env().mono_ms;
-        if self
-            .shared
-            .timeouts_ms
-            .take_if(|at_ms| *at_ms <= now_ms)
-            .is_some()
-        {
-            let channels = self.channels.iter_mut();
-            let late = channels.filter_map(|(id, it)| {
-                Some((*id, it.consumers.find_late(&mut self.shared, now_ms)?))
-            });
-            for (id, ms) in Vec::from_iter(late) {
-                let text = format!(
-                    "delivery acknowledgement on channel {id} timed out: x-consumer-timeout is {ms} ms"
-                );
-                self.raise(broker, id, super::PRECONDITION_FAILED, &text, NO_METHOD);
-            }
+        if self.shared.timeouts_ms.is_some_and(|at_ms| at_ms <= now_ms) {
+            self.shared.timeouts_ms = None;
+            self.close_late_channels(broker, now_ms);
             self.receive(broker, &[]);
         }
     }
@@ -470,6 +501,7 @@ impl Frontend for Connection {
             self.shared.excess_bytes = 0;
         }
         self.take_turns(broker);
+
         let buffered_bytes: usize = self
             .channels
             .values()
@@ -493,35 +525,28 @@ impl Frontend for Connection {
                 NO_METHOD,
             );
         }
+
+        self.shared.copied_bytes = 0;
+        self.report_blocked(broker);
+
         let shared = &mut self.shared;
-        shared.copied_bytes = 0;
-        if self.login.wants_blocked
-            && self.phase == Phase::Open
-            && self.is_blocked != broker.blocks_connection(shared.session.peer.origin.connection)
-        {
-            self.is_blocked = !self.is_blocked;
-            shared.write(
-                0,
-                if self.is_blocked {
-                    Method::Blocked {
-                        reason: "a queue or the disk is full",
-                    }
-                } else {
-                    Method::Unblocked
-                },
-            );
-        }
-        let by_peer =
-            (shared.excess_bytes > broker.env().config.max_output_bytes).then_some(Pause::Peer);
-        let next_turn = (shared.wait == Some(Wait::NextTurn)).then(|| broker.env().mono_ms + 1);
+        let pause = if shared.excess_bytes > broker.env().config.max_output_bytes {
+            Some(Pause::Peer)
+        } else if self.unread.len() > MAX_STALLED_BYTES {
+            Some(Pause::Broker)
+        } else {
+            None
+        };
+        let deadline_ms = match self.phase {
+            Phase::Closing(at_ms) => Some(at_ms),
+            _ if shared.wait == Some(Wait::NextTurn) => Some(broker.env().mono_ms + 1),
+            _ => shared.timeouts_ms,
+        };
+
         let turn = Turn {
             has_output: !shared.output.fill().is_empty,
-            pause: by_peer.or((self.unread.len() > MAX_STALLED_BYTES).then_some(Pause::Broker)),
-            deadline_ms: if let Phase::Closing(at_ms) = self.phase {
-                Some(at_ms)
-            } else {
-                next_turn.or(shared.timeouts_ms)
-            },
+            pause,
+            deadline_ms,
             is_finished: self.phase == Phase::Closed,
         };
         shared.session.end_turn(broker, turn)
@@ -547,6 +572,7 @@ impl Frontend for Connection {
             );
             return self.receive(broker, &[]);
         }
+
         if !self.is_closing() {
             self.shared.write(
                 0,
@@ -563,7 +589,8 @@ impl Frontend for Connection {
 
     fn shrink(&mut self) {
         self.shared.output.free_spare();
-        (self.shared.buffers, self.unread) = (Default::default(), self.unread[..].into());
+        self.shared.buffers = Default::default();
+        self.unread = self.unread[..].into();
         for channel in self.channels.values_mut() {
             channel.publisher.shrink();
         }
@@ -589,11 +616,12 @@ impl Inspect for Connection {
             .values()
             .filter(|channel| channel.state == State::Open);
         match kind {
-            ClientKind::Connection => Vec::from_iter((!self.is_closing()).then_some(Part {
+            ClientKind::Connection if self.is_closing() => Vec::new(),
+            ClientKind::Connection => vec![Part {
                 number: 0,
                 links: self.shared.open_links,
                 link: None,
-            })),
+            }],
             ClientKind::Link => channels.flat_map(|channel| channel.links()).collect(),
             _ => channels
                 .map(|channel| Part {
@@ -607,8 +635,8 @@ impl Inspect for Connection {
 
     /// Closes the channel that has this number or link, or else the connection.
     fn dismiss(&mut self, broker: &mut Broker<'_>, _: ClientKind, number: u32, reason: &str) {
-        match self.channels.iter().find(|(_, it)| {
-            it.link.generation == number || it.links().any(|part| part.number == number)
+        match self.channels.iter().find(|(_, channel)| {
+            channel.link.generation == number || channel.links().any(|part| part.number == number)
         }) {
             Some((&id, _)) => self.raise(broker, id, super::PRECONDITION_FAILED, reason, NO_METHOD),
             None => self.fail(broker, CONNECTION_FORCED, reason, NO_METHOD),

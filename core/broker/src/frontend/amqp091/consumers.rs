@@ -34,14 +34,14 @@ struct Timeout {
 #[derive(Default)]
 pub(super) struct Consumers {
     channel: u16,
-    /// By the generations of their links.
+    /// The subscribers, by the generations of their links.
     all: SortedMap<u32, Subscriber>,
     by_tag: SortedMap<Box<str>, u32>,
     /// The links that `basic.get` has opened, by queue.
     fetchers: SortedMap<QueueName, u32>,
     timeouts: SortedMap<u32, Timeout>,
     ledger: Ledger,
-    /// The count for the next consumer.
+    /// The prefetch count for the next consumer.
     prefetch: u32,
     /// What the open transaction settles.
     deferred: Vec<(Sent, Outcome)>,
@@ -70,16 +70,12 @@ impl Consumers {
         self.all
             .iter()
             .map(|(number, Subscriber { pump, terms, .. })| {
-                (
-                    *number,
-                    LinkEnd::Consumer(pump),
-                    if let Mode::Consuming(tag) = &terms.mode {
-                        &**tag
-                    } else {
-                        ""
-                    },
-                    terms.allowed(&self.ledger),
-                )
+                let tag = match &terms.mode {
+                    Mode::Consuming(tag) => &**tag,
+                    Mode::Fetching(_) | Mode::Idle => "",
+                };
+                let credit = terms.allowed(&self.ledger);
+                (*number, LinkEnd::Consumer(pump), tag, credit)
             })
     }
 
@@ -99,6 +95,7 @@ impl Consumers {
             // As in RabbitMQ, a global count holds only if it is set last.
             self.ledger.global_prefetch = u32::MAX;
         }
+
         self.ledger.passed_over.clear();
         self.run_all(broker, shared);
     }
@@ -124,13 +121,13 @@ impl Consumers {
                 topic: Box::default(),
                 default_outcome: Outcome::Acknowledge,
             };
-            return shared.draw_link(self.channel).and_then(|link| {
-                shared.begin_open(broker, link, Some(&queue), LinkSpec::Consumer(spec))
-            });
+            let link = shared.draw_link(self.channel)?;
+            return shared.begin_open(broker, link, Some(&queue), LinkSpec::Consumer(spec));
         };
+
         pump.consumer.set_role(broker, role);
         let link = pump.consumer.state().link;
-        let shows_count = shared.census.is_some_and(|it| !it.is_classic);
+        let shows_count = shared.census.is_some_and(|census| !census.is_classic);
         let terms = Terms {
             link,
             queue,
@@ -197,6 +194,7 @@ impl Consumers {
                 ),
             );
         }
+
         if split_host(queue.as_str()).1 == DIRECT_REPLY_TO {
             queue = self.open_replies(broker, shared, no_ack)?;
         } else {
@@ -211,6 +209,7 @@ impl Consumers {
                 );
             }
         }
+
         let role = if exclusive {
             ConsumerRole::Sole
         } else {
@@ -218,7 +217,7 @@ impl Consumers {
         };
         let (options, timeout_ms) = consumer_options(arguments, exclusive)?;
         let number = self.open(broker, shared, queue, options, role)?;
-        if let Some(ms) = timeout_ms.or(shared.census.and_then(|it| it.timeout_ms)) {
+        if let Some(ms) = timeout_ms.or(shared.census.and_then(|census| census.timeout_ms)) {
             self.timeouts.insert(
                 number,
                 Timeout {
@@ -229,6 +228,7 @@ impl Consumers {
             );
             shared.timeouts_ms = Some(broker.env().mono_ms);
         }
+
         let tag: Box<str> = if consumer.is_empty() {
             generated_name(broker, "ctag").into()
         } else {
@@ -237,6 +237,7 @@ impl Consumers {
         if !no_wait {
             shared.write(self.channel, Method::ConsumeOk { consumer: &tag });
         }
+
         self.by_tag.insert(tag.clone(), number);
         self.activate(broker, shared, number, Mode::Consuming(tag), no_ack);
         if self.ledger.late_prefetch.take().is_some() {
@@ -266,6 +267,7 @@ impl Consumers {
         None
     }
 
+    /// Creates the channel's temporary queue for direct replies. Returns its name when the frame runs again.
     fn open_replies(
         &mut self,
         broker: &mut Broker<'_>,
@@ -278,7 +280,9 @@ impl Consumers {
                 refuse(PRECONDITION_FAILED, "reply consumer already set")
             }
             Some((name, owner)) => {
-                if let Some(Link::Producer(link)) = shared.opened.take_if(|_| owner.is_none()) {
+                if owner.is_none()
+                    && let Some(Link::Producer(link)) = shared.opened.take()
+                {
                     *owner = Some(link);
                 }
                 Ok(name.clone())
@@ -293,6 +297,7 @@ impl Consumers {
         }
     }
 
+    /// Runs `basic.get`, through a link that has credit for one message.
     pub(super) fn fetch(
         &mut self,
         broker: &mut Broker<'_>,
@@ -308,6 +313,7 @@ impl Consumers {
             shared.write(self.channel, Method::GetEmpty);
             return Ok(());
         }
+
         let number = match self.fetchers.get(&queue) {
             Some(number) if let Mode::Idle = self.all[number].terms.mode => *number,
             Some(_) => {
@@ -324,6 +330,7 @@ impl Consumers {
                 IDLE,
             )?,
         };
+
         self.fetchers.insert(queue, number);
         self.activate(
             broker,
@@ -347,6 +354,7 @@ impl Consumers {
         }
     }
 
+    /// Runs a subscriber's pump, and closes an idle subscriber that holds no delivery any more.
     #[inline]
     fn run(
         &mut self,
@@ -385,15 +393,16 @@ impl Consumers {
         // Starting behind the latest one to get a message shares a global limit fairly.
         let latest = self.ledger.unacked.back().map_or(0, |sent| sent.subscriber);
         for is_later in [true, false] {
-            let consuming = self.all.iter_mut().filter(|(number, it)| {
-                (**number > latest) == is_later && matches!(it.terms.mode, Mode::Consuming(_))
+            let consuming = self.all.iter_mut().filter(|(number, subscriber)| {
+                (**number > latest) == is_later
+                    && matches!(subscriber.terms.mode, Mode::Consuming(_))
             });
             for (_, subscriber) in consuming {
                 subscriber.run(broker, shared, &mut self.ledger, None);
             }
         }
 
-        // This ends, because no claim is added here.
+        // The recursion ends, because no claim is added here.
         if self.ledger.has_released_claim {
             self.run_all(broker, shared);
         }
@@ -432,7 +441,7 @@ impl Consumers {
                 if self
                     .all
                     .get(&link.generation)
-                    .is_some_and(|it| matches!(it.terms.mode, Mode::Consuming(_)))
+                    .is_some_and(|subscriber| matches!(subscriber.terms.mode, Mode::Consuming(_)))
                 {
                     self.run(broker, shared, link.generation, None);
                 }
@@ -466,22 +475,23 @@ impl Consumers {
         &mut self,
         broker: &mut Broker<'_>,
         shared: &mut Shared,
-        (tag, is_multiple): (u64, bool),
+        tag: u64,
+        is_multiple: bool,
         outcome: &Outcome,
         defers: bool,
     ) -> Result<(), Stop> {
         let unacked = &self.ledger.unacked;
-        let range = match unacked
-            .front()
-            .filter(|first| first.tag == tag)
-            .map_or_else(
-                || unacked.binary_search_by_key(&tag, |sent| sent.tag),
-                |_| Ok(0),
-            ) {
+        let position = match unacked.front() {
+            Some(oldest) if oldest.tag == tag => Ok(0),
+            _ => unacked.binary_search_by_key(&tag, |sent| sent.tag),
+        };
+        let range = match position {
             _ if is_multiple && tag == 0 => 0..unacked.len(),
-            Ok(index) => (if is_multiple { 0 } else { index })..index + 1,
+            Ok(index) if is_multiple => 0..index + 1,
+            Ok(index) => index..index + 1,
             Err(_) => return refuse(PRECONDITION_FAILED, format!("unknown delivery tag {tag}")),
         };
+
         for _ in range.clone() {
             let sent = self
                 .ledger
@@ -539,9 +549,11 @@ impl Consumers {
         else {
             return;
         };
+
         terms.unacked -= 1;
         // The credit for all acknowledgements of a turn is passed on at its end.
-        if !std::mem::replace(awaits_turn, true) {
+        if !*awaits_turn {
+            *awaits_turn = true;
             shared.turns.push_back(terms.link);
         }
     }
@@ -585,6 +597,7 @@ impl Consumers {
             }
             return;
         }
+
         self.ledger
             .unacked
             .extend(deferred.into_iter().map(|(sent, _)| sent));
@@ -611,7 +624,10 @@ impl Consumers {
         } else if self.fetchers.get(&terms.queue) == Some(&number) {
             self.fetchers.remove(&terms.queue);
         }
-        shared.streaming.take_if(|link| *link == terms.link);
+        if shared.streaming == Some(terms.link) {
+            shared.streaming = None;
+        }
+
         pump.consumer.revoke_credit(broker);
         // Later messages may have reached the client's next connection, so these must not pass for first deliveries.
         let is_lost = matches!(reason, CloseReason::Lost | CloseReason::Stolen);
@@ -620,6 +636,7 @@ impl Consumers {
         } else {
             pump.consumer.return_pending(broker);
         }
+
         let reason = match (reason, terms.unacked) {
             // The messages return flagged, but without using an attempt.
             (CloseReason::Clean, 1..) | (CloseReason::Lost, 0) => CloseReason::Stolen,
@@ -640,29 +657,18 @@ impl Consumers {
 
     /// Returns the unacknowledged messages of quorum queues as failed, because those count every delivery.
     fn fail_quorum_deliveries(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
-        let is_quorum = |it: &Subscriber, broker: &Broker<'_>| {
-            it.pump.consumer.queue_type(broker) == Some(QueueType::Quorum)
-        };
-
         // Otherwise the queues would dispatch the messages to this channel again.
         for subscriber in self.all.values_mut() {
             subscriber.pump.consumer.revoke_credit(broker);
         }
 
         self.end_transaction(broker, shared, None);
-        for Sent {
-            subscriber,
-            delivery,
-            ..
-        } in std::mem::take(&mut self.ledger.unacked)
-        {
-            if let Some(subscriber) = self
-                .all
-                .get_mut(&subscriber)
-                .filter(|it| is_quorum(it, broker))
+        for sent in std::mem::take(&mut self.ledger.unacked) {
+            if let Some(subscriber) = self.all.get_mut(&sent.subscriber)
+                && subscriber.pump.consumer.queue_type(broker) == Some(QueueType::Quorum)
             {
                 let settlement = Settlement {
-                    delivery,
+                    delivery: sent.delivery,
                     outcome: Some(RETURN_SEEN),
                     confirm: None,
                     txn: None,

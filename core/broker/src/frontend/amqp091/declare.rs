@@ -23,6 +23,7 @@ pub(super) fn generated_name(broker: &mut Broker<'_>, kind: &str) -> String {
 }
 
 impl Declarer {
+    /// Returns the full name of the queue that a method names.
     pub(super) fn queue(&self, shared: &Shared, name: &str) -> Result<QueueName, Stop> {
         match &self.latest {
             _ if !name.is_empty() => {
@@ -45,12 +46,13 @@ impl Declarer {
         } else {
             self.queue(shared, to)?.to_string()
         };
+        // If a binding names neither queue nor key, the key is the name of the latest queue.
         let key = if to.is_empty() && key.is_empty() {
-            split_host(&destination).1
+            split_host(&destination).1.into()
         } else {
-            key
-        }
-        .into();
+            key.into()
+        };
+
         Ok(ExchangeBinding {
             source: shared.qualify(source)?,
             to_exchange,
@@ -60,7 +62,7 @@ impl Declarer {
         })
     }
 
-    /// Returns the reply, if the client wants one.
+    /// Runs a method on an exchange, a binding or a queue. Returns the reply, if the client wants one.
     pub(super) fn run<'a>(
         &'a mut self,
         broker: &mut Broker<'_>,
@@ -165,9 +167,9 @@ impl Declarer {
             ),
             _ => return self.run_on_queue(broker, shared, method),
         };
-        shared
-            .declare(broker, Declaration::Exchange(change))
-            .map(|_| (!no_wait).then_some(reply))
+
+        shared.declare(broker, Declaration::Exchange(change))?;
+        Ok(if no_wait { None } else { Some(reply) })
     }
 
     fn run_on_queue<'a>(
@@ -207,12 +209,13 @@ impl Declarer {
                     self.queue(shared, queue)?
                 };
                 let name = &*self.latest.insert(name);
+
                 let env = broker.env();
                 let local = split_host(name.as_str()).1;
                 let action = if passive {
                     QueueAction::Inspect
                 } else if local.starts_with("amq.") && !queue.is_empty() {
-                    // That includes generated names, or another user could get the replies to one who is away.
+                    // Generated names are refused too, or another user could get the replies to one who is away.
                     return refuse(
                         ACCESS_REFUSED,
                         format!("queue name '{local}' contains reserved prefix 'amq.*'"),
@@ -235,6 +238,7 @@ impl Declarer {
                         settings,
                     )
                 };
+
                 let census = shared.declare(broker, Declaration::Queue(name.clone(), action))?;
                 (
                     no_wait,
@@ -246,16 +250,9 @@ impl Declarer {
                 )
             }
             Method::QueuePurge { queue, no_wait } => {
-                let census = shared.declare(
-                    broker,
-                    Declaration::Queue(self.queue(shared, queue)?, QueueAction::Purge),
-                )?;
-                (
-                    no_wait,
-                    Method::QueuePurgeOk {
-                        messages: shown(census.messages),
-                    },
-                )
+                let request = Declaration::Queue(self.queue(shared, queue)?, QueueAction::Purge);
+                let messages = shown(shared.declare(broker, request)?.messages);
+                (no_wait, Method::QueuePurgeOk { messages })
             }
             Method::QueueDelete {
                 queue,
@@ -263,22 +260,13 @@ impl Declarer {
                 if_empty,
                 no_wait,
             } => {
-                let census = shared.declare(
-                    broker,
-                    Declaration::Queue(
-                        self.queue(shared, queue)?,
-                        QueueAction::Delete {
-                            if_unused,
-                            if_empty,
-                        },
-                    ),
-                )?;
-                (
-                    no_wait,
-                    Method::QueueDeleteOk {
-                        messages: shown(census.messages),
-                    },
-                )
+                let action = QueueAction::Delete {
+                    if_unused,
+                    if_empty,
+                };
+                let request = Declaration::Queue(self.queue(shared, queue)?, action);
+                let messages = shown(shared.declare(broker, request)?.messages);
+                (no_wait, Method::QueueDeleteOk { messages })
             }
             _ => {
                 return refuse(
@@ -287,6 +275,6 @@ impl Declarer {
                 );
             }
         };
-        Ok((!no_wait).then_some(reply))
+        Ok(if no_wait { None } else { Some(reply) })
     }
 }

@@ -40,6 +40,7 @@ pub(super) struct Login {
     pub(super) wants_blocked: bool,
 }
 
+/// Sends `connection.start`.
 pub(super) fn greet(broker: &Broker<'_>, shared: &mut Shared) {
     let capabilities = Table::encode(CAPABILITIES.map(|name| (name, Value::Bool(true))));
     let properties = Table::encode([
@@ -55,14 +56,15 @@ pub(super) fn greet(broker: &Broker<'_>, shared: &mut Shared) {
             broker.env().config.broker_name.as_str().into(),
         ),
     ]);
-    let others = shared
-        .session
-        .sasl_mechanisms(broker)
-        .into_iter()
-        .filter(|it| matches!(it, Mechanism::External | Mechanism::Anonymous));
-    let mechanisms = others.fold("PLAIN AMQPLAIN".to_owned(), |all, next| {
-        all + " " + next.name()
-    });
+
+    let mut mechanisms = "PLAIN AMQPLAIN".to_owned();
+    for mechanism in shared.session.sasl_mechanisms(broker) {
+        if matches!(mechanism, Mechanism::External | Mechanism::Anonymous) {
+            mechanisms.push(' ');
+            mechanisms.push_str(mechanism.name());
+        }
+    }
+
     shared.write(
         0,
         Method::Start {
@@ -76,7 +78,7 @@ pub(super) fn greet(broker: &Broker<'_>, shared: &mut Shared) {
 }
 
 impl Login {
-    /// Returns whether the connection is open.
+    /// Runs a method of the handshake. Returns whether the connection is open.
     pub(super) fn run(
         &mut self,
         broker: &mut Broker<'_>,
@@ -101,17 +103,8 @@ impl Login {
                         .log_in(broker, credentials(mechanism, response)?);
                     self.advance(broker, shared, step)?;
                 }
-                let can = |name| matches!(properties.get("capabilities"), Some(Value::Table(all)) if all.get(name) == Some(Value::Bool(true)));
-                shared.wants_cancel = can("consumer_cancel_notify");
-                self.wants_blocked = can("connection.blocked");
-                let name = ["connection_name", "product"]
-                    .iter()
-                    .find_map(|key| properties.get(key)?.as_text());
-                shared.session.peer.client_id = clip(name.unwrap_or("unnamed")).into();
-                let texts = properties
-                    .iter()
-                    .filter_map(|(name, value)| Some((name, value.as_text()?)));
-                shared.session.peer.properties = texts.collect();
+
+                self.read_client_properties(shared, properties);
                 shared.write(
                     0,
                     Method::Tune {
@@ -156,6 +149,7 @@ impl Login {
                     .session
                     .admit(broker, XaMode::Explicit)
                     .or_else(|error| refuse(NOT_ALLOWED, error.text))?;
+
                 // RabbitMQ notices silence after two to three intervals, and clients that block rely on that.
                 shared.session.start_heartbeats(
                     broker,
@@ -176,6 +170,24 @@ impl Login {
             }
         }
         Ok(false)
+    }
+
+    fn read_client_properties(&mut self, shared: &mut Shared, properties: Table<'_>) {
+        let can = |name| match properties.get("capabilities") {
+            Some(Value::Table(capabilities)) => capabilities.get(name) == Some(Value::Bool(true)),
+            _ => false,
+        };
+        shared.wants_cancel = can("consumer_cancel_notify");
+        self.wants_blocked = can("connection.blocked");
+
+        let name = ["connection_name", "product"]
+            .iter()
+            .find_map(|key| properties.get(key)?.as_text());
+        shared.session.peer.client_id = clip(name.unwrap_or("unnamed")).into();
+        let texts = properties
+            .iter()
+            .filter_map(|(name, value)| Some((name, value.as_text()?)));
+        shared.session.peer.properties = texts.collect();
     }
 
     pub(super) fn advance(

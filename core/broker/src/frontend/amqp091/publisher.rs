@@ -115,26 +115,30 @@ impl Publisher {
         &mut self,
         broker: &mut Broker<'_>,
         shared: &mut Shared,
-        (exchange, key): (&str, &str),
+        exchange: &str,
+        key: &str,
         is_mandatory: bool,
     ) -> Result<(), Stop> {
         if self.relay.is_none() {
             let Some(Link::Producer(relay)) = shared.opened.take() else {
-                return shared
-                    .draw_link(self.channel)
-                    .and_then(|link| shared.begin_open(broker, link, None, LinkSpec::PRODUCER));
+                let link = shared.draw_link(self.channel)?;
+                return shared.begin_open(broker, link, None, LinkSpec::PRODUCER);
             };
             self.relay = Some(relay);
         }
+
+        // This only checks that the name does not reach into another virtual host.
         if !split_host(exchange).0.is_empty() {
             shared.qualify(exchange)?;
         }
+
         exchange.clone_into(&mut self.exchange);
         key.clone_into(&mut self.key);
         self.expects = Expects::Header { is_mandatory };
         Ok(())
     }
 
+    /// Handles a content header or a body frame, and publishes the message when it is complete.
     pub(super) fn on_content(
         &mut self,
         broker: &mut Broker<'_>,
@@ -202,6 +206,7 @@ impl Publisher {
                 );
             }
         }
+
         if let Expects::Body { missing: 0, .. } = self.expects
             && let Expects::Body { arrival, fate, .. } = std::mem::take(&mut self.expects)
         {
@@ -210,6 +215,7 @@ impl Publisher {
         Ok(())
     }
 
+    /// Routes a message by its header, which decides what becomes of its body, and encodes what precedes that.
     fn route(
         &mut self,
         broker: &mut Broker<'_>,
@@ -226,6 +232,7 @@ impl Publisher {
         broker
             .check_message(relay, None, || properties.user_id)
             .or_else(|error| refuse(PRECONDITION_FAILED, error.text))?;
+
         let fate = match relay.address_exchange(
             broker,
             (&shared.session.peer.host_prefix, envelope),
@@ -241,16 +248,13 @@ impl Publisher {
         if is_mandatory && matches!(fate, Fate::Stored(1)) {
             self.last_required = self.published + u64::from(self.confirms);
         }
-        let user = shared
-            .session
-            .peer
-            .user
-            .user()
-            .filter(|_| broker.env().populates_user_id);
-        let stored = Properties {
-            user_id: user.map(|name| name.as_bytes()).or(properties.user_id),
-            ..properties
-        };
+
+        let mut stored = properties;
+        if broker.env().populates_user_id
+            && let Some(user) = shared.session.peer.user.user()
+        {
+            stored.user_id = Some(user.as_bytes());
+        }
         let incoming = Incoming {
             envelope,
             properties: stored,
@@ -261,23 +265,7 @@ impl Publisher {
             .encode(&mut shared.buffers, &mut self.content)
             .map_err(Error::from)?;
         if let Fate::Returned = fate {
-            self.content.clear();
-            let method = Method::Return {
-                code: NO_ROUTE.0,
-                text: NO_ROUTE.1,
-                exchange: &self.exchange,
-                key: &self.key,
-            };
-            Frame::Method(method).encode(self.channel, &mut self.content);
-
-            let headers = properties
-                .headers
-                .map(|headers| Table::encode(headers.iter().filter(|(name, _)| *name != "BCC")));
-            let returned = Properties {
-                headers: headers.as_deref().map(Table),
-                ..properties
-            };
-            Frame::Header(length.into(), returned).encode(self.channel, &mut self.content);
+            self.encode_return(properties, length);
         }
 
         let is_large = length > 0 && self.content.len() + length as usize > LARGE_FROM_BYTES;
@@ -293,6 +281,28 @@ impl Publisher {
         })
     }
 
+    /// Replaces `content` with the frames that precede the body of a returned message.
+    fn encode_return(&mut self, properties: Properties<'_>, length: u32) {
+        self.content.clear();
+        let method = Method::Return {
+            code: NO_ROUTE.0,
+            text: NO_ROUTE.1,
+            exchange: &self.exchange,
+            key: &self.key,
+        };
+        Frame::Method(method).encode(self.channel, &mut self.content);
+
+        let headers = properties
+            .headers
+            .map(|headers| Table::encode(headers.iter().filter(|(name, _)| *name != "BCC")));
+        let returned = Properties {
+            headers: headers.as_deref().map(Table),
+            ..properties
+        };
+        Frame::Header(length.into(), returned).encode(self.channel, &mut self.content);
+    }
+
+    /// Publishes a complete message. One without a queue is published too, so that it gets its confirm.
     fn finish(
         &mut self,
         broker: &mut Broker<'_>,
@@ -322,10 +332,13 @@ impl Publisher {
             Fate::Spooled(_) | Fate::Dropped => Ok(Body::Small(Payload::Slice(&[]))),
             Fate::Refused(error) => Err(*error),
         };
-        let identity = arrival
-            .duplicate_id
-            .filter(|_| broker.env().config.duplicate_ids.max > 0)
-            .map(Identity::Id);
+
+        let detects_duplicates = broker.env().config.duplicate_ids.max > 0;
+        let identity = if detects_duplicates {
+            arrival.duplicate_id.map(Identity::Id)
+        } else {
+            None
+        };
         let pacing = if self.confirms || txn.is_some() {
             Pacing::Refusable
         } else {
@@ -345,14 +358,18 @@ impl Publisher {
                 },
             )
         });
+
         shared.is_dirty = true;
         shared.wait = if relay.producer_state().has_backlog {
             Some(Wait::Backlog(self.channel))
+        } else if shared.copied_bytes > TURN_BYTES {
+            Some(Wait::NextTurn)
         } else {
-            (shared.copied_bytes > TURN_BYTES).then_some(Wait::NextTurn)
+            None
         };
         self.content.clear();
         self.content.shrink_to(KEPT_BYTES);
+
         match result {
             // A transaction must not commit without the message.
             Err(error) if txn.is_some() => return Err(error.into()),
@@ -413,10 +430,10 @@ impl Publisher {
         shared: &mut Shared,
         chunk: Option<Bytes>,
     ) -> Result<(), Stop> {
-        let has_ended = self
-            .returning
-            .as_mut()
-            .is_some_and(|returning| returning.frames.on_read(shared, chunk));
+        let Some(returning) = &mut self.returning else {
+            return Ok(());
+        };
+        let has_ended = returning.frames.on_read(shared, chunk);
         if has_ended && let Some(returning) = self.returning.take() {
             returning.frames.close(broker, shared);
             return self.finish(
@@ -443,10 +460,11 @@ impl Publisher {
                 return self.on_return_read(broker, shared, chunk);
             }
             Answer::Producer(signal) if let Some(relay) = &mut self.relay => {
-                for resumed in shared.session.on_signal(broker, relay, signal, 0).0 {
-                    shared
-                        .wait
-                        .take_if(|wait| *wait == Wait::Backlog(self.channel));
+                let (backlog, _credit) = shared.session.on_signal(broker, relay, signal, 0);
+                for resumed in backlog {
+                    if shared.wait == Some(Wait::Backlog(self.channel)) {
+                        shared.wait = None;
+                    }
                     if let Published::Refused(error) = resumed.result {
                         self.on_refused(broker, shared, resumed.confirm, &error);
                     }
@@ -458,10 +476,12 @@ impl Publisher {
         Ok(())
     }
 
-    /// One frame can stand for several messages only if all before them are answered.
+    /// Confirms a range of messages. One frame can stand for several only if all before them are answered.
     fn confirm(&mut self, shared: &mut Shared, first: u64, last: u64) {
-        (self.answered, self.highest) = (self.answered + last - first + 1, self.highest.max(last));
-        if (self.answered, self.highest) == (last, last) {
+        self.answered += last - first + 1;
+        self.highest = self.highest.max(last);
+
+        if self.answered == last && self.highest == last {
             return shared.write(
                 self.channel,
                 Method::Ack {
@@ -494,13 +514,16 @@ impl Publisher {
         if matches!(error.kind, ErrorKind::Deleted | ErrorKind::Lapsed)
             && confirm.is_none_or(|tag| tag > self.last_required)
         {
-            return confirm
-                .into_iter()
-                .for_each(|tag| self.confirm(shared, tag, tag));
+            if let Some(tag) = confirm {
+                self.confirm(shared, tag, tag);
+            }
+            return;
         }
+
         shared.warn(broker, error);
         if let Some(tag) = confirm {
-            (self.answered, self.highest) = (self.answered + 1, self.highest.max(tag));
+            self.answered += 1;
+            self.highest = self.highest.max(tag);
             shared.write(
                 self.channel,
                 Method::Nack {

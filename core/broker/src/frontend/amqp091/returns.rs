@@ -63,6 +63,7 @@ impl LargeReturn {
         else {
             return true;
         };
+
         self.is_reading = false;
         self.unsent.start = range.end;
 
@@ -81,7 +82,9 @@ impl LargeReturn {
     }
 
     pub(super) fn close(self, broker: &mut Broker<'_>, shared: &mut Shared) {
-        shared.streaming.take_if(|link| *link == self.link);
+        if shared.streaming == Some(self.link) {
+            shared.streaming = None;
+        }
         self.body.close(broker);
     }
 }

@@ -11,7 +11,7 @@ use packhorse_amqp091::{Frame, Method};
 use packhorse_model::{QueueName, host_prefix, split_host};
 use std::collections::VecDeque;
 
-/// What the broker proposes, as RabbitMQ does.
+/// The frame size that the broker proposes, as RabbitMQ does.
 pub(super) const MAX_FRAME_BYTES: usize = 128 << 10;
 
 /// What holds back the connection's input.
@@ -115,7 +115,7 @@ impl Shared {
         self.retry_after(Wait::Answers(answers))
     }
 
-    /// Returns the result of the running frame's declaration.
+    /// Sends the running frame's declaration, and returns its result when the frame runs again.
     pub(super) fn declare(
         &mut self,
         broker: &mut Broker<'_>,
@@ -124,6 +124,7 @@ impl Shared {
         if let Some(census) = self.census {
             return Ok(census);
         }
+
         self.synchronize(broker)?;
         self.send_declaration(broker, request);
         self.retry_after(Wait::Answers(1))
@@ -208,13 +209,10 @@ impl Shared {
         self.opened = Some(Link::Opening(link));
         self.open_links += 1;
         self.check_link_limit(broker)?;
-        self.session.peer.open_link(
-            broker,
-            link,
-            queue.map(|name| format!("queue://{name}")).as_deref(),
-            None,
-            spec,
-        )?;
+        let address = queue.map(|name| format!("queue://{name}"));
+        self.session
+            .peer
+            .open_link(broker, link, address.as_deref(), None, spec)?;
         self.retry_after(Wait::Open(link))
     }
 

@@ -17,11 +17,11 @@ use std::collections::VecDeque;
 pub(super) const MAX_PREFETCH: u32 = 1 << 20;
 
 pub(super) enum Mode {
-    /// With its tag.
+    /// The link serves the consumer with this tag.
     Consuming(Box<str>),
     /// A `basic.get` waits, and so many other messages were ready.
     Fetching(u32),
-    /// It only holds unacknowledged messages.
+    /// The link only holds unacknowledged messages.
     Idle,
 }
 
@@ -31,7 +31,7 @@ pub(super) struct Terms {
     pub(super) mode: Mode,
     pub(super) no_ack: bool,
     pub(super) shows_count: bool,
-    /// The prefetch count when it began.
+    /// The channel's prefetch count when the subscriber began.
     pub(super) prefetch: u32,
     pub(super) unacked: u32,
 }
@@ -53,11 +53,11 @@ pub(super) struct Ledger {
     /// The large message that is being sent. It cannot be acknowledged yet.
     unfinished: Option<Sent>,
     pub(super) global_prefetch: u32,
-    /// The unsettled deliveries that count towards it.
+    /// The unsettled deliveries that count towards the global prefetch.
     pub(super) consumed: u32,
-    /// The subscribers that had to return a message because of it. Each has a claim on the next free place.
+    /// The subscribers that had to return a message because of the global prefetch. Each has a claim on the next free place.
     pub(super) passed_over: VecDeque<u32>,
-    /// One of those has given up its claim, so the others may have more credit.
+    /// A subscriber has given up its claim, so the others may have more credit.
     pub(super) has_released_claim: bool,
     /// A count that was set after the latest consumer began, and so is meant for those that run.
     pub(super) late_prefetch: Option<u32>,
@@ -166,7 +166,8 @@ impl Subscriber {
         };
         self.pump
             .pump(broker, &mut session.txns, answer, &mut writer);
-        if writer.is_suspended() && !std::mem::replace(&mut self.awaits_turn, true) {
+        if writer.is_suspended() && !self.awaits_turn {
+            self.awaits_turn = true;
             turns.push_back(self.terms.link);
         }
 
@@ -219,7 +220,7 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// Returns the delivery if it needs an acknowledgement.
+    /// Encodes a delivery's frames. Returns its record if it needs an acknowledgement.
     fn write(&mut self, delivery: &Delivery, stored: Stored<'_>) -> Result<Option<Sent>, Unsent> {
         let terms = &mut *self.terms;
         let about = &delivery.message;
@@ -239,6 +240,7 @@ impl Writer<'_> {
         };
         let (from, properties) =
             describe(&message, split_host(terms.queue.as_str()).1, self.buffers);
+
         let tag = self.ledger.last_tag + 1;
         let redelivered = about.deliveries > 0;
         let exchange = from.exchange;
@@ -260,6 +262,7 @@ impl Writer<'_> {
             },
             Mode::Idle => unreachable!("an idle subscriber has no credit"),
         };
+
         let out = self.output.next_frame();
         let channel = terms.link.link as u16;
         let start = out.len();
@@ -275,13 +278,18 @@ impl Writer<'_> {
             )));
         }
         Frame::encode_body(&message.body, self.frame_bytes, channel, out);
+
         let is_consumed = matches!(terms.mode, Mode::Consuming(_));
         if !is_consumed {
             terms.mode = Mode::Idle;
         }
         self.ledger.last_tag = tag;
-        terms.unacked += u32::from(!terms.no_ack);
-        Ok(delivery.id.filter(|_| !terms.no_ack).map(|delivery| Sent {
+        if terms.no_ack {
+            return Ok(None);
+        }
+
+        terms.unacked += 1;
+        Ok(delivery.id.map(|delivery| Sent {
             tag,
             subscriber: terms.link.generation,
             delivery,
@@ -297,7 +305,7 @@ impl Writer<'_> {
 }
 
 impl Sink for Writer<'_> {
-    /// Both protocols carry a body as plain bytes.
+    /// Like STOMP, this protocol carries a body as plain bytes.
     fn target(&self) -> Target {
         Target::Stomp
     }
@@ -338,8 +346,9 @@ impl Sink for Writer<'_> {
         delivery: &mut Delivery,
         content: &[u8],
     ) -> Result<(), Unsent> {
-        self.write(delivery, Stored::Whole(content))
-            .map(|sent| self.ledger.record(sent))
+        let sent = self.write(delivery, Stored::Whole(content))?;
+        self.ledger.record(sent);
+        Ok(())
     }
 
     fn announce(&mut self, _: &Broker<'_>, _: &mut Delivery, _: bool) -> Result<(), Unsent> {
@@ -353,9 +362,14 @@ impl Sink for Writer<'_> {
         delivery: &Delivery,
         outline: &Outline,
     ) -> Result<bool, Unsent> {
-        self.ledger.unfinished = self
-            .write(delivery, Stored::Outline(outline))
-            .inspect_err(|_| self.end_streaming())?;
+        match self.write(delivery, Stored::Outline(outline)) {
+            Ok(sent) => self.ledger.unfinished = sent,
+            Err(unsent) => {
+                self.end_streaming();
+                return Err(unsent);
+            }
+        }
+
         self.output.stream(Piece::Open {
             trailer: Vec::new(),
         });
