@@ -50,15 +50,13 @@ impl LinkNames {
 
                 self.steal(outbox, &name, link, &peer);
                 self.holders.insert(name.clone(), link);
-                self.claims.insert(
-                    link,
-                    Claim {
-                        name,
-                        peer,
-                        awaited_shards: self.all_shards,
-                        successors: Vec::new(),
-                    },
-                );
+                let claim = Claim {
+                    name,
+                    peer,
+                    awaited_shards: self.all_shards,
+                    successors: Vec::new(),
+                };
+                self.claims.insert(link, claim);
             }
             FrontendMail::Steal { name, by, peer } => self.steal(outbox, &name, by, &peer),
             FrontendMail::Vacated { by, from } => {

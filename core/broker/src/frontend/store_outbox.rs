@@ -160,16 +160,14 @@ impl StoreOutbox {
         }
 
         self.links.insert(address.clone(), link);
-        self.feeds.insert(
-            link,
-            Feed {
-                address,
-                producer: None,
-                credit: 0,
-                state: State::Idle,
-                end: None,
-            },
-        );
+        let feed = Feed {
+            address,
+            producer: None,
+            credit: 0,
+            state: State::Idle,
+            end: None,
+        };
+        self.feeds.insert(link, feed);
     }
 
     /// Changes a feed, and takes its next step unless it waits for rows or answers.
@@ -300,10 +298,8 @@ fn publish_row(
     let length = message.length();
     let limit = broker.env().config.max_message_bytes;
     if length > limit {
-        return Err(Error::new(
-            ErrorKind::Limit,
-            format!("the message has {length} bytes; the limit is {limit}"),
-        ));
+        let text = format!("the message has {length} bytes; the limit is {limit}");
+        return Err(Error::new(ErrorKind::Limit, text));
     }
 
     let (head, content) = message.split(broker.env().broker_ms, broker.env().wall_ms);

@@ -355,15 +355,13 @@ impl Consumer {
             );
         }
         let further = (covered - self.granted) as u32;
-        broker.request(
-            self.queue,
-            Request::Credit {
-                consumer: self.id,
-                limit: self.granted,
-                further,
-                drain: window.drain && !self.blocked,
-            },
-        );
+        let request = Request::Credit {
+            consumer: self.id,
+            limit: self.granted,
+            further,
+            drain: window.drain && !self.blocked,
+        };
+        broker.request(self.queue, request);
         if !self.blocked {
             self.report_blocked_credit(broker, 0);
         }
@@ -373,13 +371,11 @@ impl Consumer {
     fn report_blocked_credit(&mut self, broker: &mut Broker<'_>, credit: u32) {
         if credit != self.blocked_credit && !self.spec.subscription.browses {
             self.blocked_credit = credit;
-            self.tell_queue(
-                broker,
-                Input::BlockedCredit {
-                    consumer: self.id,
-                    credit,
-                },
-            );
+            let input = Input::BlockedCredit {
+                consumer: self.id,
+                credit,
+            };
+            self.tell_queue(broker, input);
         }
     }
 
@@ -548,25 +544,21 @@ impl Consumer {
     ) {
         self.set_acquisition(txns, Acquisition::Suspended);
         if reason == CloseReason::Shutdown {
-            broker.request(
-                self.queue,
-                Request::Credit {
-                    consumer: self.id,
-                    limit: 0,
-                    further: 0,
-                    drain: false,
-                },
-            );
+            let request = Request::Credit {
+                consumer: self.id,
+                limit: 0,
+                further: 0,
+                drain: false,
+            };
+            broker.request(self.queue, request);
             self.return_pending(broker);
         }
 
-        broker.request(
-            self.queue,
-            Request::Unsubscribe {
-                consumer: self.id,
-                reason,
-            },
-        );
+        let request = Request::Unsubscribe {
+            consumer: self.id,
+            reason,
+        };
+        broker.request(self.queue, request);
         broker.release_name(self.link);
     }
 }

@@ -203,18 +203,16 @@ impl Broker<'_> {
             role,
             user: user.clone(),
         });
-        self.links.opening.insert(
-            link,
-            Opening {
-                user: user.clone(),
-                address,
-                exchange,
-                spec,
-                name,
-                peer,
-                has_created: false,
-            },
-        );
+        let opening = Opening {
+            user: user.clone(),
+            address,
+            exchange,
+            spec,
+            name,
+            peer,
+            has_created: false,
+        };
+        self.links.opening.insert(link, opening);
 
         // The claim visits every shard, so all know a new temporary destination before the peer learns its name.
         if !self.create_temporary(link, user) {
@@ -358,13 +356,11 @@ impl Broker<'_> {
                 .cursors
                 .on_subscribed(self.cx, self.queues, link, consumer)
             {
-                self.request(
-                    queue,
-                    Request::Unsubscribe {
-                        consumer,
-                        reason: CloseReason::Clean,
-                    },
-                );
+                let request = Request::Unsubscribe {
+                    consumer,
+                    reason: CloseReason::Clean,
+                };
+                self.request(queue, request);
             }
             return None;
         };
@@ -479,13 +475,11 @@ impl Broker<'_> {
                 ..
             }) => {
                 numbering.producer = ProducerId(user.scope(numbering.producer.0));
-                self.request(
-                    route.queue,
-                    Request::OpenProducer {
-                        from: link,
-                        numbering,
-                    },
-                );
+                let request = Request::OpenProducer {
+                    from: link,
+                    numbering,
+                };
+                self.request(route.queue, request);
             }
             LinkSpec::Consumer(ref spec)
                 if spec.subscription.browses && browsing::spans_nodes(self.cx, route.queue) =>
@@ -503,14 +497,12 @@ impl Broker<'_> {
                 ..
             }) => {
                 let options = Box::new(options.clone());
-                self.request(
-                    route.queue,
-                    Request::Subscribe {
-                        from: link,
-                        subscription,
-                        options,
-                    },
-                );
+                let request = Request::Subscribe {
+                    from: link,
+                    subscription,
+                    options,
+                };
+                self.request(route.queue, request);
             }
         }
         Ok(())

@@ -45,10 +45,8 @@ impl AddressOptions {
         let mut options = AddressOptions::default();
         for (key, value) in pairs(text) {
             let invalid = |rule: &str| {
-                Error::new(
-                    ErrorKind::Invalid,
-                    format!("address option \"{key:.64}={value:.64}\" {rule}"),
-                )
+                let text = format!("address option \"{key:.64}={value:.64}\" {rule}");
+                Error::new(ErrorKind::Invalid, text)
             };
             let flag = || {
                 value

@@ -106,16 +106,14 @@ impl Consumer {
         key: DeliveryKey,
     ) -> Option<TxnId> {
         let txn_id = txns.txn_state(txn).filter(|state| state.is_active)?.txn;
-        txns.hold(
-            txn,
-            TransactedDelivery {
-                link: self.link,
-                id,
-                key,
-                confirm: None,
-                pending: Pending::Acquired,
-            },
-        );
+        let delivery = TransactedDelivery {
+            link: self.link,
+            id,
+            key,
+            confirm: None,
+            pending: Pending::Acquired,
+        };
+        txns.hold(txn, delivery);
         self.unsettled
             .enlisted
             .insert(id, Enlisted { txn, outcome: None });
@@ -166,14 +164,12 @@ impl Consumer {
             link: self.link,
             tag,
         });
-        broker.request(
-            self.queue,
-            Request::Settle {
-                key,
-                outcome,
-                receipt,
-            },
-        );
+        let request = Request::Settle {
+            key,
+            outcome,
+            receipt,
+        };
+        broker.request(self.queue, request);
         if confirm.is_some() {
             Settling::Pending
         } else {
@@ -234,24 +230,20 @@ impl Consumer {
             }
         };
 
-        let outcome = txns.hold(
-            handle,
-            TransactedDelivery {
-                link: self.link,
-                id,
-                key,
-                confirm,
-                pending,
-            },
-        );
+        let delivery = TransactedDelivery {
+            link: self.link,
+            id,
+            key,
+            confirm,
+            pending,
+        };
+        let outcome = txns.hold(handle, delivery);
         if confirm.is_some() {
-            self.unsettled.enlisted.insert(
-                id,
-                Enlisted {
-                    txn: handle,
-                    outcome,
-                },
-            );
+            let enlisted = Enlisted {
+                txn: handle,
+                outcome,
+            };
+            self.unsettled.enlisted.insert(id, enlisted);
         }
     }
 

@@ -213,14 +213,11 @@ impl TxnWork {
                 return self.search_nodes(broker, to, XaQuery::WorkDropped(xid));
             }
             TxnRequest::Recover { after, max } if spans_nodes(broker.cx) => {
-                return self.search_nodes(
-                    broker,
-                    to,
-                    XaQuery::Recover {
-                        after,
-                        max: max.max(1),
-                    },
-                );
+                let query = XaQuery::Recover {
+                    after,
+                    max: max.max(1),
+                };
+                return self.search_nodes(broker, to, query);
             }
             TxnRequest::Recover { after, max } => Input::Recover {
                 to,
@@ -298,14 +295,12 @@ impl TxnWork {
         };
 
         let fallback = self.fallback(broker, to, request);
-        self.questions.insert(
-            to.question,
-            Question {
-                asker,
-                kind,
-                fallback,
-            },
-        );
+        let question = Question {
+            asker,
+            kind,
+            fallback,
+        };
+        self.questions.insert(to.question, question);
         to
     }
 
@@ -438,13 +433,10 @@ impl TxnWork {
         link: LinkRef,
     ) -> (Ended, usize) {
         self.cancel_starts(broker, Some(link));
-        broker.transactions.submit(
-            broker.cx,
-            broker.queues,
-            Input::ControlLost {
-                control: link.control(),
-            },
-        );
+        let input = Input::ControlLost {
+            control: link.control(),
+        };
+        broker.transactions.submit(broker.cx, broker.queues, input);
 
         let begins = |question: &Question| {
             question.asker.link == link

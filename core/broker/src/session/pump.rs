@@ -516,16 +516,13 @@ impl Pump {
         if let Some(delivery) = delivery.id
             && sink.settles_when_written()
         {
-            self.consumer.settle(
-                broker,
-                txns,
-                Settlement {
-                    delivery,
-                    outcome: None,
-                    confirm: None,
-                    txn: None,
-                },
-            );
+            let settlement = Settlement {
+                delivery,
+                outcome: None,
+                confirm: None,
+                txn: None,
+            };
+            self.consumer.settle(broker, txns, settlement);
         }
         Ok(())
     }

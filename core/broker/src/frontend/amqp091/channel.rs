@@ -155,10 +155,8 @@ impl Channel {
                 None
             }
             Method::Qos { prefetch_size, .. } => {
-                return refuse(
-                    NOT_IMPLEMENTED,
-                    format!("prefetch_size!=0 ({prefetch_size})"),
-                );
+                let text = format!("prefetch_size!=0 ({prefetch_size})");
+                return refuse(NOT_IMPLEMENTED, text);
             }
             Method::Consume { queue, .. } => {
                 return consumers.subscribe(

@@ -161,12 +161,10 @@ impl Connection {
             (Phase::Open, 1.., Frame::Method(Method::ChannelOpen)) => {
                 let limit = self.login.max_channel;
                 if id > limit {
-                    return refuse(
-                        NOT_ALLOWED,
-                        format!(
-                            "a channel number must be at most {limit} (channel_max, from limits.max_sessions), got {id}"
-                        ),
+                    let text = format!(
+                        "a channel number must be at most {limit} (channel_max, from limits.max_sessions), got {id}"
                     );
+                    return refuse(NOT_ALLOWED, text);
                 }
                 self.channels
                     .insert(id, Box::new(Channel::new(id, shared.draw_link(id)?)));
@@ -174,10 +172,8 @@ impl Connection {
             }
             (Phase::Open, 1.., _) => return refuse(CHANNEL_ERROR, "expected 'channel.open'"),
             _ => {
-                return refuse(
-                    COMMAND_INVALID,
-                    format!("the frame is out of place on channel {id}"),
-                );
+                let text = format!("the frame is out of place on channel {id}");
+                return refuse(COMMAND_INVALID, text);
             }
         }
         Ok(())
@@ -217,15 +213,13 @@ impl Connection {
         channel.shut(broker, &mut self.shared, CloseReason::Stolen);
         self.shared
             .warn(broker, &Error::new(ErrorKind::Invalid, why));
-        self.shared.write(
-            id,
-            Method::ChannelClose {
-                code,
-                text: &format!("{name} - {why}"),
-                class,
-                method,
-            },
-        );
+        let method = Method::ChannelClose {
+            code,
+            text: &format!("{name} - {why}"),
+            class,
+            method,
+        };
+        self.shared.write(id, method);
     }
 
     /// Closes the connection with an error, and waits briefly for the client's answer.
@@ -249,15 +243,13 @@ impl Connection {
         );
 
         self.shut(broker, CloseReason::Stolen);
-        self.shared.write(
-            0,
-            Method::Close {
-                code,
-                text: &format!("{name} - {why}"),
-                class,
-                method,
-            },
-        );
+        let method = Method::Close {
+            code,
+            text: &format!("{name} - {why}"),
+            class,
+            method,
+        };
+        self.shared.write(0, method);
         if !self.shared.session.peer.is_lost {
             self.phase = Phase::Closing(broker.env().mono_ms + CLOSE_TIMEOUT_MS);
         }
@@ -565,24 +557,19 @@ impl Frontend for Connection {
     fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
         if let Closing::Lost(how) = why {
             let peer = &self.shared.session.peer;
-            broker.log(
-                Level::Debug,
-                peer.origin.connection,
-                format!("connection from {} ended: {how}", peer.address),
-            );
+            let text = format!("connection from {} ended: {how}", peer.address);
+            broker.log(Level::Debug, peer.origin.connection, text);
             return self.receive(broker, &[]);
         }
 
         if !self.is_closing() {
-            self.shared.write(
-                0,
-                Method::Close {
-                    code: CONNECTION_FORCED.0,
-                    text: "CONNECTION_FORCED - the broker is shutting down",
-                    class: 0,
-                    method: 0,
-                },
-            );
+            let method = Method::Close {
+                code: CONNECTION_FORCED.0,
+                text: "CONNECTION_FORCED - the broker is shutting down",
+                class: 0,
+                method: 0,
+            };
+            self.shared.write(0, method);
         }
         self.shut(broker, CloseReason::Shutdown);
     }

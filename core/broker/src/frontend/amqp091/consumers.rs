@@ -137,14 +137,12 @@ impl Consumers {
             prefetch: self.prefetch,
             unacked: 0,
         };
-        self.all.insert(
-            link.generation,
-            Subscriber {
-                pump,
-                terms,
-                awaits_turn: false,
-            },
-        );
+        let subscriber = Subscriber {
+            pump,
+            terms,
+            awaits_turn: false,
+        };
+        self.all.insert(link.generation, subscriber);
         Ok(link.generation)
     }
 
@@ -186,13 +184,11 @@ impl Consumers {
             unreachable!("the channel has matched it")
         };
         if self.by_tag.contains_key(consumer) {
-            return refuse(
-                NOT_ALLOWED,
-                format!(
-                    "attempt to reuse consumer tag '{}'",
-                    consumer.escape_debug()
-                ),
+            let text = format!(
+                "attempt to reuse consumer tag '{}'",
+                consumer.escape_debug()
             );
+            return refuse(NOT_ALLOWED, text);
         }
 
         if split_host(queue.as_str()).1 == DIRECT_REPLY_TO {
@@ -203,10 +199,8 @@ impl Consumers {
                 Declaration::Queue(queue.clone(), QueueAction::Consume),
             )?;
             if census.has_sole_consumer || exclusive && census.consumers > 0 {
-                return refuse(
-                    ACCESS_REFUSED,
-                    format!("queue {} in exclusive use", located(queue.as_str())),
-                );
+                let text = format!("queue {} in exclusive use", located(queue.as_str()));
+                return refuse(ACCESS_REFUSED, text);
             }
         }
 
@@ -218,14 +212,12 @@ impl Consumers {
         let (options, timeout_ms) = consumer_options(arguments, exclusive)?;
         let number = self.open(broker, shared, queue, options, role)?;
         if let Some(ms) = timeout_ms.or(shared.census.and_then(|census| census.timeout_ms)) {
-            self.timeouts.insert(
-                number,
-                Timeout {
-                    period_ms: ms.max(1_000),
-                    due_ms: 0,
-                    tag: 0,
-                },
-            );
+            let timeout = Timeout {
+                period_ms: ms.max(1_000),
+                due_ms: 0,
+                tag: 0,
+            };
+            self.timeouts.insert(number, timeout);
             shared.timeouts_ms = Some(broker.env().mono_ms);
         }
 
@@ -526,16 +518,14 @@ impl Consumers {
         let Some(Subscriber { pump, .. }) = self.all.get_mut(&sent.subscriber) else {
             return;
         };
-        pump.consumer.settle(
-            broker,
-            &mut shared.session.txns,
-            Settlement {
-                delivery: sent.delivery,
-                outcome: Some(outcome),
-                confirm: None,
-                txn,
-            },
-        );
+        let settlement = Settlement {
+            delivery: sent.delivery,
+            outcome: Some(outcome),
+            confirm: None,
+            txn,
+        };
+        pump.consumer
+            .settle(broker, &mut shared.session.txns, settlement);
         shared.is_dirty = true;
     }
 

@@ -216,10 +216,8 @@ impl Declarer {
                     QueueAction::Inspect
                 } else if local.starts_with("amq.") && !queue.is_empty() {
                     // Generated names are refused too, or another user could get the replies to one who is away.
-                    return refuse(
-                        ACCESS_REFUSED,
-                        format!("queue name '{local}' contains reserved prefix 'amq.*'"),
-                    );
+                    let text = format!("queue name '{local}' contains reserved prefix 'amq.*'");
+                    return refuse(ACCESS_REFUSED, text);
                 } else {
                     let (arguments, settings) = arguments::queue(name, arguments)?;
                     let owner = exclusive.then_some((

@@ -65,16 +65,14 @@ pub(super) fn greet(broker: &Broker<'_>, shared: &mut Shared) {
         }
     }
 
-    shared.write(
-        0,
-        Method::Start {
-            major: 0,
-            minor: 9,
-            properties: Table(&properties),
-            mechanisms: mechanisms.as_bytes(),
-            locales: b"en_US",
-        },
-    );
+    let method = Method::Start {
+        major: 0,
+        minor: 9,
+        properties: Table(&properties),
+        mechanisms: mechanisms.as_bytes(),
+        locales: b"en_US",
+    };
+    shared.write(0, method);
 }
 
 impl Login {
@@ -105,14 +103,12 @@ impl Login {
                 }
 
                 self.read_client_properties(shared, properties);
-                shared.write(
-                    0,
-                    Method::Tune {
-                        channel_max: limit,
-                        frame_max: MAX_FRAME_BYTES as u32,
-                        heartbeat: HEARTBEAT_SECONDS,
-                    },
-                );
+                let method = Method::Tune {
+                    channel_max: limit,
+                    frame_max: MAX_FRAME_BYTES as u32,
+                    heartbeat: HEARTBEAT_SECONDS,
+                };
+                shared.write(0, method);
                 self.stage = Stage::Proposed;
             }
             (
@@ -127,12 +123,10 @@ impl Login {
                     0 => MAX_FRAME_BYTES,
                     bytes @ MIN_FRAME_BYTES..=MAX_FRAME_BYTES => bytes,
                     bytes => {
-                        return refuse(
-                            NOT_ALLOWED,
-                            format!(
-                                "frame_max must be {MIN_FRAME_BYTES} to {MAX_FRAME_BYTES}, got {bytes}"
-                            ),
+                        let text = format!(
+                            "frame_max must be {MIN_FRAME_BYTES} to {MAX_FRAME_BYTES}, got {bytes}"
                         );
+                        return refuse(NOT_ALLOWED, text);
                     }
                 };
                 self.max_channel = if channel_max == 0 {
@@ -151,14 +145,12 @@ impl Login {
                     .or_else(|error| refuse(NOT_ALLOWED, error.text))?;
 
                 // RabbitMQ notices silence after two to three intervals, and clients that block rely on that.
-                shared.session.start_heartbeats(
-                    broker,
-                    Intervals {
-                        send_ms: self.heartbeat_ms / 2,
-                        timeout_ms: 3 * self.heartbeat_ms,
-                        initial_delay_ms: 0,
-                    },
-                );
+                let intervals = Intervals {
+                    send_ms: self.heartbeat_ms / 2,
+                    timeout_ms: 3 * self.heartbeat_ms,
+                    initial_delay_ms: 0,
+                };
+                shared.session.start_heartbeats(broker, intervals);
                 shared.write(0, Method::OpenOk);
                 return Ok(true);
             }
@@ -203,11 +195,8 @@ impl Login {
             Err(error) => {
                 // The reason would tell the client whether the user exists.
                 let peer = &shared.session.peer;
-                broker.log(
-                    Level::Warn,
-                    peer.origin.connection,
-                    format!("login from {} refused: {}", peer.address, error.text),
-                );
+                let text = format!("login from {} refused: {}", peer.address, error.text);
+                broker.log(Level::Warn, peer.origin.connection, text);
                 return refuse(
                     ACCESS_REFUSED,
                     "Login was refused; the broker's log has the reason",
@@ -236,13 +225,11 @@ fn credentials<'a>(mechanism: &str, response: &'a [u8]) -> Result<Credentials<'a
         "EXTERNAL" => Credentials::Sasl(Mechanism::External, None),
         "ANONYMOUS" => Credentials::Sasl(Mechanism::Anonymous, None),
         _ => {
-            return refuse(
-                COMMAND_INVALID,
-                format!(
-                    "unknown authentication mechanism '{}'",
-                    mechanism.escape_debug()
-                ),
+            let text = format!(
+                "unknown authentication mechanism '{}'",
+                mechanism.escape_debug()
             );
+            return refuse(COMMAND_INVALID, text);
         }
     })
 }

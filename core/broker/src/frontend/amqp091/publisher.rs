@@ -151,10 +151,9 @@ impl Publisher {
             (&mut Expects::Header { is_mandatory }, Frame::Header(length, mut properties)) => {
                 let limit = broker.env().config.max_message_bytes.min(MAX_BODY_BYTES);
                 if length > limit {
-                    return refuse(
-                        PRECONDITION_FAILED,
-                        format!("message size {length} is larger than configured max size {limit}"),
-                    );
+                    let text =
+                        format!("message size {length} is larger than configured max size {limit}");
+                    return refuse(PRECONDITION_FAILED, text);
                 }
                 if properties.reply_to == Some(DIRECT_REPLY_TO.as_bytes()) {
                     let Some(name) = reply_queue else {
@@ -166,13 +165,11 @@ impl Publisher {
                     self.route(broker, shared, properties, length as u32, is_mandatory)?;
             }
             (Expects::Body { missing, .. }, Frame::Body(part)) if part.len() > *missing => {
-                return refuse(
-                    FRAME_ERROR,
-                    format!(
-                        "the body must end after {missing} more bytes, got {}",
-                        part.len()
-                    ),
+                let text = format!(
+                    "the body must end after {missing} more bytes, got {}",
+                    part.len()
                 );
+                return refuse(FRAME_ERROR, text);
             }
             (Expects::Body { missing, fate, .. }, Frame::Body(part)) => {
                 *missing -= part.len();
@@ -345,18 +342,15 @@ impl Publisher {
             Pacing::Unrefusable
         };
         let result = body.and_then(|body| {
-            shared.session.publish(
-                broker,
-                relay,
-                Message {
-                    head: arrival.head,
-                    body,
-                    confirm,
-                    identity,
-                    txn,
-                    pacing,
-                },
-            )
+            let message = Message {
+                head: arrival.head,
+                body,
+                confirm,
+                identity,
+                txn,
+                pacing,
+            };
+            shared.session.publish(broker, relay, message)
         });
 
         shared.is_dirty = true;
@@ -482,22 +476,18 @@ impl Publisher {
         self.highest = self.highest.max(last);
 
         if self.answered == last && self.highest == last {
-            return shared.write(
-                self.channel,
-                Method::Ack {
-                    tag: last,
-                    multiple: first < last,
-                },
-            );
+            let method = Method::Ack {
+                tag: last,
+                multiple: first < last,
+            };
+            return shared.write(self.channel, method);
         }
         for tag in first..=last {
-            shared.write(
-                self.channel,
-                Method::Ack {
-                    tag,
-                    multiple: false,
-                },
-            )
+            let method = Method::Ack {
+                tag,
+                multiple: false,
+            };
+            shared.write(self.channel, method)
         }
     }
 
@@ -524,14 +514,12 @@ impl Publisher {
         if let Some(tag) = confirm {
             self.answered += 1;
             self.highest = self.highest.max(tag);
-            shared.write(
-                self.channel,
-                Method::Nack {
-                    tag,
-                    multiple: false,
-                    requeue: false,
-                },
-            );
+            let method = Method::Nack {
+                tag,
+                multiple: false,
+                requeue: false,
+            };
+            shared.write(self.channel, method);
         }
     }
 

@@ -149,13 +149,11 @@ impl Shared {
         let prefix = &*self.session.peer.host_prefix;
         let full = [prefix, &name.replace(['\r', '\n'], "")].concat();
         if split_host(&full).0 != prefix {
-            return refuse(
-                ACCESS_REFUSED,
-                format!(
-                    "the name '{}' belongs to another virtual host",
-                    full.escape_debug()
-                ),
+            let text = format!(
+                "the name '{}' belongs to another virtual host",
+                full.escape_debug()
             );
+            return refuse(ACCESS_REFUSED, text);
         }
         Ok(full)
     }
@@ -190,10 +188,8 @@ impl Shared {
         let limit = broker.env().config.max_links;
         if self.open_links > limit as usize {
             let what = "consumers and publishing channels";
-            return refuse(
-                RESOURCE_ERROR,
-                format!("a connection may have {limit} {what} (limits.max_links)"),
-            );
+            let text = format!("a connection may have {limit} {what} (limits.max_links)");
+            return refuse(RESOURCE_ERROR, text);
         }
         Ok(())
     }
@@ -233,13 +229,11 @@ impl Shared {
         if let Some(Wait::Answers(_)) = self.wait {
             self.cancelled.push((channel, tag))
         } else {
-            self.write(
-                channel,
-                Method::Cancel {
-                    consumer: &tag,
-                    no_wait: true,
-                },
-            )
+            let method = Method::Cancel {
+                consumer: &tag,
+                no_wait: true,
+            };
+            self.write(channel, method)
         }
     }
 
@@ -248,13 +242,11 @@ impl Shared {
     pub(super) fn finish_frame(&mut self, broker: &mut Broker<'_>) {
         self.census = None;
         while let Some((channel, tag)) = self.cancelled.pop() {
-            self.write(
-                channel,
-                Method::Cancel {
-                    consumer: &tag,
-                    no_wait: true,
-                },
-            );
+            let method = Method::Cancel {
+                consumer: &tag,
+                no_wait: true,
+            };
+            self.write(channel, method);
         }
         if let Some(link) = self.opened.take() {
             self.end_link(broker, link, CloseReason::Clean);
@@ -265,14 +257,11 @@ impl Shared {
     pub(super) fn warn(&mut self, broker: &mut Broker<'_>, error: &Error) {
         let peer = &self.session.peer;
         if self.logged.admit(error.kind, broker.env().mono_ms) {
-            broker.log(
-                Level::Warn,
-                peer.origin.connection,
-                format!(
-                    "an AMQP 0-9-1 method from {} failed: {}",
-                    peer.address, error.text
-                ),
+            let text = format!(
+                "an AMQP 0-9-1 method from {} failed: {}",
+                peer.address, error.text
             );
+            broker.log(Level::Warn, peer.origin.connection, text);
         }
     }
 }

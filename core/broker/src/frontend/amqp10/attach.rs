@@ -360,11 +360,8 @@ impl Connection {
         let Some(Link { wire, .. }) = self.links.get(token) else {
             return;
         };
-        broker.log(
-            Level::Warn,
-            self.id,
-            format!("link \"{}\" refused: {why}", clip(&wire.name)),
-        );
+        let text = format!("link \"{}\" refused: {why}", clip(&wire.name));
+        broker.log(Level::Warn, self.id, text);
         let _ = self.engine.refuse_link(wire.id, &why.error());
         self.close_link(broker, token, CloseReason::Clean);
     }

@@ -311,15 +311,13 @@ impl Sink for Sender<'_> {
             }
 
             let chunk = shared.unwrap_or_else(|| Bytes::copy_from_slice(rest));
-            this.begin_chunks(
-                params,
-                Sending {
-                    header: this.header.clone(),
-                    chunk,
-                    is_last: true,
-                    unrendered: None,
-                },
-            )
+            let sending = Sending {
+                header: this.header.clone(),
+                chunk,
+                is_last: true,
+                unrendered: None,
+            };
+            this.begin_chunks(params, sending)
         })?;
         self.flush()
     }
@@ -335,13 +333,11 @@ impl Sink for Sender<'_> {
             if !is_converted && this.exceeds_peer_limit(length) {
                 return Err(Misuse::TooLarge);
             }
-            this.begin_chunks(
-                params,
-                Sending {
-                    unrendered: Some((front, length)),
-                    ..Sending::default()
-                },
-            )
+            let sending = Sending {
+                unrendered: Some((front, length)),
+                ..Sending::default()
+            };
+            this.begin_chunks(params, sending)
         })
     }
 
@@ -529,15 +525,12 @@ impl Connection {
         let why = if misuse == Misuse::TooLarge {
             let _ = self.engine.abort_delivery(id);
             let max = self.engine.peer_max_message_size(id).unwrap_or(0);
-            Refused::new(
-                "amqp:link:message-size-exceeded",
-                format!("the next message exceeds the link's max-message-size of {max} bytes"),
-            )
+            let text =
+                format!("the next message exceeds the link's max-message-size of {max} bytes");
+            Refused::new("amqp:link:message-size-exceeded", text)
         } else {
-            Refused::new(
-                "amqp:internal-error",
-                format!("a delivery could not be sent: {misuse}"),
-            )
+            let text = format!("a delivery could not be sent: {misuse}");
+            Refused::new("amqp:internal-error", text)
         };
         self.fail_link(broker, token, &why);
     }

@@ -325,11 +325,8 @@ impl Connection {
     }
 
     fn refuse_request(&mut self, broker: &mut Broker<'_>, token: u64, tag: u64, why: &Refused) {
-        broker.log(
-            Level::Info,
-            self.id,
-            format!("a request for a transaction was refused: {why}"),
-        );
+        let text = format!("a request for a transaction was refused: {why}");
+        broker.log(Level::Info, self.id, text);
         self.reject(broker, token, Some(tag), None, why);
         if let Some(link) = self.links.get(token) {
             link.wire.answered(1);

@@ -197,11 +197,8 @@ impl Connection {
         let Some(error) = error else {
             return CloseReason::Clean;
         };
-        broker.log(
-            Level::Info,
-            self.id,
-            format!("the peer {action}: {}", describe(error)),
-        );
+        let text = format!("the peer {action}: {}", describe(error));
+        broker.log(Level::Info, self.id, text);
         CloseReason::PeerError
     }
 
@@ -210,11 +207,8 @@ impl Connection {
             .links
             .get(token)
             .map_or("", |link| clip(&link.wire.name));
-        broker.log(
-            Level::Warn,
-            self.id,
-            format!("link \"{name}\" ended: {fault}"),
-        );
+        let text = format!("link \"{name}\" ended: {fault}");
+        broker.log(Level::Warn, self.id, text);
         // The frame that the engine refused may have been a settlement in any transaction.
         if self.links.outbound(token).is_some() {
             self.session
@@ -281,11 +275,8 @@ impl Connection {
             Closing::Lost(how) => {
                 self.note_failure(|| lost(how));
                 if self.links.iter().len() > 0 {
-                    broker.log(
-                        Level::Info,
-                        self.id,
-                        format!("connection from {} lost: {how}", self.session.peer.address),
-                    );
+                    let text = format!("connection from {} lost: {how}", self.session.peer.address);
+                    broker.log(Level::Info, self.id, text);
                 }
                 self.close_links(broker, None, CloseReason::Lost);
                 self.closed = true;
@@ -327,15 +318,12 @@ impl Connection {
             Kind::Opening(_) => self.refuse_attach(broker, token, &error.into()),
             _ if error.kind == ErrorKind::Stolen => {
                 let id = wire.id;
-                broker.log(
-                    Level::Info,
-                    self.id,
-                    format!(
-                        "link \"{}\" was taken over: {}",
-                        clip(&wire.name),
-                        error.text
-                    ),
+                let text = format!(
+                    "link \"{}\" was taken over: {}",
+                    clip(&wire.name),
+                    error.text
                 );
+                broker.log(Level::Info, self.id, text);
                 self.close_link(broker, token, CloseReason::Stolen);
                 let _ = self.engine.steal(id);
             }
@@ -352,11 +340,8 @@ impl Connection {
         let Some(Link { wire, .. }) = self.links.get(token) else {
             return;
         };
-        broker.log(
-            Level::Warn,
-            self.id,
-            format!("link \"{}\" ended: {why}", clip(&wire.name)),
-        );
+        let text = format!("link \"{}\" ended: {why}", clip(&wire.name));
+        broker.log(Level::Warn, self.id, text);
         self.note_link_failure(broker, token, &why.to_string());
         self.detach(broker, token, CloseReason::Failed, why);
     }

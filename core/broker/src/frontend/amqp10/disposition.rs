@@ -121,16 +121,17 @@ impl Connection {
 
         // Outside transactions the engine has already applied the default outcome.
         if outcome.is_some() || txn.is_some() && given.settled {
-            let settling = outbound.pump.consumer.settle(
-                broker,
-                &mut self.session.txns,
-                Settlement {
-                    delivery,
-                    outcome,
-                    confirm,
-                    txn,
-                },
-            );
+            let settlement = Settlement {
+                delivery,
+                outcome,
+                confirm,
+                txn,
+            };
+            let settling =
+                outbound
+                    .pump
+                    .consumer
+                    .settle(broker, &mut self.session.txns, settlement);
             wire.after_settlement(&mut self.engine, settling);
         }
         Ok(())

@@ -161,10 +161,7 @@ impl Inspect for Connection {
             connection: self.id.0,
             number,
         };
-        broker.log(
-            Level::Info,
-            self.id,
-            format!("{subject} {id} from {} {reason}", self.session.peer.address),
-        );
+        let text = format!("{subject} {id} from {} {reason}", self.session.peer.address);
+        broker.log(Level::Info, self.id, text);
     }
 }

@@ -74,11 +74,8 @@ impl Connection {
         let container = clip(&peer.client_id);
         let user = peer.user.name();
         let address = &peer.address;
-        broker.log(
-            Level::Debug,
-            self.id,
-            format!("opened by container \"{container}\" as {user} from {address}"),
-        );
+        let text = format!("opened by container \"{container}\" as {user} from {address}");
+        broker.log(Level::Debug, self.id, text);
     }
 
     pub(super) fn refuse_open(&mut self, broker: &mut Broker<'_>, why: &Refused) {

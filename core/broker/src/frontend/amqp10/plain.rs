@@ -444,20 +444,15 @@ impl Connection {
         let now_ms = broker.env().mono_ms;
         link.token = None;
         link.was_refused = failed.is_some_and(|link| matches!(link.kind, Kind::Attaching));
-        let stall = Stall::new(
-            "link-refused",
-            format!("the link to the peer failed: {why}"),
-        );
+        let text = format!("the link to the peer failed: {why}");
+        let stall = Stall::new("link-refused", text);
         let is_new_reason = link.back_off(stall, now_ms);
         if is_new_reason {
-            broker.log(
-                Level::Warn,
-                self.id,
-                format!(
-                    "the bridge's link for queue \"{}\" failed: {why}",
-                    link.name
-                ),
+            let text = format!(
+                "the bridge's link for queue \"{}\" failed: {why}",
+                link.name
             );
+            broker.log(Level::Warn, self.id, text);
         }
 
         plain.by_token.remove(&token);
@@ -516,10 +511,8 @@ impl Connection {
             && window > 0
             && let Err(misuse) = plain.attach(broker, &mut self.engine, &mut self.links, key)
         {
-            let why = Stall::new(
-                "link-refused",
-                format!("the link cannot be attached: {misuse}"),
-            );
+            let text = format!("the link cannot be attached: {misuse}");
+            let why = Stall::new("link-refused", text);
             plain.links.get_mut(&key)?.back_off(why, now_ms);
         }
         let flow = token.and_then(|token| self.apply_window(broker, token, window));

@@ -239,11 +239,8 @@ impl Connection {
                 .txns
                 .mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
         }
-        broker.log(
-            Level::Warn,
-            self.id,
-            format!("a message was rejected: {why}"),
-        );
+        let text = format!("a message was rejected: {why}");
+        broker.log(Level::Warn, self.id, text);
         self.reject(broker, token, envelope.confirm, envelope.txn, &why);
     }
 
@@ -260,11 +257,8 @@ impl Connection {
         );
         let why = Refused::from(error);
         if !logged_by_queue {
-            broker.log(
-                Level::Warn,
-                self.id,
-                format!("a message was rejected: {why}"),
-            );
+            let text = format!("a message was rejected: {why}");
+            broker.log(Level::Warn, self.id, text);
         }
 
         if logged_by_queue

@@ -161,15 +161,13 @@ impl Connection {
             }
         }
 
-        self.rollbacks.0.insert(
-            token,
-            PendingRollback {
-                tag,
-                txn,
-                consumers,
-                unconfirmed_halts,
-            },
-        );
+        let rollback = PendingRollback {
+            tag,
+            txn,
+            consumers,
+            unconfirmed_halts,
+        };
+        self.rollbacks.0.insert(token, rollback);
         self.undo_if_halted(broker, token);
         Ok(true)
     }

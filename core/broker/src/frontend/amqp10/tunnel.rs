@@ -27,10 +27,8 @@ const MAX_UNSENT_BYTES_PER_SHARD: usize = 128 << 20;
 const SILENCE_MS: u64 = 10_000;
 
 pub(super) fn misused(misuse: Misuse) -> Stall {
-    Stall::new(
-        "protocol-error",
-        format!("the connection cannot be set up: {misuse}"),
-    )
+    let text = format!("the connection cannot be set up: {misuse}");
+    Stall::new("protocol-error", text)
 }
 
 fn termini() -> (Option<Source<'static>>, Option<AttachTarget<'static>>) {

@@ -37,10 +37,8 @@ fn unknown(id: &[u8]) -> Refused {
         .take(32)
         .map(|byte| format!("{byte:02x}"))
         .collect();
-    Refused::new(
-        "amqp:transaction:unknown-id",
-        format!("txn-id {hex} names no active transaction of this connection"),
-    )
+    let text = format!("txn-id {hex} names no active transaction of this connection");
+    Refused::new("amqp:transaction:unknown-id", text)
 }
 
 #[cfg(test)]

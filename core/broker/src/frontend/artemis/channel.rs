@@ -54,12 +54,10 @@ fn declaration(
         attribute => attribute,
     };
     if let Some(name) = unsupported {
-        return refuse(
-            ErrorKind::NotImplemented,
-            format!(
-                "a client cannot set the queue attribute {name}; define the queue at the broker"
-            ),
+        let text = format!(
+            "a client cannot set the queue attribute {name}; define the queue at the broker"
         );
+        return refuse(ErrorKind::NotImplemented, text);
     }
 
     let text = queue.filter.map(|text| text.to_string());
@@ -413,10 +411,8 @@ impl Channel {
                     && shared.is_jms
                     && self.queried == Some(DuplicateId::of(new.name.as_bytes()))
                 {
-                    return refuse(
-                        ErrorKind::NotFound,
-                        format!("the temporary queue \"{}\" has ended", clip(&new.name)),
-                    );
+                    let text = format!("the temporary queue \"{}\" has ended", clip(&new.name));
+                    return refuse(ErrorKind::NotFound, text);
                 }
                 names.declare(broker, shared, replies, new)
             }

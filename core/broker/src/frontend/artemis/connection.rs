@@ -248,10 +248,8 @@ impl Connection {
             .and_then(|id| channels.get_mut(&id))
             .filter(|channel| !channel.is_closed)
         else {
-            let error = Error::new(
-                ErrorKind::Locked,
-                format!("there is no session on channel {id}"),
-            );
+            let text = format!("there is no session on channel {id}");
+            let error = Error::new(ErrorKind::Locked, text);
             if let Some(correlation) = packet.correlation() {
                 shared.write(*id, &refusal(&error)(correlation));
             }
@@ -330,41 +328,34 @@ impl Connection {
             // The client then creates the session and its consumers again.
             Packet::Reattach { .. } => {
                 shared.has_reconnected = true;
-                shared.write(
-                    CONTROL_CHANNEL,
-                    &Packet::Reattached {
-                        last_confirmed: -1,
-                        is_ok: false,
-                    },
-                );
+                let packet = Packet::Reattached {
+                    last_confirmed: -1,
+                    is_ok: false,
+                };
+                shared.write(CONTROL_CHANNEL, &packet);
             }
             Packet::CreateSession { ref session } => {
                 self.login.check(broker, shared, session)?;
                 let limit = broker.env().config.max_sessions;
                 if self.channels.len() >= limit as usize {
-                    return refuse(
-                        ErrorKind::Limit,
-                        format!("a connection may have {limit} sessions (limits.max_sessions)"),
-                    );
+                    let text =
+                        format!("a connection may have {limit} sessions (limits.max_sessions)");
+                    return refuse(ErrorKind::Limit, text);
                 }
                 let Some(id) = u32::try_from(session.channel)
                     .ok()
                     .filter(|id| *id > 1 && !self.channels.contains_key(id))
                 else {
-                    return refuse(
-                        ErrorKind::Invalid,
-                        format!("channel {} cannot take a new session", session.channel),
-                    );
+                    let text = format!("channel {} cannot take a new session", session.channel);
+                    return refuse(ErrorKind::Invalid, text);
                 };
 
                 let channel = Channel::new(shared.draw_link(id)?, session, shared.has_reconnected);
                 self.channels.insert(id, Box::new(channel));
-                shared.write(
-                    CONTROL_CHANNEL,
-                    &Packet::SessionCreated {
-                        version: session.version.min(VERSION),
-                    },
-                );
+                let packet = Packet::SessionCreated {
+                    version: session.version.min(VERSION),
+                };
+                shared.write(CONTROL_CHANNEL, &packet);
             }
             Packet::Disconnect { .. } => {}
             _ => {
@@ -381,11 +372,8 @@ impl Connection {
     /// Closes the connection and logs why. The protocol has no packet that could tell the client.
     pub(super) fn fail(&mut self, broker: &mut Broker<'_>, reason: CloseReason, why: &str) {
         let peer = &self.shared.session.peer;
-        broker.log(
-            Level::Warn,
-            peer.origin.connection,
-            format!("Core connection from {} closed: {why}", peer.address),
-        );
+        let text = format!("Core connection from {} closed: {why}", peer.address);
+        broker.log(Level::Warn, peer.origin.connection, text);
         self.shut(broker, reason);
     }
 
@@ -526,12 +514,10 @@ impl Frontend for Connection {
             }
             Notice::HeartbeatDue => {
                 login.announce_backup(broker, shared);
-                return shared.write(
-                    PING_CHANNEL,
-                    &Packet::Ping {
-                        ttl_ms: login.ttl_ms().cast_signed(),
-                    },
-                );
+                let packet = Packet::Ping {
+                    ttl_ms: login.ttl_ms().cast_signed(),
+                };
+                return shared.write(PING_CHANNEL, &packet);
             }
             Notice::Revoked(error) | Notice::ClientIdUnavailable(error) => {
                 return self.fail(broker, CloseReason::Stolen, &error.text);
@@ -610,13 +596,10 @@ impl Frontend for Connection {
 
         let limit = 2 * crate::content::MAX_WHOLE_BYTES as usize;
         if buffered_bytes > limit && !self.is_closing() {
-            self.fail(
-                broker,
-                CloseReason::Stolen,
-                &format!(
-                    "unfinished messages must have at most {limit} bytes, got {buffered_bytes}"
-                ),
+            let text = format!(
+                "unfinished messages must have at most {limit} bytes, got {buffered_bytes}"
             );
+            self.fail(broker, CloseReason::Stolen, &text);
         }
 
         let deadline_ms = match self.shared.wait {
@@ -653,11 +636,8 @@ impl Frontend for Connection {
         } else {
             Level::Info
         };
-        broker.log(
-            level,
-            peer.origin.connection,
-            format!("connection from {} ended: {how}", peer.address),
-        );
+        let text = format!("connection from {} ended: {how}", peer.address);
+        broker.log(level, peer.origin.connection, text);
         self.receive(broker, &[]);
     }
 

@@ -47,10 +47,8 @@ impl Consumers {
         new: &NewConsumer<'_>,
     ) -> Result<(), Stop> {
         if self.all.contains_key(&new.id) {
-            return refuse(
-                ErrorKind::Locked,
-                format!("the session already has a consumer {}", new.id),
-            );
+            let text = format!("the session already has a consumer {}", new.id);
+            return refuse(ErrorKind::Locked, text);
         }
 
         let source = names.require(broker, shared, &new.queue.to_string())?;

@@ -116,13 +116,11 @@ fn check_address(address: &str) -> Result<(), Stop> {
         _ if address == ">" || address.ends_with(".>") => "write # for any number of segments",
         _ => return Ok(()),
     };
-    refuse(
-        ErrorKind::NotImplemented,
-        format!(
-            "the address \"{}\" is not supported over Core; {why}",
-            clip(address)
-        ),
-    )
+    let text = format!(
+        "the address \"{}\" is not supported over Core; {why}",
+        clip(address)
+    );
+    refuse(ErrorKind::NotImplemented, text)
 }
 
 impl Source {
@@ -159,10 +157,9 @@ impl Source {
         let name = clip(&new.name);
         let is_subscription = self.subscription.is_some();
         if is_subscription == is_queue && !self.is_temporary {
-            return refuse(
-                ErrorKind::Locked,
-                format!("over Core, a queue and a subscription cannot both be named \"{name}\""),
-            );
+            let text =
+                format!("over Core, a queue and a subscription cannot both be named \"{name}\"");
+            return refuse(ErrorKind::Locked, text);
         }
         if !new.is_shared && !self.is_kept_from_adapter(shared) {
             return Err(Stop::Failed(
@@ -206,10 +203,8 @@ impl Source {
     ) -> Result<LinkSpec, Stop> {
         let filter = match &self.subscription {
             Some(key) if *filter != Filter::default() && *filter != self.filter => {
-                return refuse(
-                    ErrorKind::NotImplemented,
-                    format!("a consumer of {key} cannot have a filter of its own"),
-                );
+                let text = format!("a consumer of {key} cannot have a filter of its own");
+                return refuse(ErrorKind::NotImplemented, text);
             }
             Some(_) => &self.filter,
             None => filter,
@@ -612,23 +607,20 @@ impl Destinations {
     ) -> Result<(), Stop> {
         // Names with a colon are those of OpenWire clients, which others can predict.
         if alias.contains(':') || QueueName::new(alias).is_err() {
-            return refuse(
-                ErrorKind::Invalid,
-                format!(
-                    "a temporary destination needs a valid queue name without a colon, got {:?}",
-                    clip(alias)
-                ),
+            let text = format!(
+                "a temporary destination needs a valid queue name without a colon, got {:?}",
+                clip(alias)
             );
+            return refuse(ErrorKind::Invalid, text);
         }
 
         let name = temporary_name(alias, is_topic, broker.env().id);
         let Some(owner) = shared.opened.take() else {
             let existing = look_up(broker, shared, name.as_str());
             if existing.is_here {
-                return refuse(
-                    ErrorKind::Locked,
-                    format!("the temporary destination \"{alias}\" belongs to another connection"),
-                );
+                let text =
+                    format!("the temporary destination \"{alias}\" belongs to another connection");
+                return refuse(ErrorKind::Locked, text);
             }
             let link = shared.draw_link(replies.receipt().link.link)?;
             broker.adopt_temporary(link, name.clone(), alias.into());
@@ -683,10 +675,9 @@ impl Destinations {
         if shared.opened.is_none() {
             let limit = broker.env().config.max_links;
             if self.transients.len() >= limit as usize {
-                return refuse(
-                    ErrorKind::Limit,
-                    format!("a connection may have {limit} non-durable queues (limits.max_links)"),
-                );
+                let text =
+                    format!("a connection may have {limit} non-durable queues (limits.max_links)");
+                return refuse(ErrorKind::Limit, text);
             }
             let link = shared.draw_link(replies.receipt().link.link)?;
             let address = self.address_of(broker, shared, &source);

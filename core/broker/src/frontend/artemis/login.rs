@@ -109,11 +109,8 @@ impl Login {
             Err(error) => {
                 // The reason would tell the client whether the user exists.
                 let peer = &shared.session.peer;
-                broker.log(
-                    Level::Warn,
-                    peer.origin.connection,
-                    format!("login from {} refused: {}", peer.address, error.text),
-                );
+                let text = format!("login from {} refused: {}", peer.address, error.text);
+                broker.log(Level::Warn, peer.origin.connection, text);
                 return refuse(
                     error.kind,
                     "authentication failed; the broker's log has the reason",
@@ -136,14 +133,12 @@ impl Login {
         } else {
             (timeout_ms / 4).clamp(MIN_PING_INTERVAL_MS, MAX_PING_INTERVAL_MS)
         };
-        shared.session.start_heartbeats(
-            broker,
-            Intervals {
-                send_ms,
-                timeout_ms,
-                initial_delay_ms: 0,
-            },
-        );
+        let intervals = Intervals {
+            send_ms,
+            timeout_ms,
+            initial_delay_ms: 0,
+        };
+        shared.session.start_heartbeats(broker, intervals);
     }
 
     pub(super) fn on_ping(&mut self, broker: &Broker<'_>, shared: &mut Shared, ttl_ms: i64) {
@@ -190,12 +185,10 @@ impl Login {
         {
             member.backup = backup;
             member.event = env.wall_ms.max(member.event + 1);
-            shared.write(
-                PING_CHANNEL,
-                &Packet::Topology {
-                    member: member.clone(),
-                },
-            );
+            let packet = Packet::Topology {
+                member: member.clone(),
+            };
+            shared.write(PING_CHANNEL, &packet);
         }
     }
 
@@ -210,20 +203,16 @@ impl Login {
     ) -> Result<(), Stop> {
         match self.claim {
             _ if key != CLIENT_ID && is_unique => {
-                return refuse(
-                    ErrorKind::NotImplemented,
-                    format!("the unique metadata {:?} is not supported", clip(key)),
-                );
+                let text = format!("the unique metadata {:?} is not supported", clip(key));
+                return refuse(ErrorKind::NotImplemented, text);
             }
             _ if key != CLIENT_ID => {}
             Claim::None if value.len() > 1024 => {
-                return refuse(
-                    ErrorKind::Invalid,
-                    format!(
-                        "a client id must have at most 1024 bytes, got {}",
-                        value.len()
-                    ),
+                let text = format!(
+                    "a client id must have at most 1024 bytes, got {}",
+                    value.len()
                 );
+                return refuse(ErrorKind::Invalid, text);
             }
             Claim::None => {
                 shared.session.peer.client_id = value.into();

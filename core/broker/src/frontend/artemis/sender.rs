@@ -267,18 +267,15 @@ impl Sender {
         } else {
             Pacing::Unrefusable
         };
-        let result = shared.session.publish(
-            broker,
-            relay,
-            session::Message {
-                head,
-                body,
-                confirm,
-                identity,
-                txn,
-                pacing,
-            },
-        );
+        let message = session::Message {
+            head,
+            body,
+            confirm,
+            identity,
+            txn,
+            pacing,
+        };
+        let result = shared.session.publish(broker, relay, message);
 
         buffer.shrink_to(KEPT_BYTES);
         shared.content = buffer;

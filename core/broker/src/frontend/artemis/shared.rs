@@ -132,10 +132,8 @@ impl Shared {
         let peer = &self.session.peer;
         if self.open_links > limit as usize {
             let what = "consumers, sending sessions and temporary destinations";
-            return refuse(
-                ErrorKind::Limit,
-                format!("a connection may have {limit} {what} (limits.max_links)"),
-            );
+            let text = format!("a connection may have {limit} {what} (limits.max_links)");
+            return refuse(ErrorKind::Limit, text);
         }
 
         peer.open_link(broker, link, address, client_id, spec)?;
@@ -164,11 +162,8 @@ impl Shared {
     pub(super) fn warn(&mut self, broker: &mut Broker<'_>, error: &Error) {
         let peer = &self.session.peer;
         if self.logged.admit(error.kind, broker.env().mono_ms) {
-            broker.log(
-                Level::Warn,
-                peer.origin.connection,
-                format!("a Core packet from {} failed: {}", peer.address, error.text),
-            );
+            let text = format!("a Core packet from {} failed: {}", peer.address, error.text);
+            broker.log(Level::Warn, peer.origin.connection, text);
         }
     }
 }

@@ -231,16 +231,15 @@ impl Subscriber {
 
     pub(super) fn settle_deferred(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
         if let Some(delivery) = self.deferred.take() {
-            self.pump.consumer.settle(
-                broker,
-                &mut shared.session.txns,
-                Settlement {
-                    delivery,
-                    outcome: None,
-                    confirm: None,
-                    txn: None,
-                },
-            );
+            let settlement = Settlement {
+                delivery,
+                outcome: None,
+                confirm: None,
+                txn: None,
+            };
+            self.pump
+                .consumer
+                .settle(broker, &mut shared.session.txns, settlement);
         }
     }
 
@@ -310,16 +309,13 @@ impl Subscriber {
             if self.flow.streaming == Some(delivery) && txn.is_none() && outcome.is_none() {
                 self.deferred = Some(delivery);
             } else {
-                consumer.settle(
-                    broker,
-                    txns,
-                    Settlement {
-                        delivery,
-                        outcome: outcome.cloned(),
-                        confirm: None,
-                        txn,
-                    },
-                );
+                let settlement = Settlement {
+                    delivery,
+                    outcome: outcome.cloned(),
+                    confirm: None,
+                    txn,
+                };
+                consumer.settle(broker, txns, settlement);
             }
         }
     }

@@ -129,12 +129,10 @@ impl Transactor<'_, '_> {
         if let State::Local(handle) = self.work.state {
             return Ok(handle);
         }
-        self.ask_as(
-            DECLARE,
-            TxnRequest::Declare {
-                client: self.shared.session.peer.client_id.clone(),
-            },
-        );
+        let request = TxnRequest::Declare {
+            client: self.shared.session.peer.client_id.clone(),
+        };
+        self.ask_as(DECLARE, request);
         self.shared.retry_after(Wait::Transaction)
     }
 
@@ -226,13 +224,11 @@ impl Transactor<'_, '_> {
                 token: None,
             }),
             State::Branch(xid, _) => {
-                self.ask_as(
-                    UNANSWERED,
-                    TxnRequest::Branch {
-                        xid,
-                        verb: Verb::Fail,
-                    },
-                );
+                let request = TxnRequest::Branch {
+                    xid,
+                    verb: Verb::Fail,
+                };
+                self.ask_as(UNANSWERED, request);
                 Reply::DONE
             }
             starting @ State::Starting(_) => {
@@ -311,13 +307,11 @@ impl Transactor<'_, '_> {
             Ok(xid) => {
                 self.leave_branch()?;
                 if let Some(xid) = current {
-                    self.ask_as(
-                        UNANSWERED,
-                        TxnRequest::Branch {
-                            xid,
-                            verb: Verb::Fail,
-                        },
-                    )
+                    let request = TxnRequest::Branch {
+                        xid,
+                        verb: Verb::Fail,
+                    };
+                    self.ask_as(UNANSWERED, request)
                 }
 
                 self.work.state = State::Starting(xid.clone());
@@ -406,10 +400,8 @@ impl Transactor<'_, '_> {
             }
             // Only an exception can answer a recovery, and the client turns one into a code that asks for a retry.
             TxnResponse::Xa(reply) if self.work.recovery == Some(tag) => {
-                let error = Error::new(
-                    ErrorKind::NotJoined,
-                    format!("the recovery failed: {}", reply.code()),
-                );
+                let text = format!("the recovery failed: {}", reply.code());
+                let error = Error::new(ErrorKind::NotJoined, text);
                 replies.answer_with(shared, tag, refusal(&error));
             }
             TxnResponse::Xa(packhorse_txn::Reply::Refused(limit)) => {

@@ -210,15 +210,11 @@ impl Connection {
             // The transaction takes no work, so the ack only shows that the messages were seen.
             (discarded, range) => {
                 if let Some(range) = range {
-                    self.apply_ack(
-                        broker,
-                        key,
-                        range,
-                        &MessageAck {
-                            kind: AckKind::Delivered,
-                            ..*ack
-                        },
-                    );
+                    let ack = MessageAck {
+                        kind: AckKind::Delivered,
+                        ..*ack
+                    };
+                    self.apply_ack(broker, key, range, &ack);
                 }
                 discarded?;
             }

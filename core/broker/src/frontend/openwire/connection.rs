@@ -194,11 +194,8 @@ impl Connection {
         } else {
             Level::Debug
         };
-        broker.log(
-            level,
-            self.id,
-            format!("connection from {} lost: {why}", self.session.peer.address),
-        );
+        let text = format!("connection from {} lost: {why}", self.session.peer.address);
+        broker.log(level, self.id, text);
         self.log_out(broker, Departure::Abrupt(CloseReason::Lost));
         self.enter(Phase::Closed, None);
     }
@@ -215,14 +212,11 @@ impl Connection {
         } else {
             Level::Warn
         };
-        broker.log(
-            level,
-            self.id,
-            format!(
-                "connection from {} closed: {}",
-                self.session.peer.address, error.text
-            ),
+        let text = format!(
+            "connection from {} closed: {}",
+            self.session.peer.address, error.text
         );
+        broker.log(level, self.id, text);
 
         self.send_offer();
         self.output.error(self.replies.take_over().command(), error);

@@ -202,15 +202,13 @@ impl Connection {
         }
 
         let subscriber = Subscriber::new(key, info.browser, info.prefetch_size);
-        self.consumers.slots.insert(
-            key,
-            Slot {
-                subscriber,
-                is_due: false,
-                is_blocked: false,
-                timer_ms: None,
-            },
-        );
+        let slot = Slot {
+            subscriber,
+            is_due: false,
+            is_blocked: false,
+            timer_ms: None,
+        };
+        self.consumers.slots.insert(key, slot);
 
         let opened = self.open_sources(broker, info, options);
         if opened.is_err() {
@@ -290,13 +288,11 @@ impl Connection {
             self.remove_subscriptions(broker, name, topics);
         }
         if !patterns.is_empty() && !info.browser {
-            self.consumers.wildcards.insert(
-                key,
-                Wildcards {
-                    patterns,
-                    options: options.clone(),
-                },
-            );
+            let wildcards = Wildcards {
+                patterns,
+                options: options.clone(),
+            };
+            self.consumers.wildcards.insert(key, wildcards);
         }
 
         self.subscribe_to_advisories(broker, key, &advisories, options.selector)

@@ -45,10 +45,8 @@ impl Input {
 }
 
 fn violation(text: impl std::fmt::Display) -> Error {
-    Error::new(
-        ErrorKind::Invalid,
-        format!("OpenWire protocol error: {text}"),
-    )
+    let text = format!("OpenWire protocol error: {text}");
+    Error::new(ErrorKind::Invalid, text)
 }
 
 fn expects(response_required: bool, command_id: i32) -> Expects {

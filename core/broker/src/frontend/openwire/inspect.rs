@@ -106,11 +106,8 @@ impl Inspect for Connection {
             connection: self.id.0,
             number,
         };
-        broker.log(
-            Level::Info,
-            self.id,
-            format!("link {id} from {} {reason}", self.session.peer.address),
-        );
+        let text = format!("link {id} from {} {reason}", self.session.peer.address);
+        broker.log(Level::Info, self.id, text);
         self.revoke_consumer(broker, key, &error);
         self.resume(broker, true);
     }

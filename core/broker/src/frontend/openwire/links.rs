@@ -84,10 +84,8 @@ pub(super) fn check_count(count: usize, limit: u32, what: &str) -> Result<(), Er
     if count < limit as usize {
         return Ok(());
     }
-    Err(Error::new(
-        ErrorKind::Limit,
-        format!("a connection can have at most {limit} {what}; close some first"),
-    ))
+    let text = format!("a connection can have at most {limit} {what}; close some first");
+    Err(Error::new(ErrorKind::Limit, text))
 }
 
 impl Connection {

@@ -64,13 +64,11 @@ impl Connection {
 
         let user = info.user_name.map(Text::to_str);
         let password = info.password.map(|secret| secret.0.to_str());
-        let step = self.session.log_in(
-            broker,
-            Credentials::Password {
-                user: user.as_deref(),
-                password: password.as_deref(),
-            },
-        );
+        let credentials = Credentials::Password {
+            user: user.as_deref(),
+            password: password.as_deref(),
+        };
+        let step = self.session.log_in(broker, credentials);
         self.advance_login(broker, step);
         Ok(())
     }
@@ -98,14 +96,11 @@ impl Connection {
     }
 
     fn refuse_login(&mut self, broker: &mut Broker<'_>, logged: &Error, told: &Error) {
-        broker.log(
-            Level::Warn,
-            self.id,
-            format!(
-                "login from {} refused: {}",
-                self.session.peer.address, logged.text
-            ),
+        let text = format!(
+            "login from {} refused: {}",
+            self.session.peer.address, logged.text
         );
+        broker.log(Level::Warn, self.id, text);
         self.output.error(self.client.expects.command(), told);
         self.session.log_out(broker);
         self.enter(Phase::Refused, Some(broker.env().mono_ms + REFUSED_MS));
@@ -144,10 +139,8 @@ impl Connection {
             }
             (Notice::IdleTimeout, _) => {
                 let text = format!("nothing was received for {} ms", self.client.inactivity_ms);
-                self.on_lost(
-                    broker,
-                    &format!("{text} (wireFormat.maxInactivityDuration)"),
-                );
+                let text = format!("{text} (wireFormat.maxInactivityDuration)");
+                self.on_lost(broker, &text);
             }
             (Notice::Revoked(_) | Notice::HeartbeatDue, _) => {}
         }

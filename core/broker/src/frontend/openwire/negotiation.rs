@@ -43,14 +43,12 @@ impl Connection {
         } else {
             (timeout_ms / 3).max(MIN_HEARTBEAT_INTERVAL_MS)
         };
-        self.session.start_heartbeats(
-            broker,
-            Intervals {
-                send_ms,
-                timeout_ms,
-                initial_delay_ms: INITIAL_DELAY_MS,
-            },
-        );
+        let intervals = Intervals {
+            send_ms,
+            timeout_ms,
+            initial_delay_ms: INITIAL_DELAY_MS,
+        };
+        self.session.start_heartbeats(broker, intervals);
         self.client.inactivity_ms = timeout_ms;
 
         self.output.uses_jakarta = info

@@ -106,13 +106,11 @@ impl Connection {
             LinkSpec::PRODUCER,
             true,
         )?;
-        self.producers.senders.insert(
-            key,
-            Sender {
-                link: None,
-                has_window: info.window_size > 0,
-            },
-        );
+        let sender = Sender {
+            link: None,
+            has_window: info.window_size > 0,
+        };
+        self.producers.senders.insert(key, sender);
         Ok(())
     }
 
@@ -327,18 +325,15 @@ impl Connection {
         let confirm = self.replies.confirm();
         let txn = sending.txn;
         let pacing = sending.pacing;
-        let result = self.session.publish(
-            broker,
-            link,
-            session::Message {
-                head,
-                body,
-                confirm,
-                identity,
-                txn,
-                pacing,
-            },
-        );
+        let message = session::Message {
+            head,
+            body,
+            confirm,
+            identity,
+            txn,
+            pacing,
+        };
+        let result = self.session.publish(broker, link, message);
         *backlogged = link.producer_state().has_backlog.then_some(sending.via);
         // No answer will come for the tag. The command itself reports the error.
         if let (Err(_), Some(tag)) = (&result, confirm) {

@@ -187,11 +187,8 @@ impl Replies {
     ) {
         let now_ms = broker.env().mono_ms;
         if self.logged.admit(error.kind, now_ms) {
-            broker.log(
-                Level::Warn,
-                self.origin.connection,
-                format!("a command from {} failed: {}", self.address, error.text),
-            );
+            let text = format!("a command from {} failed: {}", self.address, error.text);
+            broker.log(Level::Warn, self.origin.connection, text);
         }
         if command.is_some() || self.reported.admit(error.kind, now_ms) {
             output.error(command, error);

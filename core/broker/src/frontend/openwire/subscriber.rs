@@ -131,14 +131,12 @@ impl Subscriber {
         member: Member<'static>,
         is_initial: bool,
     ) {
-        self.sources.insert(
-            link,
-            Source {
-                pump,
-                member,
-                is_exhausted: false,
-            },
-        );
+        let source = Source {
+            pump,
+            member,
+            is_exhausted: false,
+        };
+        self.sources.insert(link, source);
         self.unopened -= usize::from(is_initial);
         self.demand.grants_are_stale = true;
     }

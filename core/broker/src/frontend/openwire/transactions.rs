@@ -187,15 +187,11 @@ impl Connection {
     ) -> Result<(), Error> {
         if info.operation == Operation::Recover {
             let question = Question::Recover(self.replies.take_over());
-            self.ask(
-                broker,
-                self.session.peer.origin,
-                question,
-                TxnRequest::Recover {
-                    after: None,
-                    max: RECOVER_MAX,
-                },
-            );
+            let request = TxnRequest::Recover {
+                after: None,
+                max: RECOVER_MAX,
+            };
+            self.ask(broker, self.session.peer.origin, question, request);
             return Ok(());
         }
 
@@ -223,10 +219,8 @@ impl Connection {
             (Ok(local), Operation::CommitOnePhase) => self.discharge(broker, &local, false)?,
             (Ok(local), Operation::Rollback) => self.discharge(broker, &local, true)?,
             (Ok(_), other) => {
-                return Err(Error::new(
-                    ErrorKind::Invalid,
-                    format!("{other:?} needs an XA transaction"),
-                ));
+                let text = format!("{other:?} needs an XA transaction");
+                return Err(Error::new(ErrorKind::Invalid, text));
             }
         }
         Ok(())
@@ -317,10 +311,8 @@ impl Connection {
             }
             _ if fail => Ok(()),
             Some(State::Failed(ref failure)) if let TxnResponse::Failed(error) = &**failure => {
-                Err(Error::new(
-                    ErrorKind::RolledBack,
-                    format!("the transaction could not begin: {}", error.text),
-                ))
+                let text = format!("the transaction could not begin: {}", error.text);
+                Err(Error::new(ErrorKind::RolledBack, text))
             }
             _ => Err(NoWork::Unknown.into()),
         }
@@ -361,15 +353,11 @@ impl Connection {
             expects: self.replies.take_over(),
             has_acks,
         };
-        self.ask(
-            broker,
-            control,
-            question,
-            TxnRequest::Branch {
-                xid,
-                verb: Verb::End,
-            },
-        );
+        let request = TxnRequest::Branch {
+            xid,
+            verb: Verb::End,
+        };
+        self.ask(broker, control, question, request);
     }
 
     /// A transaction manager may ignore the failure and commit on another connection, so the branch must fail first.
@@ -572,15 +560,13 @@ impl Connection {
         if matches!(&state, State::Failed(failure) if leaves_branch_open(failure)) {
             self.report_dropped_work(broker, &name);
         }
-        self.transactions.open.insert(
-            name,
-            Association {
-                state,
-                control: link,
-                sessions: 1,
-                has_acks: false,
-            },
-        );
+        let association = Association {
+            state,
+            control: link,
+            sessions: 1,
+            has_acks: false,
+        };
+        self.transactions.open.insert(name, association);
         self.replies
             .reply(broker, &mut self.output, expects, Ok(()));
     }

@@ -402,15 +402,12 @@ impl<E: Encoder> Channel<E> {
         };
 
         let relay = self.producers.relay();
-        let result = self.session.publish(
-            broker,
-            relay,
-            Message {
-                confirm,
-                pacing,
-                ..message
-            },
-        )?;
+        let message = Message {
+            confirm,
+            pacing,
+            ..message
+        };
+        let result = self.session.publish(broker, relay, message)?;
         self.wait = relay.producer_state().has_backlog.then_some(Wait::Backlog);
         check(result)
     }
@@ -588,11 +585,8 @@ impl<E: Encoder> Channel<E> {
                     .of_link(link.generation)
                     .map(|group| &group.terms)) =>
             {
-                self.fail_channel(
-                    broker,
-                    CloseReason::Stolen,
-                    &format!("{}: {}", terms.destination, error.text),
-                );
+                let text = format!("{}: {}", terms.destination, error.text);
+                self.fail_channel(broker, CloseReason::Stolen, &text);
             }
             _ => {}
         }
@@ -655,15 +649,13 @@ impl<E: Encoder> Channel<E> {
 
         let pause = (has_unread || self.receipts.is_full()).then_some(Pause::Broker);
         let has_output = !self.output.fill().is_empty;
-        self.session.end_turn(
-            broker,
-            Turn {
-                has_output,
-                pause,
-                deadline_ms: None,
-                is_finished,
-            },
-        )
+        let turn = Turn {
+            has_output,
+            pause,
+            deadline_ms: None,
+            is_finished,
+        };
+        self.session.end_turn(broker, turn)
     }
 
     /// Closes the channel for a reason that no command has caused.

@@ -180,11 +180,8 @@ impl Frontend for Connection {
         };
 
         let peer = &self.channel.session.peer;
-        broker.log(
-            Level::Debug,
-            peer.origin.connection,
-            format!("connection from {} ended: {how}", peer.address),
-        );
+        let text = format!("connection from {} ended: {how}", peer.address);
+        broker.log(Level::Debug, peer.origin.connection, text);
 
         self.channel.on_socket_lost();
         if self.phase != Phase::Open && !self.input.has_unread() {

@@ -143,14 +143,12 @@ impl Connection {
         // The client may miss two heart-beats. A quarter of an interval allows for the network.
         let send_ms = heart_beat.send_ms * 3 / 4;
         let timeout_ms = heart_beat.receive_ms * 9 / 4;
-        channel.session.start_heartbeats(
-            broker,
-            Intervals {
-                send_ms,
-                timeout_ms,
-                initial_delay_ms: 0,
-            },
-        );
+        let intervals = Intervals {
+            send_ms,
+            timeout_ms,
+            initial_delay_ms: 0,
+        };
+        channel.session.start_heartbeats(broker, intervals);
 
         let peer = &channel.session.peer;
         let text = format!(

@@ -149,14 +149,11 @@ impl Advisories {
         }
 
         for node in self.polls.update(broker.cx, own) {
-            self.apply(
-                broker,
-                node,
-                Batch {
-                    restarts: true,
-                    events: Vec::new(),
-                },
-            );
+            let batch = Batch {
+                restarts: true,
+                events: Vec::new(),
+            };
+            self.apply(broker, node, batch);
         }
         if broker.cx.network.cluster.is_some() {
             let poll_at_ms = (kinds != 0).then(|| broker.mono_ms() + POLL_MS);

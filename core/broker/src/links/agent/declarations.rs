@@ -244,10 +244,8 @@ impl Task {
         let name = self.name.as_str();
         broker.cx.access.authorize(user, Right::Create, name)?;
         if broker.topology.directory().by_name(name).is_some() {
-            return Err(Error::new(
-                ErrorKind::Unauthorized,
-                format!("the name '{name}' is reserved for a queue of the broker"),
-            ));
+            let text = format!("the name '{name}' is reserved for a queue of the broker");
+            return Err(Error::new(ErrorKind::Unauthorized, text));
         }
         authorize_route(broker, user, name, new)?;
 
@@ -280,10 +278,8 @@ impl Task {
             ..
         } = self.census;
         let refuse = |why| {
-            Err(Error::new(
-                ErrorKind::Invalid,
-                format!("queue {} {why}", located(self.name.as_str())),
-            ))
+            let text = format!("queue {} {why}", located(self.name.as_str()));
+            Err(Error::new(ErrorKind::Invalid, text))
         };
 
         let step = match self.action {
@@ -443,15 +439,13 @@ impl Declarations {
             is_classic,
             ..Census::default()
         };
-        self.add(
-            broker,
-            Task {
-                client: Some(from),
-                user,
-                census,
-                ..Task::new(name, action)
-            },
-        )
+        let task = Task {
+            client: Some(from),
+            user,
+            census,
+            ..Task::new(name, action)
+        };
+        self.add(broker, task)
     }
 
     pub(super) fn on_request(

@@ -51,10 +51,8 @@ impl HostConnections {
 
     /// Closes the connections of a deleted virtual host.
     pub(super) fn expel(&mut self, broker: &mut Broker<'_>, prefix: &str) {
-        let error = Error::new(
-            ErrorKind::Deleted,
-            format!("vhost '{}' is deleted", host_of(prefix)),
-        );
+        let text = format!("vhost '{}' is deleted", host_of(prefix));
+        let error = Error::new(ErrorKind::Deleted, text);
         for link in self.0.remove(prefix).into_iter().flatten() {
             broker.cx.outbox.answer(link, Answer::Ended(error.clone()));
         }

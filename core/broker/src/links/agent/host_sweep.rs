@@ -56,14 +56,12 @@ impl HostSweep {
         if sequences.is_empty() {
             return self.scan(broker);
         }
-        self.run(
-            broker,
-            MessageCommand::Remove {
-                queue: slice.queue.id,
-                sequences,
-                removal: Removal::Delete,
-            },
-        );
+        let command = MessageCommand::Remove {
+            queue: slice.queue.id,
+            sequences,
+            removal: Removal::Delete,
+        };
+        self.run(broker, command);
     }
 
     fn scan(&mut self, broker: &mut Broker<'_>) {

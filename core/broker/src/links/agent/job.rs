@@ -190,15 +190,10 @@ impl Job {
             broker_ms: cx.broker_ms(),
             wall_ms: cx.now.wall_ms,
         };
-        copy_scheduled(
-            &self.head,
-            &self.content,
-            &self.id,
-            stamp,
-            Purpose::Delivery {
-                ttl_ms: self.ttl_ms,
-            },
-        )
+        let purpose = Purpose::Delivery {
+            ttl_ms: self.ttl_ms,
+        };
+        copy_scheduled(&self.head, &self.content, &self.id, stamp, purpose)
     }
 
     /// Returns the job after that delivery, unless it was the last. A late series keeps its period instead of catching

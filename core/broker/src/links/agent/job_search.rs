@@ -148,14 +148,12 @@ impl JobSearch {
                         .filter_map(|message| self.examine(broker, replies, message)),
                 );
                 if !sequences.is_empty() {
-                    self.run(
-                        broker,
-                        MessageCommand::Remove {
-                            queue: queue.id,
-                            sequences,
-                            removal: Removal::Delete,
-                        },
-                    );
+                    let command = MessageCommand::Remove {
+                        queue: queue.id,
+                        sequences,
+                        removal: Removal::Delete,
+                    };
+                    self.run(broker, command);
                 }
             }
             Reply::Refused(refusal) => {

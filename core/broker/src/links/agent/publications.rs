@@ -92,10 +92,8 @@ fn publish(
         .max_message_bytes
         .min(LARGE_FROM_BYTES as u64);
     if length > limit {
-        return Err(Error::new(
-            ErrorKind::Invalid,
-            format!("the message has {length} bytes; the limit is {limit}"),
-        ));
+        let text = format!("the message has {length} bytes; the limit is {limit}");
+        return Err(Error::new(ErrorKind::Invalid, text));
     }
 
     broker.check_message(&mut sender.producer, Some((to, None)), || {

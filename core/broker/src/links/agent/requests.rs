@@ -218,16 +218,14 @@ impl Requests {
             )
         }
 
-        self.calls.insert(
-            self.last_call,
-            Call {
-                link,
-                request,
-                unanswered: nodes.len(),
-                rows: Vec::new(),
-                error: None,
-            },
-        );
+        let call = Call {
+            link,
+            request,
+            unanswered: nodes.len(),
+            rows: Vec::new(),
+            error: None,
+        };
+        self.calls.insert(self.last_call, call);
     }
 
     pub(super) fn stop(&mut self, broker: &mut Broker<'_>) {

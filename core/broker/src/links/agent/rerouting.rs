@@ -108,14 +108,12 @@ impl Rerouter {
                 browses: false,
                 bridges: false,
             };
-            broker.request(
-                queue,
-                Request::Subscribe {
-                    from: self.kind.link(),
-                    subscription,
-                    options: Box::default(),
-                },
-            );
+            let request = Request::Subscribe {
+                from: self.kind.link(),
+                subscription,
+                options: Box::default(),
+            };
+            broker.request(queue, request);
         }
     }
 
@@ -180,13 +178,11 @@ impl Rerouter {
         if self.is_stopped {
             self.forget_letters(broker);
             self.source = Some((queue, None));
-            return broker.request(
-                queue,
-                Request::Unsubscribe {
-                    consumer,
-                    reason: CloseReason::Shutdown,
-                },
-            );
+            let request = Request::Unsubscribe {
+                consumer,
+                reason: CloseReason::Shutdown,
+            };
+            return broker.request(queue, request);
         }
 
         while !self.copying.is_reading
@@ -208,15 +204,13 @@ impl Rerouter {
                 }
                 Some(letter) => self.pass_on(broker, letter.body.clone()),
                 None => {
-                    return broker.request(
-                        queue,
-                        Request::Credit {
-                            consumer,
-                            limit: self.taken - self.taken_before + WINDOW,
-                            further: 0,
-                            drain: false,
-                        },
-                    );
+                    let request = Request::Credit {
+                        consumer,
+                        limit: self.taken - self.taken_before + WINDOW,
+                        further: 0,
+                        drain: false,
+                    };
+                    return broker.request(queue, request);
                 }
             }
         }

@@ -74,14 +74,12 @@ impl Scheduler {
                 browses: false,
                 bridges: false,
             };
-            broker.request(
-                queue,
-                Request::Subscribe {
-                    from: SCHEDULER_LINK,
-                    subscription,
-                    options: Box::default(),
-                },
-            );
+            let request = Request::Subscribe {
+                from: SCHEDULER_LINK,
+                subscription,
+                options: Box::default(),
+            };
+            broker.request(queue, request);
         }
     }
 
@@ -107,23 +105,19 @@ impl Scheduler {
         };
         if self.is_stopped {
             self.source = Some((queue, None));
-            broker.request(
-                queue,
-                Request::Unsubscribe {
-                    consumer,
-                    reason: CloseReason::Shutdown,
-                },
-            );
+            let request = Request::Unsubscribe {
+                consumer,
+                reason: CloseReason::Shutdown,
+            };
+            broker.request(queue, request);
         } else if self.gate == Gate::Open {
-            broker.request(
-                queue,
-                Request::Credit {
-                    consumer,
-                    limit: self.received + 1,
-                    further: 0,
-                    drain: false,
-                },
-            );
+            let request = Request::Credit {
+                consumer,
+                limit: self.received + 1,
+                further: 0,
+                drain: false,
+            };
+            broker.request(queue, request);
         }
     }
 
@@ -132,13 +126,11 @@ impl Scheduler {
         match (self.gate, self.source) {
             (Gate::Open, Some((queue, Some(consumer)))) => {
                 self.gate = Gate::Halting;
-                broker.request(
-                    queue,
-                    Request::Halt {
-                        consumer,
-                        answer_to: SCHEDULER_LINK,
-                    },
-                );
+                let request = Request::Halt {
+                    consumer,
+                    answer_to: SCHEDULER_LINK,
+                };
+                broker.request(queue, request);
             }
             (Gate::Open, _) => self.gate = Gate::Halted,
             _ => {}
@@ -198,25 +190,21 @@ impl Scheduler {
     ) -> Result<(), Error> {
         let key = deliver.key;
         let settle = |broker: &mut Broker<'_>, outcome| {
-            broker.request(
-                queue,
-                Request::Settle {
-                    key,
-                    outcome,
-                    receipt: None,
-                },
-            )
+            let request = Request::Settle {
+                key,
+                outcome,
+                receipt: None,
+            };
+            broker.request(queue, request)
         };
 
         let job = read_job(broker, deliver);
         let Some((message, mut job)) = job.and_then(|job| Some((job.delivery(broker.cx)?, job)))
         else {
-            settle(
-                broker,
-                Outcome::Reject {
-                    detail: "the message is not a schedule".into(),
-                },
-            );
+            let outcome = Outcome::Reject {
+                detail: "the message is not a schedule".into(),
+            };
+            settle(broker, outcome);
             return Ok(());
         };
 
@@ -314,14 +302,12 @@ impl Scheduler {
             self.sender
                 .txns
                 .fail_txn(broker, handle, Cause::OperationFailed);
-            broker.request(
-                queue,
-                Request::Settle {
-                    key,
-                    outcome: RETURN_SEEN,
-                    receipt: None,
-                },
-            );
+            let request = Request::Settle {
+                key,
+                outcome: RETURN_SEEN,
+                receipt: None,
+            };
+            broker.request(queue, request);
         } else {
             broker.queues.stage_accept(broker.cx, queue, txn, &[key]);
         }

@@ -160,15 +160,12 @@ impl Cursors {
             browses: true,
             bridges: false,
         };
-        queues.request(
-            cx,
-            cursor.queue,
-            mail::Request::Subscribe {
-                from,
-                subscription,
-                options,
-            },
-        );
+        let request = mail::Request::Subscribe {
+            from,
+            subscription,
+            options,
+        };
+        queues.request(cx, cursor.queue, request);
 
         if self.open.is_empty() {
             cx.set_timer(
@@ -192,14 +189,11 @@ impl Cursors {
         };
 
         if let Some(consumer) = cursor.consumer {
-            queues.request(
-                cx,
-                cursor.queue,
-                mail::Request::Unsubscribe {
-                    consumer,
-                    reason: CloseReason::Clean,
-                },
-            );
+            let request = mail::Request::Unsubscribe {
+                consumer,
+                reason: CloseReason::Clean,
+            };
+            queues.request(cx, cursor.queue, request);
         }
         if let Some(reader) = cursor.reader {
             cx.respond(reader, Response::NoCursor.encode());
@@ -336,16 +330,13 @@ impl Cursor {
         self.phase = phase;
         let limit = self.received + count;
         let drain = phase == Phase::Filling;
-        queues.request(
-            cx,
-            self.queue,
-            mail::Request::Credit {
-                consumer,
-                limit,
-                further: 0,
-                drain,
-            },
-        );
+        let request = mail::Request::Credit {
+            consumer,
+            limit,
+            further: 0,
+            drain,
+        };
+        queues.request(cx, self.queue, request);
     }
 
     fn append(&mut self, cx: &mut Context, queues: &QueueSet, deliver: Deliver) {

@@ -111,13 +111,11 @@ impl Browse {
         let renews = self.renew_at_ms <= cx.now.mono_ms();
         if renews {
             self.renew_at_ms = cx.now.mono_ms() + RENEW_MS;
-            self.tell_all(
-                cx,
-                &Request::Open {
-                    cursor: self.cursor.clone(),
-                    selector: self.selector.clone(),
-                },
-            );
+            let request = Request::Open {
+                cursor: self.cursor.clone(),
+                selector: self.selector.clone(),
+            };
+            self.tell_all(cx, &request);
         }
 
         // A wake-up may have been lost, and a node without the queue sends none.

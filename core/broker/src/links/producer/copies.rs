@@ -454,17 +454,13 @@ impl Producer {
                 head = without_delay(head, broker.cx.broker_ms());
             }
 
-            let next = broker.publish_now(
-                self,
-                route,
-                txns,
-                Publish {
-                    head,
-                    payload,
-                    txn,
-                    ..*message
-                },
-            );
+            let copy = Publish {
+                head,
+                payload,
+                txn,
+                ..*message
+            };
+            let next = broker.publish_now(self, route, txns, copy);
             if !matches!(result, Published::Refused(_)) {
                 result = next;
             }

@@ -113,10 +113,8 @@ impl Addresses<'_> {
             .get(name)
             .ok_or_else(|| missing("exchange", name))?;
         if exchange.internal {
-            return Err(Error::new(
-                ErrorKind::Unauthorized,
-                format!("cannot publish to internal exchange {}", located(name)),
-            ));
+            let text = format!("cannot publish to internal exchange {}", located(name));
+            return Err(Error::new(ErrorKind::Unauthorized, text));
         }
         Ok(())
     }
@@ -135,13 +133,11 @@ impl Addresses<'_> {
             && let Some(owner) = declared.owner
             && owner != asker
         {
-            return Err(Error::new(
-                ErrorKind::Locked,
-                format!(
-                    "cannot obtain exclusive access to locked queue {}",
-                    located(queue)
-                ),
-            ));
+            let text = format!(
+                "cannot obtain exclusive access to locked queue {}",
+                located(queue)
+            );
+            return Err(Error::new(ErrorKind::Locked, text));
         }
         Ok(())
     }

@@ -107,15 +107,13 @@ impl TemporaryService<'_, '_> {
         let state = &mut self.0.links.temporaries;
         let request = Request::Find(name.clone());
         state.last_question += 1;
-        state.questions.insert(
-            state.last_question,
-            Question {
-                name,
-                asker,
-                unanswered: nodes.len(),
-                doubt: None,
-            },
-        );
+        let question = Question {
+            name,
+            asker,
+            unanswered: nodes.len(),
+            doubt: None,
+        };
+        state.questions.insert(state.last_question, question);
         for node in nodes {
             self.0.cx.call(
                 *node,
@@ -368,8 +366,6 @@ pub(super) fn missing(cx: &Context, name: &QueueName, doubt: Option<BrokerId>) -
         None if is_joining(cx) => "this node has not joined its cluster yet".into(),
         None => return Error::temporary_missing(name),
     };
-    Error::new(
-        ErrorKind::NotJoined,
-        format!("cannot look up the temporary destination \"{name}\": {why}; retry later"),
-    )
+    let text = format!("cannot look up the temporary destination \"{name}\": {why}; retry later");
+    Error::new(ErrorKind::NotJoined, text)
 }

@@ -55,16 +55,14 @@ impl Receipts {
     pub(super) fn add(&mut self, command: u64, id: &str) {
         self.cancel(command);
         self.bytes += id.len() + OVERHEAD_BYTES;
-        self.waiting.insert(
-            command,
-            Entry {
-                reply: Reply {
-                    receipt: Some(id.into()),
-                    error: None,
-                },
-                unanswered: 0,
+        let entry = Entry {
+            reply: Reply {
+                receipt: Some(id.into()),
+                error: None,
             },
-        );
+            unanswered: 0,
+        };
+        self.waiting.insert(command, entry);
     }
 
     /// Puts an error in the place of a command's receipt. If the command is unknown, it precedes all waiting receipts.

@@ -320,15 +320,15 @@ impl<E: Encoder> Channel<E> {
             unacked: 0,
             unacked_bytes: 0,
         };
-        self.subscriptions.subscribers.insert(
-            generation,
-            Subscriber {
-                pump,
-                prefetch,
-                receipt,
-                awaits_turn: false,
-            },
-        );
+        let subscriber = Subscriber {
+            pump,
+            prefetch,
+            receipt,
+            awaits_turn: false,
+        };
+        self.subscriptions
+            .subscribers
+            .insert(generation, subscriber);
         self.serve(broker, generation, None);
     }
 
@@ -620,14 +620,12 @@ impl<E: Encoder> Writer<'_, E> {
         if let Some(delivery) = delivery.id
             && !self.settles_when_written()
         {
-            self.unacked.put(
-                id,
-                Sent {
-                    delivery,
-                    bytes,
-                    message,
-                },
-            );
+            let sent = Sent {
+                delivery,
+                bytes,
+                message,
+            };
+            self.unacked.put(id, sent);
             self.prefetch.charge(bytes);
         }
     }
