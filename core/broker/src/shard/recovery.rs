@@ -1,0 +1,160 @@
+//! Gives what the store has recovered to the owners of a shard's state.
+
+use super::Recovery;
+use super::connections::Connections;
+use super::owners::Owners;
+use crate::lanes::Host;
+use crate::mail::{AgentMail, QueueDefinition, REGISTRY};
+use packhorse_model::Pattern;
+use packhorse_store::{Meta, MetaKind, Op, Recovered};
+
+impl Recovery {
+    /// Gives a page of recovered items to their owners, and completes their state after the last page.
+    pub(super) fn restore(
+        &mut self,
+        owners: &mut Owners,
+        connections: &mut Connections,
+        page: Vec<Recovered>,
+    ) {
+        owners.queues.reserve_for(&owners.cx, &page);
+        for item in page {
+            let Owners {
+                cx,
+                topology,
+                queues,
+                transactions,
+                lanes,
+                ..
+            } = owners;
+            self.entries += match &item {
+                Recovered::Entry(_) => 1,
+                Recovered::Page(page) => page.count(),
+                _ => 0,
+            };
+
+            match item {
+                // A transient queue does not survive a restart.
+                Recovered::Queue { id, .. } if id.is_transient() => {
+                    if cx.owns(id) {
+                        cx.storage.batch().push(Op::QueueDelete { id });
+                    }
+                }
+                Recovered::Queue {
+                    id,
+                    name,
+                    settings,
+                    next,
+                    reserved,
+                } => {
+                    self.queues += 1;
+                    let queue = QueueDefinition {
+                        id,
+                        name,
+                        settings: settings.into(),
+                    };
+                    topology.insert(cx, &queue);
+                    if cx.owns(id) {
+                        queues.insert(cx, topology, queue, next, reserved);
+                    }
+                    owners.deliver_events(connections);
+                }
+                Recovered::Meta(meta) => restore_meta(owners, &meta),
+                Recovered::NextQueueId(id) => topology.recover_next_id(id),
+                Recovered::Lane(lane) => lanes.recover(
+                    &mut Host {
+                        cx,
+                        topology,
+                        queues,
+                    },
+                    &lane,
+                ),
+                Recovered::Entry(_)
+                | Recovered::Page(_)
+                | Recovered::BranchOp(_)
+                | Recovered::Origins { .. }
+                | Recovered::Producer(_)
+                | Recovered::DuplicateId { .. } => queues.recover(cx, item),
+                Recovered::Branch(_) | Recovered::Completed { .. } | Recovered::Session(_) => {
+                    transactions.recover(cx, queues, item)
+                }
+            }
+        }
+
+        if self.done {
+            finish_recovery(owners, connections);
+        }
+    }
+}
+
+/// Gives a recovered metadata record to the owner of its kind.
+fn restore_meta(owners: &mut Owners, meta: &Meta) {
+    let Owners {
+        cx,
+        topology,
+        queues,
+        lanes,
+        peers,
+        cluster,
+        links,
+        ..
+    } = owners;
+
+    match MetaKind::from_number(meta.kind) {
+        Some(MetaKind::Creator) => topology.recover_creator(cx, meta),
+        Some(MetaKind::QueueSettings) => topology.recover_own_settings(cx, meta),
+        Some(MetaKind::Subscription) => topology.recover_subscription(cx, meta),
+        Some(MetaKind::Backoff) => queues.recover_backoff(cx, meta),
+        Some(MetaKind::CommitTime) => queues.recover_commit_time(cx, meta),
+        Some(MetaKind::Publisher) => queues.topics_mut().recover_publisher(meta),
+        Some(MetaKind::ForgottenIds) => queues.topics_mut().recover_forgotten_ids(meta),
+        Some(MetaKind::Paused) => queues.operator(cx).recover_paused(meta),
+        Some(MetaKind::Interests | MetaKind::Forwarder) => lanes.recover_topics(cx, queues, meta),
+        Some(MetaKind::Loan) => lanes.recover_loan(cx, meta),
+        Some(MetaKind::OrderedSession) => links.recover_ordered_session(meta),
+        Some(MetaKind::Catalog) => {
+            if let Some((kind, name, value)) = cx.catalog.recover(meta, cx.shard() == REGISTRY) {
+                topology.apply_route(kind, &name, value.as_deref());
+                if kind == crate::mail::Kind::DeclaredQueue {
+                    topology.on_redeclared(cx, &name);
+                }
+            }
+        }
+        Some(MetaKind::KeptRoute) if cx.shard() == REGISTRY => cx.catalog.recover_kept_route(meta),
+        Some(MetaKind::ReservedId) if cx.shard() == REGISTRY => queues.recover_reserved_id(meta),
+        Some(MetaKind::CatalogCursor) => cluster.recover_cursor(meta),
+        Some(kind) => peers.recover(cx, kind, meta),
+        None => {}
+    }
+}
+
+/// Rebuilds the routes between the recovered queues, and starts the services.
+fn finish_recovery(owners: &mut Owners, connections: &mut Connections) {
+    let Owners {
+        cx,
+        topology,
+        queues,
+        lanes,
+        ..
+    } = owners;
+    lanes.configure_topics(cx, topology);
+    topology.resolve_default_dead_letter_queue(cx);
+    queues.subscriptions(cx, topology).restore_subscriptions();
+    lanes.route_topics(
+        &mut Host {
+            cx,
+            topology,
+            queues,
+        },
+        &Pattern::any(),
+    );
+    owners.deliver_events(connections);
+
+    connections
+        .agent
+        .on_mail(&mut owners.broker(), AgentMail::Start);
+    connections
+        .agent
+        .on_mail(&mut owners.broker(), AgentMail::Recovered);
+    owners.peers.update_join(&mut owners.cx);
+    owners.deliver_events(connections);
+}
