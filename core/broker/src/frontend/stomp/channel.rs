@@ -33,6 +33,7 @@ use bytes::Bytes;
 use exchanges::Unbound;
 use links::Producers;
 use packhorse_model::{Outcome, SortedMap};
+use packhorse_stomp::ServerEncoder;
 use packhorse_txn::Cause;
 use receipts::Receipts;
 use std::sync::Arc;
@@ -118,10 +119,10 @@ enum Wait {
 ///
 /// For each command, call [`Channel::run_command`], or [`Channel::refuse_command`] if it fails, and then
 /// [`Channel::finish_command`] once the channel does not wait. Call [`Channel::end_input`] when no more can run.
-pub(crate) struct Channel<E> {
+pub(crate) struct Channel {
     pub(crate) session: Session,
     pub(crate) output: Output,
-    pub(crate) encoder: E,
+    pub(crate) encoder: ServerEncoder,
     pub(crate) temporaries: Temporaries,
     pub(crate) producers: Producers,
     subscriptions: Subscriptions,
@@ -152,8 +153,8 @@ fn check(result: Published) -> Result<(), Error> {
     }
 }
 
-impl<E: Encoder> Channel<E> {
-    pub(crate) fn new(session: Session, output: Output, encoder: E) -> Channel<E> {
+impl Channel {
+    pub(crate) fn new(session: Session, output: Output, encoder: ServerEncoder) -> Channel {
         Channel {
             session,
             output,
@@ -385,7 +386,7 @@ impl<E: Encoder> Channel<E> {
     ) -> Result<(), Error> {
         self.check_link_limit(broker)?;
         let peer = &self.session.peer;
-        let name = format!("{}:{}", E::PROTOCOL.to_lowercase(), link.id());
+        let name = format!("{}:{}", ServerEncoder::PROTOCOL.to_lowercase(), link.id());
         broker.open_link(link, &peer.user, peer.link_to(address, name), spec)
     }
 
@@ -463,7 +464,7 @@ impl<E: Encoder> Channel<E> {
             let peer = &self.session.peer;
             let text = format!(
                 "a {} frame from {} failed: {}",
-                E::PROTOCOL,
+                ServerEncoder::PROTOCOL,
                 peer.address,
                 error.text
             );
@@ -693,7 +694,7 @@ impl<E: Encoder> Channel<E> {
             let peer = &self.session.peer;
             let line = format!(
                 "{} connection from {} closed: {text}",
-                E::PROTOCOL,
+                ServerEncoder::PROTOCOL,
                 peer.address
             );
             broker.log(level, peer.origin.connection, line);

@@ -27,7 +27,7 @@ pub(super) enum Phase {
 }
 
 pub(crate) struct Connection {
-    pub(super) channel: Channel<ServerEncoder>,
+    pub(super) channel: Channel,
     pub(super) phase: Phase,
     pub(super) handshake: Handshake,
     pub(super) input: Input,

@@ -5,6 +5,7 @@ use crate::error::Error;
 use crate::links::{Broker, ConsumerSpec, DirectoryEvent, LinkSpec, Watch};
 use crate::mail::{CloseReason, LinkRef};
 use packhorse_model::{Pattern, QueueName, SortedMap, SortedSet};
+use packhorse_stomp::ServerEncoder;
 
 /// A destination of a subscription.
 #[derive(Clone)]
@@ -36,7 +37,7 @@ pub(super) struct Group {
 
 impl Group {
     /// Returns the member for a queue that matches a pattern, unless the client has also named it.
-    fn member_for<E: Encoder>(&self, queue: &QueueName) -> Option<Member> {
+    fn member_for(&self, queue: &QueueName) -> Option<Member> {
         let Sources {
             members,
             patterns,
@@ -49,7 +50,7 @@ impl Group {
             return None;
         }
 
-        let destination = E::queue_destination(queue);
+        let destination = ServerEncoder::queue_destination(queue);
         if members
             .iter()
             .any(|member| member.destination == destination)
@@ -112,7 +113,7 @@ impl Groups {
     }
 }
 
-impl<E: Encoder> Channel<E> {
+impl Channel {
     pub(super) fn open_group(
         &mut self,
         broker: &mut Broker<'_>,
@@ -140,7 +141,7 @@ impl<E: Encoder> Channel<E> {
             };
             for event in broker.watch_directory(peer.origin.connection, &peer.user, watch)? {
                 if let DirectoryEvent::Ordinary { name, .. } = event {
-                    members.extend(group.member_for::<E>(&name));
+                    members.extend(group.member_for(&name));
                 }
             }
         }
@@ -189,7 +190,7 @@ impl<E: Encoder> Channel<E> {
         let members = self
             .groups
             .iter()
-            .filter_map(|(number, group)| Some((*number, group.member_for::<E>(queue)?)));
+            .filter_map(|(number, group)| Some((*number, group.member_for(queue)?)));
         for (number, member) in Vec::from_iter(members) {
             if let Err(error) = self.open_member(broker, number, member) {
                 self.refuse(broker, None, &error);

@@ -16,6 +16,7 @@ use crate::session::{
 };
 use bytes::Bytes;
 use packhorse_model::{Outcome, QueueName, SortedMap};
+use packhorse_stomp::ServerEncoder;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -79,7 +80,7 @@ pub(crate) struct Heading<'a> {
     pub(crate) is_outstanding: &'a dyn Fn(&str) -> bool,
 }
 
-/// Writes the frames of a channel's protocol.
+/// Extends the codec's encoder with the frames that a channel writes.
 pub(crate) trait Encoder {
     /// The protocol's name in the log.
     const PROTOCOL: &str;
@@ -179,7 +180,7 @@ impl Subscriptions {
     }
 }
 
-impl<E: Encoder> Channel<E> {
+impl Channel {
     pub(crate) fn count_links(&self) -> usize {
         self.subscriptions.subscribers.len() + usize::from(self.producers.relay.is_some())
     }
@@ -586,8 +587,8 @@ impl<E: Encoder> Channel<E> {
 }
 
 /// The sink of one subscriber.
-struct Writer<'a, E> {
-    encoder: &'a E,
+struct Writer<'a> {
+    encoder: &'a ServerEncoder,
     output: &'a mut Output,
     temporaries: &'a Temporaries,
     unacked: &'a mut Unacked,
@@ -599,7 +600,7 @@ struct Writer<'a, E> {
     is_member: bool,
 }
 
-impl<E: Encoder> Writer<'_, E> {
+impl Writer<'_> {
     fn write(&mut self, broker: &Broker<'_>, delivery: &Delivery, stored: Stored<'_>) {
         let id = self.unacked.next_id(self.generation);
         let is_outstanding = &|message_id: &str| {
@@ -637,9 +638,9 @@ impl<E: Encoder> Writer<'_, E> {
     }
 }
 
-impl<E: Encoder> Sink for Writer<'_, E> {
+impl Sink for Writer<'_> {
     fn target(&self) -> Target {
-        E::TARGET
+        ServerEncoder::TARGET
     }
 
     fn window(&self) -> Window {
