@@ -1,4 +1,5 @@
-//! Recognizes a protocol by a client's first bytes, so that a listener can name what it does not serve.
+//! Recognizes a protocol by a client's first bytes, so that a listener can name what it does not
+//! serve.
 
 use crate::io::Protocol;
 
@@ -49,6 +50,7 @@ impl Greeting {
                 .windows(text.len())
                 .any(|window| window.eq_ignore_ascii_case(text.as_bytes()))
         };
+
         Some(match bytes {
             [b'A', b'M', b'Q', b'P', header @ ..] => match header {
                 [0 | 3, 1, 0, 0, ..] => Greeting::Served(Protocol::Amqp10),
@@ -57,9 +59,11 @@ impl Greeting {
                 [0, 0, 9, ..] | [1, 1, 0 | 8 | 9, ..] => Greeting::Amqp091,
                 _ => return None,
             },
+            // A `WireFormatInfo`: the length of the frame, its type and the magic.
             [_, _, _, _, 1, rest @ ..] if rest.starts_with(b"ActiveMQ") => {
                 Greeting::Served(Protocol::OpenWire)
             }
+            // A handshake record, and the major version.
             [0x16, 3, ..] => Greeting::Tls,
             [0x10, ..] if has("\x04MQTT") || has("\x06MQIsdp") => Greeting::Mqtt,
             _ if starts(&["ARTEMIS", "HORNETQ"]) => Greeting::ArtemisCore,

@@ -1,7 +1,9 @@
-//! The protocol-neutral link layer: producers, consumers and transaction work, on top of the broker's other owners.
+//! The protocol-neutral link layer: producers, consumers and transaction work, on top of the
+//! broker's other owners.
 //!
-//! A connection has a [`Producer`] or [`Consumer`] per link and one [`TxnWork`]. They reach the rest of the shard through
-//! [`Broker`]. Results that are not known at once come back as an [`Event`].
+//! A connection has a [`Producer`] or [`Consumer`] per link and one [`TxnWork`]. They reach the
+//! rest of the shard through [`Broker`]. Results that are not known at once come back as an
+//! [`Event`].
 
 mod access;
 mod ack_modes;
@@ -91,7 +93,8 @@ pub(crate) enum Event {
     Login(Verdict),
     /// The users have changed, so [`Broker::check_login`] is due.
     AccessChanged,
-    /// A producer has opened. If it numbers its messages, `floor` is the lowest number that the queue still remembers.
+    /// A producer has opened. If it numbers its messages, `floor` is the lowest number that the
+    /// queue still remembers.
     ProducerOpened {
         producer: Box<Producer>,
         floor: Option<u64>,
@@ -239,22 +242,26 @@ pub(crate) struct Environment<'a> {
     pub(crate) populates_user_id: bool,
 }
 
-/// A connection's access to its shard during one call. It borrows the shard's owners and has no state of its own.
+/// A connection's access to its shard during one call. It borrows the shard's owners and has no
+/// state of its own.
 ///
-/// What belongs to one link or one connection is a method of its owner, which takes the `Broker` as an argument:
-/// [`Consumer`] has credit, deliveries and settlements, and [`TxnWork`] has transactions. The methods here are of five kinds:
+/// What belongs to one link or one connection is a method of its owner, which takes the `Broker` as
+/// an argument: [`Consumer`] has credit, deliveries and settlements, and [`TxnWork`] has
+/// transactions. The methods here are of five kinds:
 ///
-/// 1. **Views** that borrow a part of the shard: [`Broker::env`], [`Broker::addresses`] and [`Broker::branches`].
+/// 1. **Views** that borrow a part of the shard: [`Broker::env`], [`Broker::addresses`] and
+///    [`Broker::branches`].
 /// 2. **Opening**: [`Broker::open_link`], which ends with an event or with [`Broker::cancel_open`].
-/// 3. **Publishing**, for each message in this order: [`Broker::check_message`], [`Broker::write_large`] and
-///    [`Broker::finish_large`] if it is large, [`Broker::publish`], and [`Broker::renew_credit`]. After
-///    [`Broker::on_signal`], call [`Broker::publish_backlog`] until it returns `None`.
+/// 3. **Publishing**, for each message in this order: [`Broker::check_message`],
+///    [`Broker::write_large`] and [`Broker::finish_large`] if it is large, [`Broker::publish`], and
+///    [`Broker::renew_credit`]. After [`Broker::on_signal`], call [`Broker::publish_backlog`] until
+///    it returns `None`.
 /// 4. **Requests that need no link**, such as [`Broker::barrier`], [`Broker::watch_directory`] and
 ///    [`Broker::claim_client_id`].
 /// 5. **Inputs from the shard**: [`Broker::on_mail`] and [`Broker::set_access`].
 ///
-/// A connection ends in this order: its links close, [`TxnWork::close_connection`] rolls its work back, and
-/// [`Broker::release_client_id`] lets a successor in.
+/// A connection ends in this order: its links close, [`TxnWork::close_connection`] rolls its work
+/// back, and [`Broker::release_client_id`] lets a successor in.
 pub(crate) struct Broker<'a> {
     cx: &'a mut Context,
     topology: &'a mut Topology,
@@ -263,7 +270,8 @@ pub(crate) struct Broker<'a> {
     links: &'a mut Links,
 }
 
-/// The view that decides who may act on a transaction, and runs the requests that only the registry can judge.
+/// The view that decides who may act on a transaction, and runs the requests that only the registry
+/// can judge.
 pub(crate) struct Branches<'a> {
     cx: &'a mut Context,
     topology: &'a Topology,

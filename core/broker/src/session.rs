@@ -1,4 +1,5 @@
-//! The session layer: what a connection needs whatever its protocol. A front end decodes, encodes and maps errors.
+//! The session layer: what a connection needs whatever its protocol. A front end decodes, encodes
+//! and maps errors.
 //!
 //! | owner | state |
 //! |---|---|
@@ -44,7 +45,8 @@ use std::sync::Arc;
 
 /// What is known about the other end of a connection.
 pub(crate) struct Peer {
-    /// The address of the connection itself. Its links differ from this only in `link` and `generation`.
+    /// The address of the connection itself. Its links differ from this only in `link` and
+    /// `generation`.
     pub(crate) origin: LinkRef,
     pub(crate) address: Arc<str>,
     pub(crate) user: Principal,
@@ -118,11 +120,13 @@ pub(crate) enum Notice {
     ClientIdGranted,
     /// The id of the latest claim is still in use after the grace period.
     ClientIdInUse,
-    /// An unreachable node may have a holder of the client id. The connection must close, and its client may retry.
+    /// An unreachable node may have a holder of the client id. The connection must close, and its
+    /// client may retry.
     ClientIdUnavailable(Error),
     /// A newer connection has taken over an id, and this one must close.
     Evicted,
-    /// The heartbeat interval has passed, or a rival for an id needs to know whether the socket still works.
+    /// The heartbeat interval has passed, or a rival for an id needs to know whether the socket
+    /// still works.
     HeartbeatDue,
     IdleTimeout,
 }
@@ -170,12 +174,15 @@ pub(crate) enum Link {
 ///
 /// Its methods are of four kinds:
 ///
-/// 1. **Inputs**, which `AnyFrontend` passes in before the protocol's code sees them: [`Session::on_received`],
-///    [`Session::on_event`] and [`Session::poll_timeout`]. They produce [`Notice`]s.
-/// 2. **The handshake**: [`Session::log_in`], then [`Session::admit`] and [`Session::claim_client_id`] in the order that
-///    the protocol needs, and [`Session::start_heartbeats`].
-/// 3. **Publishing**, for each message: [`Broker::check_message`], [`Session::upload`] if it is large, and
-///    [`Session::publish`]. [`Session::on_signal`] continues with messages that had to wait.
+/// 1. **Inputs**, which `AnyFrontend` passes in before the protocol's code sees them:
+///    [`Session::on_received`], [`Session::on_event`] and [`Session::poll_timeout`]. They produce
+///    [`Notice`]s.
+/// 2. **The handshake**: [`Session::log_in`], then [`Session::admit`] and
+///    [`Session::claim_client_id`] in the order that the protocol needs, and
+///    [`Session::start_heartbeats`].
+/// 3. **Publishing**, for each message: [`Broker::check_message`], [`Session::upload`] if it is
+///    large, and [`Session::publish`]. [`Session::on_signal`] continues with messages that had to
+///    wait.
 /// 4. **Ending**: [`Session::close_link`] for each link, then [`Session::log_out`].
 ///
 /// Every turn that has touched the connection ends with [`Session::end_turn`].
@@ -245,7 +252,8 @@ impl Session {
         }
     }
 
-    /// Returns a new session for the same socket, after its first bytes have shown another protocol than the listener's.
+    /// Returns a new session for the same socket, after its first bytes have shown another protocol
+    /// than the listener's.
     pub(crate) fn restart(&self, broker: &Broker<'_>, options: SessionOptions) -> Session {
         let channel = self.login.channel.clone();
         Session::on_channel(
@@ -265,7 +273,8 @@ impl Session {
         self.heartbeats.on_received(broker.mono_ms());
     }
 
-    /// Handles the part of an event that concerns the session. If this returns a notice, the front end gets that in place of the event.
+    /// Handles the part of an event that concerns the session. If this returns a notice, the front
+    /// end gets that in place of the event.
     pub(crate) fn on_event(
         &mut self,
         broker: &mut Broker<'_>,
@@ -306,7 +315,8 @@ impl Session {
 
     /// Closes a link. Messages that arrived complete are still published.
     ///
-    /// Returns a producer that has a backlog to answer for. Close it again when it is finished, or as lost.
+    /// Returns a producer that has a backlog to answer for. Close it again when it is finished, or
+    /// as lost.
     pub(crate) fn close_link(
         &mut self,
         broker: &mut Broker<'_>,

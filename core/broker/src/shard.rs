@@ -51,7 +51,8 @@ enum Phase {
     Closing {
         until_us: u64,
     },
-    /// Shutting down: waits for consumers on other shards to return their deliveries, until this monotonic time.
+    /// Shutting down: waits for consumers on other shards to return their deliveries, until this
+    /// monotonic time.
     Returning {
         until_us: u64,
     },
@@ -206,7 +207,8 @@ impl<S: Store> Shard<S> {
             Input::Mail(mail) => {
                 let is_steal = matches!(mail.0, Body::Frontend(FrontendMail::Steal { .. }));
                 owners.deliver(connections, mail.0);
-                // The reply must leave before any later claim of this shard, which would otherwise seem to have crossed.
+                // The reply must leave before any later claim of this shard, which would otherwise
+                // seem to have crossed.
                 if is_steal {
                     owners.deliver_all(connections);
                 }
@@ -232,7 +234,8 @@ impl<S: Store> Shard<S> {
             .is_some_and(AnyFrontend::is_authenticated)
     }
 
-    /// Ends a turn: runs timers, handles the store's events, dispatches queues, submits one batch and completes the output.
+    /// Ends a turn: runs timers, handles the store's events, dispatches queues, submits one batch
+    /// and completes the output.
     pub fn end_turn(&mut self, now: Now, out: &mut Vec<Effect>) {
         let Shard {
             store,
@@ -346,7 +349,8 @@ impl<S: Store> Shard<S> {
             queues.publisher().store_waiting(cx);
         }
 
-        // A returned delivery may be dead-lettered, and a non-persistent dead letter becomes persistent only in its target queue.
+        // A returned delivery may be dead-lettered, and a non-persistent dead letter becomes
+        // persistent only in its target queue.
         let has_letters = || {
             queues
                 .iter()
@@ -372,7 +376,8 @@ impl<S: Store> Shard<S> {
         }
     }
 
-    /// Returns the monotonic time in microseconds at which a turn is due even without input. 0 means at once.
+    /// Returns the monotonic time in microseconds at which a turn is due even without input. 0
+    /// means at once.
     pub fn next_deadline(&self) -> Option<u64> {
         if self.owners.has_work() || self.connections.has_work() {
             return Some(0);

@@ -12,7 +12,8 @@ use crate::greeting::Greeting;
 use crate::links::{Broker, Event};
 use crate::session::{Notice, Session, Status};
 
-/// One connection. This is an enum and not a trait object, so that the calls for each message can be inlined.
+/// One connection. This is an enum and not a trait object, so that the calls for each message can
+/// be inlined.
 pub(crate) enum AnyFrontend {
     Amqp10(Box<amqp10::Connection>),
     OpenWire(Box<openwire::Connection>),

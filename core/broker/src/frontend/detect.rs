@@ -1,6 +1,8 @@
 //! Chooses the protocol of a socket, and constructs its front end.
 //!
-//! A socket begins with the front end of its listener, which times the handshake and may speak first. Core and AMQP 0-9-1 have no listeners of their own. Their front ends replace that one when the client's first bytes arrive.
+//! A socket begins with the front end of its listener, which times the handshake and may speak
+//! first. Core and AMQP 0-9-1 have no listeners of their own. Their front ends replace that one
+//! when the client's first bytes arrive.
 
 use super::{AnyFrontend, Frontend, amqp10, amqp091, artemis, openwire, stomp};
 use crate::greeting::Greeting;
@@ -17,7 +19,8 @@ enum Detected {
 }
 
 impl AnyFrontend {
-    /// Serves a new socket. The addresses of its links differ from `origin` only in `link` and `generation`. No peer may know `secret`.
+    /// Serves a new socket. The addresses of its links differ from `origin` only in `link` and
+    /// `generation`. No peer may know `secret`.
     pub(crate) fn accept(
         broker: &Broker<'_>,
         origin: LinkRef,
@@ -79,7 +82,8 @@ impl AnyFrontend {
         matches!(self, AnyFrontend::Amqp10(_))
     }
 
-    /// Looks at a client's first bytes before they are received. Switches to their protocol if the listener serves it, and otherwise lets the front end refuse it by name.
+    /// Looks at a client's first bytes before they are received. Switches to their protocol if the
+    /// listener serves it, and otherwise lets the front end refuse it by name.
     #[cold]
     pub(crate) fn check_greeting(&mut self, broker: &mut Broker<'_>, bytes: &[u8]) {
         match self.detect(bytes) {
@@ -88,7 +92,8 @@ impl AnyFrontend {
         }
     }
 
-    /// The listeners of both OpenWire and AMQP serve Core, so that any advertised address suits a client that fails over.
+    /// The listeners of both OpenWire and AMQP serve Core, so that any advertised address suits a
+    /// client that fails over.
     fn detect(&self, bytes: &[u8]) -> Option<Detected> {
         match self {
             AnyFrontend::OpenWire(_) if begins_core_handshake(bytes) => Some(Detected::Core),

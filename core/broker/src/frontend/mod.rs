@@ -1,6 +1,7 @@
 //! Front ends, which translate between a protocol and the link layer.
 //!
-//! Each protocol implements [`Frontend`]. The shard sees only [`AnyFrontend`], which `detect` constructs. Start with `test.rs`, a minimal front end.
+//! Each protocol implements [`Frontend`]. The shard sees only [`AnyFrontend`], which `detect`
+//! constructs. Start with `test.rs`, a minimal front end.
 
 mod amqp091;
 mod amqp10;
@@ -41,7 +42,8 @@ pub(crate) struct Report {
     pub(crate) transactions: usize,
 }
 
-/// One connection in one protocol. It decodes, encodes and maps errors, and leaves the rest to its [`Session`].
+/// One connection in one protocol. It decodes, encodes and maps errors, and leaves the rest to its
+/// [`Session`].
 trait Frontend: Inspect {
     /// Returns the options with which the connection's session must be created.
     fn session_options(config: &Config) -> SessionOptions;
@@ -50,7 +52,8 @@ trait Frontend: Inspect {
 
     fn session_mut(&mut self) -> &mut Session;
 
-    /// Tells a listener's front end that the first bytes have arrived, and which protocol they begin, if that is known. [`Frontend::receive`] gets the bytes next.
+    /// Tells a listener's front end that the first bytes have arrived, and which protocol they
+    /// begin, if that is known. [`Frontend::receive`] gets the bytes next.
     fn on_greeting(&mut self, _broker: &mut Broker<'_>, _greeting: Option<Greeting>) {}
 
     /// Takes bytes from the socket.

@@ -1,6 +1,7 @@
 //! Link stealing: a newer link takes its name from an older one, on any shard.
 //!
-//! The newer link opens only after the older one has closed, so the older one's deliveries return first.
+//! The newer link opens only after the older one has closed, so the older one's deliveries return
+//! first.
 
 use super::takeovers::Takeovers;
 use crate::command::Alarm;
@@ -99,7 +100,8 @@ impl LinkNames {
             return report_vacated(outbox, by);
         };
 
-        // If claims of two shards have crossed, the newer connection wins. Otherwise both links would end.
+        // If claims of two shards have crossed, the newer connection wins. Otherwise both links
+        // would end.
         if by.shard != old.shard
             && claim.awaited_shards & bit(by.shard) != 0
             && old.connection > by.connection

@@ -1,6 +1,7 @@
 //! Publishes the rows of the store's outbox, with one producer for each address that has rows.
 //!
-//! A row's id is its confirm tag, which lets `Storage::confirm` delete the row in the batch of its message.
+//! A row's id is its confirm tag, which lets `Storage::confirm` delete the row in the batch of its
+//! message.
 
 use crate::command::NewMessage;
 use crate::error::{Error, ErrorKind};
@@ -92,7 +93,8 @@ impl StoreOutbox {
                         .producer
                         .as_ref()
                         .is_some_and(|producer| broker.require_routes(producer, nodes));
-                    // Without rows the feed ends, and the rows stay in the table for the next offer.
+                    // Without rows the feed ends, and the rows stay in the table for the next
+                    // offer.
                     feed.publish(broker, if is_routed { rows } else { Vec::new() });
                 });
             }

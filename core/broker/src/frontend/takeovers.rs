@@ -1,4 +1,5 @@
-//! Detects clients that keep taking a link from each other, as replicas with the same container id do.
+//! Detects clients that keep taking a link from each other, as replicas with the same container id
+//! do.
 
 use super::clip;
 use crate::command::Alarm;

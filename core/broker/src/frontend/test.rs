@@ -1,7 +1,8 @@
-//! A line-based front end for tests, with one producer and one consumer. It uses nothing but the session layer and [`Broker`].
+//! A line-based front end for tests, with one producer and one consumer. It uses nothing but the
+//! session layer and [`Broker`].
 //!
-//! Commands: `login USER`, `produce ADDRESS`, `consume ADDRESS`, `send TEXT`, `chunk TEXT`, `finish`, `ack N`,
-//! `begin`, `commit` and `rollback`.
+//! Commands: `login USER`, `produce ADDRESS`, `consume ADDRESS`, `send TEXT`, `chunk TEXT`,
+//! `finish`, `ack N`, `begin`, `commit` and `rollback`.
 
 use super::{Closing, Frontend, Inspect, Report, Status, Unwritten};
 use crate::command::ClientKind;

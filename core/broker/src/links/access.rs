@@ -1,4 +1,5 @@
-//! Permissions and per-user limits. A link is checked when it opens, and again whenever the users change.
+//! Permissions and per-user limits. A link is checked when it opens, and again whenever the users
+//! change.
 
 use super::{Addresses, Broker, Event, TxnWork, XaMode};
 use crate::error::{Error, ErrorKind};
@@ -18,7 +19,8 @@ pub(super) struct Grant {
 }
 
 impl TxnWork {
-    /// Checks the login, binds the connection to its user, and counts it against the user's limit until it is closed.
+    /// Checks the login, binds the connection to its user, and counts it against the user's limit
+    /// until it is closed.
     pub(crate) fn admit(
         &mut self,
         broker: &Broker<'_>,

@@ -1,14 +1,16 @@
 //! Remembers across restarts which client sessions acknowledge in order.
 //!
-//! Such a session reports a redelivery as a duplicate only if its application has acknowledged the message. A session that
-//! acknowledges individually also reports those that its application still holds, and may yet abandon.
+//! Such a session reports a redelivery as a duplicate only if its application has acknowledged the
+//! message. A session that acknowledges individually also reports those that its application still
+//! holds, and may yet abandon.
 
 use super::{Broker, Links};
 use crate::context::Context;
 use packhorse_model::{DuplicateId, SortedMap};
 use packhorse_store::{Meta, MetaKind};
 
-/// Sessions share this many stored values, so none has to be deleted. A displaced session only counts as unknown.
+/// Sessions share this many stored values, so none has to be deleted. A displaced session only
+/// counts as unknown.
 const SLOTS: u16 = 4096;
 
 /// The sessions that were recovered, and those that this shard has seen since, by slot.

@@ -1,6 +1,7 @@
-//! The broker's own client. On the registry it runs repeating schedules, answers the requests of ActiveMQ Classic's
-//! clients, distributes advisories, publishes for operators, and serves the declarations, dead-letter exchanges and
-//! delayed exchanges of AMQP 0-9-1. On other shards it only reports to the registry.
+//! The broker's own client. On the registry it runs repeating schedules, answers the requests of
+//! ActiveMQ Classic's clients, distributes advisories, publishes for operators, and serves the
+//! declarations, dead-letter exchanges and delayed exchanges of AMQP 0-9-1. On other shards it only
+//! reports to the registry.
 
 mod advisories;
 mod dead_letters;

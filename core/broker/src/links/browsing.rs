@@ -1,7 +1,8 @@
 //! Browsing a queue on all nodes of a cluster.
 //!
-//! Each node, including the browser's own, serves a *cursor*: an ordinary browser whose deliveries form a stream of
-//! bytes. The browser's shard reads these streams in pages and merges them. It stands in for the queue of the link.
+//! Each node, including the browser's own, serves a *cursor*: an ordinary browser whose deliveries
+//! form a stream of bytes. The browser's shard reads these streams in pages and merges them. It
+//! stands in for the queue of the link.
 
 mod cursors;
 mod merge;
@@ -26,9 +27,11 @@ use wire::{CursorId, Request};
 
 /// The id of every consumer that browses all nodes. No queue knows it.
 pub(super) const ALL_NODES: ConsumerId = ConsumerId(0);
-/// The token of the cursors' timer, and of calls whose response is ignored. No browser has this number.
+/// The token of the cursors' timer, and of calls whose response is ignored. No browser has this
+/// number.
 const NO_BROWSER: u64 = 0;
-/// The token of a call is the browser's number, followed by the index of the source in this many bits.
+/// The token of a call is the browser's number, followed by the index of the source in this many
+/// bits.
 const SOURCE_BITS: u32 = 16;
 const CALL_TIMEOUT_MS: u64 = 10_000;
 

@@ -1,6 +1,7 @@
 //! Delivering on a link: credit for the queue, and deliveries that wait to be sent.
 //!
-//! A link that cannot send is *blocked*. Its queue dispatches nothing more to it, and other links are unaffected.
+//! A link that cannot send is *blocked*. Its queue dispatches nothing more to it, and other links
+//! are unaffected.
 
 use super::browsing::{ALL_NODES, Holder};
 use super::settle::{RETURN_SEEN, Unsettled};
@@ -53,7 +54,8 @@ enum Acquisition {
     Plain,
     /// Deliveries return to the queue if this transaction rolls back.
     In(TxnHandle),
-    /// The transaction that the credit was for has ended. The credit is void until the peer renews it.
+    /// The transaction that the credit was for has ended. The credit is void until the peer renews
+    /// it.
     Suspended,
 }
 
@@ -162,7 +164,8 @@ impl Consumer {
         self.pass_credit(broker, closed);
     }
 
-    /// Stops dispatch until [`Consumer::end_halt`]. The queue sends `Answer::Halted` to `answer_to`.
+    /// Stops dispatch until [`Consumer::end_halt`]. The queue sends `Answer::Halted` to
+    /// `answer_to`.
     pub(crate) fn halt(&mut self, broker: &mut Broker<'_>, answer_to: LinkRef) {
         self.halted = true;
         self.report_blocked_credit(broker, 0);
@@ -189,7 +192,8 @@ impl Consumer {
         broker.request(self.queue, Request::SetRole(self.id, role));
     }
 
-    /// Keeps deliveries unsettled when their transaction rolls back, because the client redelivers them itself.
+    /// Keeps deliveries unsettled when their transaction rolls back, because the client redelivers
+    /// them itself.
     pub(crate) fn retain_on_rollback(&self, broker: &mut Broker<'_>) {
         self.tell_queue(broker, Input::Retain { consumer: self.id });
     }
@@ -224,7 +228,8 @@ impl Consumer {
         broker.topology.policy(self.queue)?.queue_type
     }
 
-    /// Gives an input to the queue, unless this is a browser of all nodes, whose keys mean nothing to the local queue.
+    /// Gives an input to the queue, unless this is a browser of all nodes, whose keys mean nothing
+    /// to the local queue.
     fn tell_queue(&self, broker: &mut Broker<'_>, input: Input<'static>) {
         if self.id != ALL_NODES {
             broker.request(self.queue, Request::Input(input));
@@ -246,7 +251,8 @@ impl Consumer {
         (self.pending.len() + self.unsettled.len()) as u64
     }
 
-    /// Returns whether this changed the state. The queue learns of it with the next [`Consumer::pass_credit`].
+    /// Returns whether this changed the state. The queue learns of it with the next
+    /// [`Consumer::pass_credit`].
     pub(crate) fn set_blocked(&mut self, blocked: bool) -> bool {
         std::mem::replace(&mut self.blocked, blocked) != blocked
     }
@@ -315,12 +321,14 @@ impl Consumer {
         }
     }
 
-    /// Returns how many deliveries the queue may dispatch ahead: about as many as fit into the output buffer.
+    /// Returns how many deliveries the queue may dispatch ahead: about as many as fit into the
+    /// output buffer.
     fn read_ahead(&self, config: &Config) -> u64 {
         (config.max_output_bytes as u64 / self.mean_bytes.max(1)).clamp(1, READ_AHEAD)
     }
 
-    /// Passes the peer's credit to the queue, up to the read-ahead. A blocked link passes neither credit nor a drain.
+    /// Passes the peer's credit to the queue, up to the read-ahead. A blocked link passes neither
+    /// credit nor a drain.
     pub(crate) fn pass_credit(&mut self, broker: &mut Broker<'_>, window: Window) {
         if self.halted {
             return;
@@ -347,7 +355,8 @@ impl Consumer {
             );
         }
 
-        // The queue must know of the client's credit at all times, so it learns of a block before the credit is withdrawn.
+        // The queue must know of the client's credit at all times, so it learns of a block before
+        // the credit is withdrawn.
         if self.blocked {
             self.report_blocked_credit(
                 broker,
@@ -379,7 +388,8 @@ impl Consumer {
         }
     }
 
-    /// Passes more credit to the queue when half of the read-ahead is used. Call it after each delivery.
+    /// Passes more credit to the queue when half of the read-ahead is used. Call it after each
+    /// delivery.
     #[inline]
     pub(crate) fn top_up_credit(
         &mut self,
@@ -396,7 +406,8 @@ impl Consumer {
         }
     }
 
-    /// Handles `Answer::Drained`. [`Consumer::take_drained`] tells whether the peer's drain is complete.
+    /// Handles `Answer::Drained`. [`Consumer::take_drained`] tells whether the peer's drain is
+    /// complete.
     pub(crate) fn on_drained(&mut self, broker: &mut Broker<'_>, limit: u64, window: Window) {
         if self.granted != limit {
             // The answer crossed a newer grant, which is answered too.
@@ -410,7 +421,8 @@ impl Consumer {
         }
     }
 
-    /// Handles `Answer::Deliver`. Returns the delivery if it is to be sent now; otherwise it may be pending.
+    /// Handles `Answer::Deliver`. Returns the delivery if it is to be sent now; otherwise it may be
+    /// pending.
     #[inline]
     pub(crate) fn on_deliver(
         &mut self,
@@ -464,7 +476,8 @@ impl Consumer {
         self.tell_queue(broker, Input::Unreadable { key });
     }
 
-    /// Leaves a delivery that the peer cannot take to other consumers. A bridge dead-letters it instead.
+    /// Leaves a delivery that the peer cannot take to other consumers. A bridge dead-letters it
+    /// instead.
     pub(crate) fn pass_over(&mut self, broker: &mut Broker<'_>, delivery: DeliveryId) {
         if let Some(key) = self.unsettled.remove(delivery) {
             let outcome = match self.bridge_window {
@@ -480,7 +493,8 @@ impl Consumer {
         }
     }
 
-    /// Voids the credit of a consumer whose transaction is ending, and returns its pending deliveries.
+    /// Voids the credit of a consumer whose transaction is ending, and returns its pending
+    /// deliveries.
     pub(crate) fn stop_acquiring(
         &mut self,
         broker: &mut Broker<'_>,
@@ -508,7 +522,8 @@ impl Consumer {
         }
     }
 
-    /// Returns all deliveries of a halted consumer to the queue, oldest first. Those that were seen use an attempt.
+    /// Returns all deliveries of a halted consumer to the queue, oldest first. Those that were seen
+    /// use an attempt.
     ///
     /// Front ends call `Pump::take_back`, which also stops reading a large message.
     pub(crate) fn take_back(
@@ -535,7 +550,8 @@ impl Consumer {
         }
     }
 
-    /// Closes a consumer. Its unsettled deliveries return to the queue before a successor can get the link's name.
+    /// Closes a consumer. Its unsettled deliveries return to the queue before a successor can get
+    /// the link's name.
     pub(crate) fn leave_queue(
         mut self,
         broker: &mut Broker<'_>,

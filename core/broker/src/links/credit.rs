@@ -1,4 +1,5 @@
-//! How much credit a producer gets, given its message sizes, its queue's limits and the store's back-pressure.
+//! How much credit a producer gets, given its message sizes, its queue's limits and the store's
+//! back-pressure.
 //!
 //! `credit` is always the peer's unused credit, and a returned value replaces it.
 
@@ -7,7 +8,8 @@ use super::{Broker, Producer, TxnWork};
 use crate::config::Config;
 use crate::mail::{Claim, Overdraft, Request};
 
-/// Credit per overdraft for a transaction that has failed. The peer learns of the failure only when it commits.
+/// Credit per overdraft for a transaction that has failed. The peer learns of the failure only when
+/// it commits.
 const FAILED_TXN_CREDIT: u64 = 256;
 const NO_BRIDGE: u32 = u32::MAX;
 
@@ -15,11 +17,13 @@ const NO_BRIDGE: u32 = u32::MAX;
 pub(super) struct CreditPolicy {
     /// Moving average of the message size.
     mean_bytes: u64,
-    /// Size of the latest message; the maximum before the first, so that a byte limit begins with one credit.
+    /// Size of the latest message; the maximum before the first, so that a byte limit begins with
+    /// one credit.
     last_bytes: u64,
     /// The most credit that the queue allowed when it last answered.
     share: u64,
-    /// The credit that the link had when it asked the queue, plus overdrafts, until the queue answers.
+    /// The credit that the link had when it asked the queue, plus overdrafts, until the queue
+    /// answers.
     asked_with: Option<u32>,
     /// Whether the queue counts this link among its producers.
     registered: bool,
@@ -94,7 +98,8 @@ impl Producer {
         Some(target)
     }
 
-    /// Asks a queue with limits for the link's share of its capacity, unless an answer is outstanding.
+    /// Asks a queue with limits for the link's share of its capacity, unless an answer is
+    /// outstanding.
     fn ask_queue(&mut self, broker: &mut Broker<'_>, credit: u32) {
         if self.credit.asked_with.is_none() {
             self.credit.asked_with = Some(credit);
@@ -128,7 +133,8 @@ impl Producer {
         self.renew(broker, granted).or(Some(granted))
     }
 
-    /// Takes an overdraft if the link has no credit and a transaction of its connection needs some in order to end.
+    /// Takes an overdraft if the link has no credit and a transaction of its connection needs some
+    /// in order to end.
     #[cold]
     pub(super) fn on_overdraft(
         &mut self,

@@ -1,4 +1,5 @@
-//! Requests that need no link: creating and deleting destinations, unsubscribing, and waiting for durability.
+//! Requests that need no link: creating and deleting destinations, unsubscribing, and waiting for
+//! durability.
 //!
 //! A receipt is answered by `Answer::Settled` when the result is durable, or by `Answer::Rejected`.
 
@@ -37,7 +38,8 @@ impl Broker<'_> {
         self.topology.subscriptions().by_key(key).is_some()
     }
 
-    /// Removes the queue of a consumer that has just closed, if it is a durable subscription without other consumers.
+    /// Removes the queue of a consumer that has just closed, if it is a durable subscription
+    /// without other consumers.
     ///
     /// Returns whether an answer follows, which is `Answer::Unsubscribed` or `Answer::Rejected`.
     pub(crate) fn end_subscription(
@@ -55,9 +57,11 @@ impl Broker<'_> {
         true
     }
 
-    /// Names the temporary destination that `link` is about to create. The client's `alias` must be unique.
+    /// Names the temporary destination that `link` is about to create. The client's `alias` must be
+    /// unique.
     pub(crate) fn adopt_temporary(&mut self, link: LinkRef, name: QueueName, alias: Arc<str>) {
-        // The registry's shard holds the destination, so that its deletion precedes its creation by a reconnected client.
+        // The registry's shard holds the destination, so that its deletion precedes its creation by
+        // a reconnected client.
         self.links
             .temporaries
             .insert(link, name, REGISTRY, Some(alias));
@@ -68,7 +72,8 @@ impl Broker<'_> {
         self.links.note_ordered_session(self.cx, session);
     }
 
-    /// Asks the agent to carry out a declaration. The connection of `origin` gets one `Event::Declared`.
+    /// Asks the agent to carry out a declaration. The connection of `origin` gets one
+    /// `Event::Declared`.
     pub(crate) fn declare(&mut self, origin: LinkRef, user: &Principal, request: Declaration) {
         let mail = AgentMail::Declare(origin, user.clone(), request);
         self.cx.outbox.send(REGISTRY, mail.into());
@@ -108,7 +113,8 @@ impl Broker<'_> {
         Ok(())
     }
 
-    /// Deletes a destination with its messages, unless it has consumers or work in doubt. On `Ok`, one answer follows.
+    /// Deletes a destination with its messages, unless it has consumers or work in doubt. On `Ok`,
+    /// one answer follows.
     pub(crate) fn delete_destination(
         &mut self,
         receipt: Receipt,
@@ -144,7 +150,8 @@ impl Broker<'_> {
         Ok(())
     }
 
-    /// Waits until all that this shard has asked of any queue is durable. Returns how many answers follow.
+    /// Waits until all that this shard has asked of any queue is durable. Returns how many answers
+    /// follow.
     pub(crate) fn barrier(&mut self, receipt: Receipt) -> u32 {
         self.cx
             .outbox

@@ -16,7 +16,8 @@ pub(crate) struct TemporaryInfo {
     pub(super) name: QueueName,
     /// `None` for a client without an account.
     pub(super) creator: Option<Arc<str>>,
-    /// The wall-clock time of its creation, raised above that of any known destination with the same name on another node.
+    /// The wall-clock time of its creation, raised above that of any known destination with the
+    /// same name on another node.
     pub(super) created_ms: u64,
 }
 
@@ -37,7 +38,8 @@ pub(crate) enum DirectoryEvent {
 /// Which destinations a connection wants to hear of.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Watch<'a> {
-    /// The queues that match a pattern now, and unless the connection only browses, every later one.
+    /// The queues that match a pattern now, and unless the connection only browses, every later
+    /// one.
     Queues {
         patterns: &'a [Pattern],
         browses: bool,
@@ -85,7 +87,8 @@ fn existing(queue: &QueueDefinition) -> Option<DirectoryEvent> {
 }
 
 impl Broker<'_> {
-    /// Returns the events for the destinations that exist. [`Event::Directory`] follows until the connection logs out.
+    /// Returns the events for the destinations that exist. [`Event::Directory`] follows until the
+    /// connection logs out.
     pub(crate) fn watch_directory(
         &mut self,
         connection: ConnectionId,
@@ -186,7 +189,8 @@ impl Broker<'_> {
         is_own || self.cx.access.role(user) == Some(Role::Admin)
     }
 
-    /// Returns the temporary destination with this name, if it exists and belongs to the user of `consumer`.
+    /// Returns the temporary destination with this name, if it exists and belongs to the user of
+    /// `consumer`.
     pub(crate) fn own_temporary(
         &self,
         consumer: LinkRef,
@@ -198,7 +202,8 @@ impl Broker<'_> {
                 .temporaries
                 .get(&self.topology.temporary(name)?)?
         } else {
-            // During a partition, two users can choose the same name. Only the full name then leads to the right one.
+            // During a partition, two users can choose the same name. Only the full name then leads
+            // to the right one.
             let mut namesakes = self.links.temporaries.index.namesakes(name);
             self.addresses()
                 .locate_temporary(name)

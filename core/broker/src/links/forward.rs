@@ -1,4 +1,5 @@
-//! Transactions of other nodes in the same database. The database is asked for what the connected nodes do not know.
+//! Transactions of other nodes in the same database. The database is asked for what the connected
+//! nodes do not know.
 
 use super::{Branches, Broker, TxnRequest, TxnWork};
 use crate::command::{self, NetworkReply};

@@ -1,4 +1,5 @@
-//! A shard's side of large messages: reads of their chunks, and the budget for those that browsers read whole.
+//! A shard's side of large messages: reads of their chunks, and the budget for those that browsers
+//! read whole.
 
 use super::Broker;
 use crate::mail::LinkRef;

@@ -8,7 +8,8 @@ use packhorse_model::{QueueId, QueueName, Temporary};
 use std::sync::Arc;
 
 pub(crate) enum NodeQuery<'a> {
-    /// `bare_is_topic` says whether a name without a prefix means a topic. With `None`, the directory decides.
+    /// `bare_is_topic` says whether a name without a prefix means a topic. With `None`, the
+    /// directory decides.
     Address {
         address: &'a str,
         bare_is_topic: Option<bool>,
@@ -46,7 +47,8 @@ pub(crate) struct Existing<'a> {
     pub(crate) is_here: bool,
     /// The creator's name for it, if it is a temporary destination of the asking user on any node.
     pub(crate) own_alias: Option<&'a str>,
-    /// The durable subscription that was asked for, or an error if the user may not receive from its topic.
+    /// The durable subscription that was asked for, or an error if the user may not receive from
+    /// its topic.
     pub(crate) subscription: Option<Result<FoundSubscription, Error>>,
 }
 
@@ -57,7 +59,8 @@ pub(crate) struct FoundSubscription {
 }
 
 impl Broker<'_> {
-    /// Looks up a name, and a durable subscription. What is in a virtual host that is closed to the user does not exist.
+    /// Looks up a name, and a durable subscription. What is in a virtual host that is closed to the
+    /// user does not exist.
     pub(crate) fn find_existing(
         &self,
         user: &Principal,

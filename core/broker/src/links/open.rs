@@ -1,6 +1,8 @@
-//! Opening a link: parse the address, claim the link's name, find or create the queue, and register with it.
+//! Opening a link: parse the address, claim the link's name, find or create the queue, and register
+//! with it.
 //!
-//! Each step may involve another shard. An open ends with `ProducerOpened`, `ConsumerOpened` or `Answer::Ended`.
+//! Each step may involve another shard. An open ends with `ProducerOpened`, `ConsumerOpened` or
+//! `Answer::Ended`.
 
 use super::relay::Addressee;
 use super::{
@@ -177,7 +179,8 @@ impl Broker<'_> {
             _ => (None, ""),
         };
 
-        // A producer may have a consumer's options, because applications often use one destination object for both.
+        // A producer may have a consumer's options, because applications often use one destination
+        // object for both.
         let options = AddressOptions::from_query(options)?;
         if let LinkSpec::Consumer(spec) = &mut spec {
             options.apply(spec, &client_id);
@@ -214,7 +217,8 @@ impl Broker<'_> {
         };
         self.links.opening.insert(link, opening);
 
-        // The claim visits every shard, so all know a new temporary destination before the peer learns its name.
+        // The claim visits every shard, so all know a new temporary destination before the peer
+        // learns its name.
         if !self.create_temporary(link, user) {
             self.claim_name(link);
         }
@@ -261,7 +265,8 @@ impl Broker<'_> {
         }
     }
 
-    /// Takes the next step of an open. Returns the event for the front end, if that step was the last.
+    /// Takes the next step of an open. Returns the event for the front end, if that step was the
+    /// last.
     pub(super) fn continue_opening(&mut self, link: LinkRef, step: OpenStep) -> Option<Event> {
         match step {
             OpenStep::TemporaryCreated => {
@@ -373,7 +378,8 @@ impl Broker<'_> {
         Some(Event::ConsumerOpened(consumer))
     }
 
-    /// Admits a link that has its name, and registers it with its queue. If the queue must be created first, this runs again.
+    /// Admits a link that has its name, and registers it with its queue. If the queue must be
+    /// created first, this runs again.
     fn resolve(&mut self, link: LinkRef) -> Result<(), Error> {
         let Some(Opening {
             user,
@@ -385,7 +391,8 @@ impl Broker<'_> {
             return Ok(());
         };
 
-        // The node of a temporary destination may have become known meanwhile. A consumer stays with its own.
+        // The node of a temporary destination may have become known meanwhile. A consumer stays
+        // with its own.
         let located = match address {
             Some(address) if spec.right() == Right::Send => {
                 self.addresses().temporary_address(address.name())
@@ -393,7 +400,8 @@ impl Broker<'_> {
             _ => None,
         };
 
-        // The link that this one took over has closed by now, and no longer counts against the user's limit.
+        // The link that this one took over has closed by now, and no longer counts against the
+        // user's limit.
         self.admit_link(
             link,
             user.clone(),

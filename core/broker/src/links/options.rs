@@ -1,4 +1,5 @@
-//! Options in an address, such as `orders?consumer.priority=5`, as ActiveMQ Classic and Artemis write them.
+//! Options in an address, such as `orders?consumer.priority=5`, as ActiveMQ Classic and Artemis
+//! write them.
 
 use super::{Addresses, Broker, ConsumerSpec};
 use crate::error::{Error, ErrorKind};
@@ -11,7 +12,8 @@ use std::sync::Arc;
 /// Each option under its names in Artemis and in ActiveMQ Classic.
 const PRIORITY: [&str; 2] = ["consumer-priority", "consumer.priority"];
 const EXCLUSIVE: [&str; 2] = ["exclusive", "consumer.exclusive"];
-/// Options of ActiveMQ Classic that have no effect, as over OpenWire (`docs/reference/missing-features.md`).
+/// Options of ActiveMQ Classic that have no effect, as over OpenWire
+/// (`docs/reference/missing-features.md`).
 const IGNORED: [&str; 4] = [
     "consumer.dispatchAsync",
     "consumer.maximumPendingMessageLimit",
@@ -106,14 +108,16 @@ impl AddressOptions {
 }
 
 impl Addresses<'_> {
-    /// Splits an address into its name and its options, unless a destination has the whole text as its name.
+    /// Splits an address into its name and its options, unless a destination has the whole text as
+    /// its name.
     pub(super) fn split_address<'a>(
         &self,
         address: &'a str,
         bare_is_topic: bool,
     ) -> (&'a str, &'a str) {
         let (name, options) = split_options(address);
-        // Priority and exclusivity always count as options, so no link reaches a name that contains them.
+        // Priority and exclusivity always count as options, so no link reaches a name that contains
+        // them.
         let is_literal = !options.is_empty()
             && !pairs(options).any(|(key, _)| PRIORITY.contains(&key) || EXCLUSIVE.contains(&key))
             && self

@@ -1,4 +1,5 @@
-//! Applies what the other nodes of the database have stored to the rows of the store's outbox. Registry only.
+//! Applies what the other nodes of the database have stored to the rows of the store's outbox.
+//! Registry only.
 
 use super::{Broker, Producer};
 use crate::mail::{Body, LanesMail, Principal};
@@ -7,7 +8,8 @@ use packhorse_model::{Address, QueueKind, QueueName};
 use packhorse_store::OtherNode;
 
 impl Broker<'_> {
-    /// Returns the name in an address that this node has nothing for, if it may be a topic on another node.
+    /// Returns the name in an address that this node has nothing for, if it may be a topic on
+    /// another node.
     pub(crate) fn unknown_topic(&self, address: &str) -> Option<QueueName> {
         let parsed = self
             .addresses()
@@ -18,7 +20,8 @@ impl Broker<'_> {
         (may_be_topic && is_missing && !parsed.name().is_temporary()).then(|| parsed.name().clone())
     }
 
-    /// Begins to create a topic that another node has, whether or not topics are created on first use.
+    /// Begins to create a topic that another node has, whether or not topics are created on first
+    /// use.
     pub(crate) fn copy_topic(&mut self, name: QueueName) {
         self.topology.require_address(
             self.cx,
@@ -34,7 +37,8 @@ impl Broker<'_> {
         (queue.id.kind() == QueueKind::Topic).then_some(&queue.name)
     }
 
-    /// Returns whether the producer's messages would now reach the subscriptions of `nodes`. If not, that is arranged.
+    /// Returns whether the producer's messages would now reach the subscriptions of `nodes`. If
+    /// not, that is arranged.
     pub(crate) fn require_routes(&mut self, producer: &Producer, nodes: Vec<OtherNode>) -> bool {
         let topic = producer.route.queue;
         if !self

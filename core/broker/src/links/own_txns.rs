@@ -7,7 +7,8 @@ use crate::mail::{LinkRef, ProducerSignal, TxnAnswer, TxnHandle};
 use packhorse_model::{ConnectionId, SortedMap};
 use packhorse_txn::{Cause, Code, Control, Input, Reply, ReplyTo};
 
-/// Each such transaction has a connection id of its own from here on, so that they share no connection's limit.
+/// Each such transaction has a connection id of its own from here on, so that they share no
+/// connection's limit.
 const FIRST_CONNECTION: u64 = 1 << 63;
 
 #[derive(Debug, Default)]

@@ -1,4 +1,5 @@
-//! Back-pressure on producers without credit: when their connections are not read, and when a commit's answer waits.
+//! Back-pressure on producers without credit: when their connections are not read, and when a
+//! commit's answer waits.
 //!
 //! A pause belongs to the connection, because many clients open a new producer for every message.
 
@@ -62,8 +63,8 @@ impl Pauses {
 }
 
 impl TxnWork {
-    /// Returns whether an address has limits. If so, `Answer::Confirmed` follows when it is not full, or
-    /// `Answer::Rejected` if it rejects messages.
+    /// Returns whether an address has limits. If so, `Answer::Confirmed` follows when it is not
+    /// full, or `Answer::Rejected` if it rejects messages.
     pub(crate) fn await_credit(
         &mut self,
         broker: &mut Broker<'_>,
@@ -87,7 +88,8 @@ impl TxnWork {
         true
     }
 
-    /// Forgets the pauses of a closed connection, and tells the queues that may withhold its answers.
+    /// Forgets the pauses of a closed connection, and tells the queues that may withhold its
+    /// answers.
     pub(super) fn end_pacing(&mut self, broker: &mut Broker<'_>, connection: ConnectionId) {
         broker
             .links
@@ -103,7 +105,8 @@ impl TxnWork {
         }
     }
 
-    /// Sends the answer to a commit through the next queue that it may have overfilled. Returns it after the last.
+    /// Sends the answer to a commit through the next queue that it may have overfilled. Returns it
+    /// after the last.
     pub(super) fn withhold_commit(
         &mut self,
         broker: &mut Broker<'_>,
@@ -119,7 +122,8 @@ impl TxnWork {
 }
 
 impl Broker<'_> {
-    /// Returns whether a connection must not be read, because of what it has published without credit.
+    /// Returns whether a connection must not be read, because of what it has published without
+    /// credit.
     pub(crate) fn pauses_connection(&self, connection: ConnectionId) -> bool {
         self.links
             .pauses
@@ -155,7 +159,8 @@ impl Broker<'_> {
         Err(Error::disk_full())
     }
 
-    /// Returns whether a message must stay in its producer's backlog, because the disk cannot take it.
+    /// Returns whether a message must stay in its producer's backlog, because the disk cannot take
+    /// it.
     #[inline]
     pub(super) fn awaits_space(&self, message: &Publish<'_>) -> bool {
         message.pacing.is_unrefusable()
@@ -218,7 +223,8 @@ impl Broker<'_> {
         }
     }
 
-    /// Lists the producers that wait for this shard's queues, and its own producers that wait for disk space.
+    /// Lists the producers that wait for this shard's queues, and its own producers that wait for
+    /// disk space.
     pub(crate) fn blocked(&self) -> Vec<Blocked> {
         let mut blocked: Vec<_> = self.queues.blocked().collect();
         if self.cx.storage.pressure().low_space && !self.links.starved.is_empty() {

@@ -1,4 +1,5 @@
-//! What the front end of a connection to another broker reports. It gets [`super::Event::Peer`] in return.
+//! What the front end of a connection to another broker reports. It gets [`super::Event::Peer`] in
+//! return.
 
 use super::Broker;
 use crate::command::Stall;
@@ -13,7 +14,8 @@ pub(crate) enum PeerReport {
     Received(Vec<u8>),
     /// The state of one link of a plain bridge.
     Plain(QueueId, LinkRole, Box<PlainStatus>),
-    /// The connection has ended, perhaps before it opened. `dial` is its token if this broker dialed.
+    /// The connection has ended, perhaps before it opened. `dial` is its token if this broker
+    /// dialed.
     Closed {
         dial: Option<u64>,
         why: Box<Stall>,

@@ -215,7 +215,8 @@ impl Broker<'_> {
         self.links.presence.name_link(link, id);
     }
 
-    /// Asks for `Event::Advice` on `topics`, in place of any others. A `new` consumer also hears of what exists.
+    /// Asks for `Event::Advice` on `topics`, in place of any others. A `new` consumer also hears of
+    /// what exists.
     pub(crate) fn watch_advisories(
         &mut self,
         origin: LinkRef,

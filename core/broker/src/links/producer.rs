@@ -1,7 +1,8 @@
 //! Publishing on a link, in order.
 //!
-//! A large message streams into a file and reaches its queue when that is synced. Later messages of the link wait
-//! behind it in the producer's backlog. A message with a spooled body waits there from the start of its import.
+//! A large message streams into a file and reaches its queue when that is synced. Later messages of
+//! the link wait behind it in the producer's backlog. A message with a spooled body waits there
+//! from the start of its import.
 
 mod copies;
 mod import;
@@ -105,7 +106,8 @@ pub(crate) struct Producer {
     pub(super) route: Route,
     pub(super) relay: Option<Box<Relay>>,
     pub(super) credit: CreditPolicy,
-    /// What a duplicate does in one of the client's own transactions. All other duplicates are skipped.
+    /// What a duplicate does in one of the client's own transactions. All other duplicates are
+    /// skipped.
     pub(crate) transacted_duplicates: OnDuplicate,
     /// The id under which the queue knows a producer that numbers its messages.
     numbered_as: Option<Box<ProducerId>>,
@@ -158,14 +160,16 @@ impl Producer {
         }
     }
 
-    /// Declares that the protocol has no credit, so that the producer takes no share of its queue's capacity.
+    /// Declares that the protocol has no credit, so that the producer takes no share of its queue's
+    /// capacity.
     pub(crate) fn waive_credit(&mut self) {
         self.uses_credit = false;
     }
 
     /// Returns the identity under which the queue knows a message of this producer.
     ///
-    /// Numbers belong to the user. Ids of pulled messages are kept apart, because a message may have been here before.
+    /// Numbers belong to the user. Ids of pulled messages are kept apart, because a message may
+    /// have been here before.
     #[inline]
     pub(crate) fn scope(&self, identity: Identity) -> Identity {
         match (identity, self.numbered_as.as_deref()) {
@@ -241,8 +245,9 @@ impl Producer {
 impl Broker<'_> {
     /// Checks a message before it is stored. Returns whether it is persistent if it does not say.
     ///
-    /// A relay needs `to`: the address, and whether a bare name means a topic, or `None` if the directory decides that.
-    /// `user_id` is the sender that the message names. It is not called on a broker without users.
+    /// A relay needs `to`: the address, and whether a bare name means a topic, or `None` if the
+    /// directory decides that. `user_id` is the sender that the message names. It is not called on
+    /// a broker without users.
     #[inline]
     pub(crate) fn check_message<'m>(
         &self,
@@ -286,7 +291,8 @@ impl Broker<'_> {
         Ok(())
     }
 
-    /// As [`Broker::check_message`], for a relay's message that goes to all of `members` or to none.
+    /// As [`Broker::check_message`], for a relay's message that goes to all of `members` or to
+    /// none.
     pub(crate) fn address_composite(
         &self,
         from: &mut Producer,
@@ -440,7 +446,8 @@ impl Broker<'_> {
             Plan::Direct(to) => self
                 .poll_recipient(from.link, &from.user, to)
                 .map_ok(|route| *to = Recipient::Found(route)),
-            // If the copies fail, no queue has the message. The error must then not read as the deletion of one destination, which some publishers ignore.
+            // If the copies fail, no queue has the message. The error must then not read as the
+            // deletion of one destination, which some publishers ignore.
             Plan::Copies(_) => from
                 .poll_copies(self, txns)
                 .map_err(|error| match error.kind {
@@ -624,7 +631,8 @@ impl Broker<'_> {
         Ok(txn)
     }
 
-    /// Returns the credit that replaces the peer's unused `credit`, if it changes. Call it after each message.
+    /// Returns the credit that replaces the peer's unused `credit`, if it changes. Call it after
+    /// each message.
     #[inline]
     pub(crate) fn renew_credit(&mut self, producer: &mut Producer, credit: u32) -> Option<u32> {
         if producer.closed || !producer.uses_credit {
@@ -634,7 +642,8 @@ impl Broker<'_> {
         }
     }
 
-    /// Handles a signal, and returns new credit as [`Broker::renew_credit`] does. The backlog may be ready afterwards.
+    /// Handles a signal, and returns new credit as [`Broker::renew_credit`] does. The backlog may
+    /// be ready afterwards.
     pub(crate) fn on_signal(
         &mut self,
         producer: &mut Producer,
@@ -671,7 +680,8 @@ impl Broker<'_> {
 
     /// Closes a producer. Messages that arrived complete are still published.
     ///
-    /// Returns the producer if it has a backlog to answer for. Keep it until it is finished, or close it as lost.
+    /// Returns the producer if it has a backlog to answer for. Keep it until it is finished, or
+    /// close it as lost.
     #[must_use]
     pub(crate) fn end_producer(
         &mut self,
@@ -724,7 +734,8 @@ impl Broker<'_> {
         self.release_name(link);
 
         if matches!(reason, CloseReason::Failed | CloseReason::Stolen) {
-            // What the peer sends until it learns of the close is dropped, in whichever transaction that is.
+            // What the peer sends until it learns of the close is dropped, in whichever transaction
+            // that is.
             let cause = if producer.relay.is_none() && self.topology.route(queue).is_none() {
                 Cause::QueueGone
             } else {
@@ -734,7 +745,8 @@ impl Broker<'_> {
         }
     }
 
-    /// Takes over the backlog of a producer whose connection is lost. Messages in transactions are discarded.
+    /// Takes over the backlog of a producer whose connection is lost. Messages in transactions are
+    /// discarded.
     fn orphan(&mut self, mut producer: Producer, txns: &mut TxnWork) {
         for mut waiting in std::mem::take(&mut producer.backlog) {
             txns.count_backlog(waiting.message.txn, -1);

@@ -1,10 +1,12 @@
 //! Lets an application send a dead letter back under its duplicate id.
 //!
-//! The queue that the message died in still remembers that id. It would confirm the message without storing it, and the
-//! application would then acknowledge the only copy. So the message gets another id, which is derived from this death.
+//! The queue that the message died in still remembers that id. It would confirm the message without
+//! storing it, and the application would then acknowledge the only copy. So the message gets
+//! another id, which is derived from this death.
 //!
-//! That applies to all messages of the connection that has received the letter, and to the transactions of all others.
-//! Any other message with the id may be the first producer's retry, and stays a duplicate, as on Artemis.
+//! That applies to all messages of the connection that has received the letter, and to the
+//! transactions of all others. Any other message with the id may be the first producer's retry, and
+//! stays a duplicate, as on Artemis.
 
 use super::{Broker, TxnWork};
 use crate::content::stated_duplicate_id;
@@ -13,7 +15,8 @@ use packhorse_model::{DuplicateId, Identity, SortedMap};
 use std::collections::VecDeque;
 
 impl LetterIds {
-    /// Returns `None` unless a delivery is a dead letter with a duplicate id. `start` is the first part of its content.
+    /// Returns `None` unless a delivery is a dead letter with a duplicate id. `start` is the first
+    /// part of its content.
     #[cold]
     pub(crate) fn of(message: &Deliver, start: &[u8]) -> Option<LetterIds> {
         let letter = message.dead_letter()?;

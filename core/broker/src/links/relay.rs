@@ -1,7 +1,8 @@
 //! Producers without an address, whose messages each name their destination.
 //!
-//! The credit of such a link depends on no queue. A message for a full queue waits at that queue, so others pass it.
-//! A message for a missing queue waits in the link's backlog while the queue is created.
+//! The credit of such a link depends on no queue. A message for a full queue waits at that queue,
+//! so others pass it. A message for a missing queue waits in the link's backlog while the queue is
+//! created.
 
 use super::{AddressOptions, Addresses, Broker, TemporaryService};
 use crate::error::{Error, ErrorKind};
@@ -166,7 +167,8 @@ impl Addresses<'_> {
 }
 
 impl Broker<'_> {
-    /// Returns the route of a backlogged message. If that is pending, `ProducerSignal::DestinationCreated` follows.
+    /// Returns the route of a backlogged message. If that is pending,
+    /// `ProducerSignal::DestinationCreated` follows.
     pub(super) fn poll_recipient(
         &mut self,
         link: LinkRef,

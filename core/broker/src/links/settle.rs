@@ -1,7 +1,8 @@
 //! Settling deliveries, outside and inside transactions.
 //!
-//! An outcome in a transaction goes to the queue at once and takes effect at the commit. A rollback returns the
-//! message to the queue as seen, and the delivery is over for this link even if the peer has not settled it.
+//! An outcome in a transaction goes to the queue at once and takes effect at the commit. A rollback
+//! returns the message to the queue as seen, and the delivery is over for this link even if the
+//! peer has not settled it.
 
 use super::txn_work::{Pending, TransactedDelivery};
 use super::{Broker, Consumer, DeliveryId, TxnWork};
@@ -46,7 +47,8 @@ pub(crate) enum Settling {
 #[derive(Clone, Copy, Debug)]
 struct Enlisted {
     txn: TxnHandle,
-    /// The index of its outcome among the transaction's deliveries, or `None` if it was only acquired there.
+    /// The index of its outcome among the transaction's deliveries, or `None` if it was only
+    /// acquired there.
     outcome: Option<usize>,
 }
 
@@ -97,7 +99,8 @@ impl Consumer {
             .map(|enlisted| enlisted.txn)
     }
 
-    /// Records that a delivery is acquired in a transaction. Returns `None` if that takes no more work.
+    /// Records that a delivery is acquired in a transaction. Returns `None` if that takes no more
+    /// work.
     pub(super) fn acquire_in(
         &mut self,
         txns: &mut TxnWork,
@@ -276,7 +279,8 @@ impl Consumer {
         keys.len()
     }
 
-    /// Acknowledges deliveries in a transaction. They stay unsettled until [`Consumer::on_committed`].
+    /// Acknowledges deliveries in a transaction. They stay unsettled until
+    /// [`Consumer::on_committed`].
     pub(crate) fn accept_retained(
         &self,
         broker: &mut Broker<'_>,
@@ -329,7 +333,8 @@ impl Consumer {
 
     /// Completes a delivery whose transaction has ended.
     ///
-    /// Fails, and the link must end, if a rollback takes deliveries back while the link `is_sending` one in chunks.
+    /// Fails, and the link must end, if a rollback takes deliveries back while the link
+    /// `is_sending` one in chunks.
     pub(crate) fn complete_transacted(
         &mut self,
         broker: &mut Broker<'_>,
@@ -366,7 +371,8 @@ impl Consumer {
                     "a transaction was rolled back during a delivery that was acquired in it";
                 return Err(Error::new(ErrorKind::RolledBack, text));
             }
-            // The peer may still settle the delivery, so its id stays taken. The queue will ignore the stale key.
+            // The peer may still settle the delivery, so its id stays taken. The queue will ignore
+            // the stale key.
             Pending::Acquired => {
                 self.unsettled.enlisted.remove(&id);
                 return Ok(self.settle_key(broker, key, RETURN_SEEN, None));

@@ -1,6 +1,8 @@
-//! Holds a body that cannot go to its queue's file as it arrives, because its length or its headers come after it.
+//! Holds a body that cannot go to its queue's file as it arrives, because its length or its headers
+//! come after it.
 //!
-//! A small body stays in memory. A large one moves to a temporary file, from which it is read once it is complete.
+//! A small body stays in memory. A large one moves to a temporary file, from which it is read once
+//! it is complete.
 
 use super::{Broker, LARGE_FROM_BYTES};
 use crate::content::stream::CHUNK_BYTES;
@@ -44,7 +46,8 @@ impl Spool {
         matches!(self.place, Place::Memory).then_some(&self.buffer[..])
     }
 
-    /// Adds bytes to the body. `origin` is the address of the connection. A full disk is reported by [`Spool::open_reader`].
+    /// Adds bytes to the body. `origin` is the address of the connection. A full disk is reported
+    /// by [`Spool::open_reader`].
     #[inline]
     pub(crate) fn append(&mut self, broker: &mut Broker<'_>, origin: LinkRef, bytes: &[u8]) {
         self.length += bytes.len() as u64;
@@ -119,8 +122,8 @@ pub(crate) enum SpoolReader {
 }
 
 impl SpoolReader {
-    /// Sends a range to the link as `ProducerSignal::SpoolRead`. That is always in a later turn, so that a long
-    /// conversion does not hold up the shard.
+    /// Sends a range to the link as `ProducerSignal::SpoolRead`. That is always in a later turn, so
+    /// that a long conversion does not hold up the shard.
     pub(crate) fn read(&self, broker: &mut Broker<'_>, link: LinkRef, range: Range<u64>) {
         let large = broker.cx.storage.large();
         match self {
@@ -141,7 +144,8 @@ impl SpoolReader {
 }
 
 impl Broker<'_> {
-    /// Returns whether a connection must not be read until the store has written more of its spools.
+    /// Returns whether a connection must not be read until the store has written more of its
+    /// spools.
     #[inline]
     pub(crate) fn is_spooling_behind(&mut self, connection: ConnectionId) -> bool {
         self.cx.storage.large().unwritten_spool_bytes(connection) > LARGE_FROM_BYTES as u64

@@ -1,4 +1,5 @@
-//! Consumers of topics. Each joins a subscription, and then is an ordinary consumer of that subscription's queue.
+//! Consumers of topics. Each joins a subscription, and then is an ordinary consumer of that
+//! subscription's queue.
 
 use super::{Addresses, ConsumerSpec};
 use crate::mail::{
@@ -6,7 +7,8 @@ use crate::mail::{
 };
 use packhorse_model::{Address, Pattern, QueueName};
 
-/// The subscription that a consumer of a topic asks for. The default is one of its own, which ends with the link.
+/// The subscription that a consumer of a topic asks for. The default is one of its own, which ends
+/// with the link.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TopicSpec {
     pub(crate) key: Option<SubscriptionKey>,
@@ -24,7 +26,8 @@ pub(crate) struct TopicSpec {
 }
 
 impl ConsumerSpec {
-    /// Returns the request to join a subscription. The selector becomes the subscription's, so that messages which do not match are never stored for it.
+    /// Returns the request to join a subscription. The selector becomes the subscription's, so that
+    /// messages which do not match are never stored for it.
     pub(super) fn join(&self, from: LinkRef, user: &Principal, topic: &QueueName) -> TopicsMail {
         let spec = &*self.topic;
         let mut options = self.options.clone();
@@ -58,7 +61,8 @@ impl ConsumerSpec {
 }
 
 impl Addresses<'_> {
-    /// Returns whether a name without a prefix means a topic when the peer has named no kind: no queue has it.
+    /// Returns whether a name without a prefix means a topic when the peer has named no kind: no
+    /// queue has it.
     pub(crate) fn is_only_topic(&self, name: &str) -> bool {
         // Invalid options are left for the opening to refuse.
         let name = if self.split_address(name, false).1.is_empty() {

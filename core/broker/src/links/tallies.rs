@@ -84,7 +84,8 @@ impl Tallies {
     }
 }
 
-/// Chooses the error to report. A publisher to an exchange ignores that a queue was deleted, so that must not hide another error.
+/// Chooses the error to report. A publisher to an exchange ignores that a queue was deleted, so
+/// that must not hide another error.
 fn graver(first: Option<Box<Error>>, second: Option<Box<Error>>) -> Option<Box<Error>> {
     first
         .into_iter()

@@ -1,4 +1,5 @@
-//! Temporary queues and topics. Each ends with the link that created it, and only that link's connection consumes.
+//! Temporary queues and topics. Each ends with the link that created it, and only that link's
+//! connection consumes.
 
 mod feeds;
 mod index;
@@ -70,7 +71,8 @@ impl Temporaries {
 }
 
 impl<'a> Addresses<'a> {
-    /// Returns the destination that a temporary name leads to, if that is known to exist on some node.
+    /// Returns the destination that a temporary name leads to, if that is known to exist on some
+    /// node.
     pub(super) fn locate_temporary(self, name: &QueueName) -> Option<&'a TemporaryInfo> {
         let index = &self.temporaries.index;
         let home = home_of(name)?;
@@ -89,7 +91,8 @@ impl<'a> Addresses<'a> {
             .is_some_and(|member| member.path.is_some() && !member.is_legacy)
     }
 
-    /// Returns the address that a temporary name leads to, or `None` for any other name. The proxy for a temporary topic of another broker is a queue.
+    /// Returns the address that a temporary name leads to, or `None` for any other name. The proxy
+    /// for a temporary topic of another broker is a queue.
     #[inline]
     pub(super) fn temporary_address(&self, name: &QueueName) -> Option<Address> {
         let mut parts = Temporary::parse(name.as_str())?;
@@ -119,7 +122,8 @@ impl<'a> Addresses<'a> {
         self.temporaries.index.has_ended(name) && self.locate_temporary(name).is_none()
     }
 
-    /// Fails if `name` is a temporary destination of another user, unless `user` is an administrator.
+    /// Fails if `name` is a temporary destination of another user, unless `user` is an
+    /// administrator.
     pub(super) fn check_temporary_creator(
         &self,
         user: &Principal,
@@ -187,7 +191,8 @@ impl Broker<'_> {
         true
     }
 
-    /// Continues to open the link that has created a destination, once the other nodes know of that.
+    /// Continues to open the link that has created a destination, once the other nodes know of
+    /// that.
     pub(super) fn announce_temporary(&mut self, link: LinkRef) {
         if let Some(own) = self.links.temporaries.by_creator.get(&link)
             && !self.cx.members.others.is_empty()
@@ -199,7 +204,8 @@ impl Broker<'_> {
         }
     }
 
-    /// Answers when the other nodes know what the connection has just deleted. Returns whether there is anything.
+    /// Answers when the other nodes know what the connection has just deleted. Returns whether
+    /// there is anything.
     pub(super) fn await_deleted_temporaries(&mut self, receipt: Receipt) -> bool {
         let deleted = self
             .links

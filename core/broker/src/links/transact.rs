@@ -26,7 +26,8 @@ pub(crate) struct Asker {
     pub(crate) tag: u64,
 }
 
-/// What a client asks of a transaction's home. In all variants, `client` names the peer for operators.
+/// What a client asks of a transaction's home. In all variants, `client` names the peer for
+/// operators.
 #[derive(Debug)]
 pub(crate) enum TxnRequest {
     Declare {
@@ -45,7 +46,8 @@ pub(crate) enum TxnRequest {
         timeout_ms: u64,
         client: Arc<str>,
     },
-    /// Ends, suspends or fails the work in a branch, or prepares, commits, rolls back or forgets the branch.
+    /// Ends, suspends or fails the work in a branch, or prepares, commits, rolls back or forgets
+    /// the branch.
     Branch {
         xid: Xid,
         verb: Verb,
@@ -93,13 +95,15 @@ pub(crate) enum TxnResponse {
 pub(crate) enum TxnMark {
     /// Makes a transaction rollback-only, because one of its operations failed.
     Failed(TxnHandle, Cause),
-    /// Makes all active transactions rollback-only, because work of any of them may be dropped unseen.
+    /// Makes all active transactions rollback-only, because work of any of them may be dropped
+    /// unseen.
     AllFailed(Cause),
     /// Asks for `TxnAnswer::Decided`, which precedes the reply to whoever ends the transaction.
     Watched(TxnHandle),
 }
 
-/// The deliveries of a transaction that has ended. Each must be passed to [`super::Consumer::complete_transacted`].
+/// The deliveries of a transaction that has ended. Each must be passed to
+/// [`super::Consumer::complete_transacted`].
 #[derive(Debug, Default)]
 pub(crate) struct Ended {
     pub(crate) deliveries: Vec<TransactedDelivery>,
@@ -129,7 +133,8 @@ enum QuestionKind {
 impl TxnWork {
     /// Sends a request to the transaction's home. The response comes as `Event::Transaction`.
     ///
-    /// If the request [ends](TxnRequest::ends) an association, that must have no backlog and no acquirers left.
+    /// If the request [ends](TxnRequest::ends) an association, that must have no backlog and no
+    /// acquirers left.
     pub(crate) fn transact(&mut self, broker: &mut Broker<'_>, asker: Asker, request: TxnRequest) {
         let to = self.record_question(broker, asker, &request);
         let ends = request.ends(self, asker.link);
@@ -195,7 +200,8 @@ impl TxnWork {
             }
             TxnRequest::Branch { xid, verb } => {
                 match ends {
-                    // Another connection, an operator or a timeout may decide the branch, so its deliveries wait for the home.
+                    // Another connection, an operator or a timeout may decide the branch, so its
+                    // deliveries wait for the home.
                     Some((handle, _)) if self.deactivate(handle) => {
                         self.mark_txn(broker, TxnMark::Watched(handle))
                     }
@@ -304,7 +310,8 @@ impl TxnWork {
         to
     }
 
-    /// Keeps a branch from committing on any node, because this connection drops work that was meant for it.
+    /// Keeps a branch from committing on any node, because this connection drops work that was
+    /// meant for it.
     pub(crate) fn report_dropped_work(&mut self, broker: &mut Broker<'_>, link: LinkRef, xid: Xid) {
         let to = self.next_reply_address(link);
         self.search_nodes(broker, to, XaQuery::WorkDropped(xid));
@@ -522,7 +529,8 @@ fn respond(
     ended: &mut Ended,
 ) -> Option<TxnResponse> {
     Some(match (question.kind, reply) {
-        // The store has failed and the process is ending. Any answer would be mistaken for an outcome.
+        // The store has failed and the process is ending. Any answer would be mistaken for an
+        // outcome.
         (QuestionKind::Begin(None) | QuestionKind::Discharge { .. }, Reply::InDoubt) => {
             return None;
         }
@@ -531,7 +539,8 @@ fn respond(
         }
         (QuestionKind::Rejoin(xid), Reply::Started(txn)) => {
             let handle = txns.associate(txn, question.asker.link.control(), Some(xid));
-            // The branch may have consumed earlier or on another connection, which matters for deadlocks.
+            // The branch may have consumed earlier or on another connection, which matters for
+            // deadlocks.
             txns.consume_in(handle);
             TxnResponse::Begun(txn, handle)
         }

@@ -22,7 +22,8 @@ pub(crate) struct TransactedDelivery {
 
 #[derive(Debug)]
 pub(super) enum Pending {
-    /// The queue has staged the outcome, or has taken the message back because the transaction cannot commit.
+    /// The queue has staged the outcome, or has taken the message back because the transaction
+    /// cannot commit.
     Staged,
     /// The outcome came after the transaction stopped taking work. It applies after a commit.
     Late(Outcome),
@@ -77,7 +78,8 @@ pub(crate) struct TxnWork {
     pub(super) client_session: Option<ClientSession>,
     /// What the connection has mailed to other shards without credit since they last caught up.
     pub(super) forwarded_bytes: u32,
-    /// The connection has published without credit to a queue with limits, which may withhold its answers.
+    /// The connection has published without credit to a queue with limits, which may withhold its
+    /// answers.
     pub(super) may_be_blocked: bool,
     /// The messages that the connection has published, and those that were delivered to it.
     pub(crate) published: u64,
@@ -191,7 +193,8 @@ impl TxnWork {
         Some((association.txn, association.control))
     }
 
-    /// Returns whether this connection, by waiting for a queue occupied by `work`, may be part of a deadlock.
+    /// Returns whether this connection, by waiting for a queue occupied by `work`, may be part of a
+    /// deadlock.
     pub(super) fn may_deadlock(&self, work: OpenWork) -> bool {
         self.associations
             .values()
@@ -227,7 +230,8 @@ impl TxnWork {
             .any(|other| other.control == control && other.xid.is_none() && other.has_work)
     }
 
-    /// Returns whether a message of the transaction has not reached its queue. Its work must not end before that.
+    /// Returns whether a message of the transaction has not reached its queue. Its work must not
+    /// end before that.
     pub(crate) fn has_backlog(&self, handle: TxnHandle) -> bool {
         self.associations
             .get(&handle)
@@ -246,7 +250,8 @@ impl TxnWork {
         }
     }
 
-    /// Takes a queue that may delay the commit's answer. A consumer is never delayed, because it may be what frees space.
+    /// Takes a queue that may delay the commit's answer. A consumer is never delayed, because it
+    /// may be what frees space.
     pub(super) fn pop_limited(&mut self, handle: TxnHandle) -> Option<QueueId> {
         let association = self
             .associations
@@ -256,14 +261,16 @@ impl TxnWork {
         association.limited.pop_first()
     }
 
-    /// Returns whether a local transaction has its outcome, even if a full queue withholds the answer.
+    /// Returns whether a local transaction has its outcome, even if a full queue withholds the
+    /// answer.
     pub(crate) fn is_decided(&self, handle: TxnHandle) -> bool {
         self.associations
             .get(&handle)
             .is_none_or(|association| association.committed)
     }
 
-    /// Takes the consumers that need `Consumer::stop_acquiring` before the work in the transaction ends.
+    /// Takes the consumers that need `Consumer::stop_acquiring` before the work in the transaction
+    /// ends.
     pub(crate) fn take_acquirers(&mut self, handle: TxnHandle) -> SortedSet<LinkRef> {
         self.acquirers(handle)
             .map(std::mem::take)

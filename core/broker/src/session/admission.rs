@@ -1,4 +1,5 @@
-//! From an accepted socket to an admitted client: the login, the user's connection limit and client ids.
+//! From an accepted socket to an admitted client: the login, the user's connection limit and client
+//! ids.
 
 use super::login::refusal;
 use super::{LoginStep, Notice, PeerLogin, Session, clip, earliest};
@@ -10,16 +11,19 @@ use packhorse_model::ClientSession;
 use packhorse_sasl::Mechanism;
 use std::sync::Arc;
 
-/// How long a connection waits for a client id in use, whose holder may have just closed or lost its socket.
+/// How long a connection waits for a client id in use, whose holder may have just closed or lost
+/// its socket.
 const GRACE_MS: u64 = 500;
-/// How soon a connection hears again that its token has expired, since it may have been in the middle of its handshake.
+/// How soon a connection hears again that its token has expired, since it may have been in the
+/// middle of its handshake.
 const EXPIRY_REPEAT_MS: u64 = 100;
 /// A token that lasts longer ends its connection after this time.
 const MAX_TOKEN_LIFE_MS: i64 = 10 * 365 * 86_400_000;
 
 /// What a client presents in one step of a login.
 pub(crate) enum Credentials<'a> {
-    /// For a protocol without SASL. A client that gives no password may be known by its certificate.
+    /// For a protocol without SASL. A client that gives no password may be known by its
+    /// certificate.
     Password {
         user: Option<&'a str>,
         password: Option<&'a str>,
@@ -148,7 +152,8 @@ impl Session {
             .collect()
     }
 
-    /// Takes one step of a login. If that is pending, [`Notice::Login`] follows. An error of kind `Limit` is temporary.
+    /// Takes one step of a login. If that is pending, [`Notice::Login`] follows. An error of kind
+    /// `Limit` is temporary.
     pub(crate) fn log_in(
         &mut self,
         broker: &mut Broker<'_>,
@@ -202,9 +207,11 @@ impl Session {
         step
     }
 
-    /// Checks that the login is still valid, and counts the connection against its user's limit until it logs out.
+    /// Checks that the login is still valid, and counts the connection against its user's limit
+    /// until it logs out.
     ///
-    /// After an error, [`Notice::LoginTimeout`] follows unless the connection is admitted or closed before that.
+    /// After an error, [`Notice::LoginTimeout`] follows unless the connection is admitted or closed
+    /// before that.
     pub(crate) fn admit(&mut self, broker: &mut Broker<'_>, xa_mode: XaMode) -> Result<(), Error> {
         let token_life_ms = self
             .peer
@@ -262,7 +269,8 @@ impl Session {
         Ok(())
     }
 
-    /// Asks the registry for an id. [`Notice::ClientIdGranted`] or [`Notice::ClientIdInUse`] follows.
+    /// Asks the registry for an id. [`Notice::ClientIdGranted`] or [`Notice::ClientIdInUse`]
+    /// follows.
     pub(crate) fn claim_client_id(
         &mut self,
         broker: &mut Broker<'_>,
@@ -280,9 +288,11 @@ impl Session {
         self.admission.claims.push(id);
     }
 
-    /// Withdraws all claims, granted or not, and ends any wait. Call it after the connection's links were closed.
+    /// Withdraws all claims, granted or not, and ends any wait. Call it after the connection's
+    /// links were closed.
     ///
-    /// The newest claim is released first, so that its id is free by the time a successor gets an older one.
+    /// The newest claim is released first, so that its id is free by the time a successor gets an
+    /// older one.
     pub(crate) fn release_client_ids(&mut self, broker: &mut Broker<'_>) {
         let connection = self.peer.origin.connection;
         for id in self.admission.claims.drain(..).rev() {
@@ -291,7 +301,8 @@ impl Session {
         self.admission.end_handshake();
     }
 
-    /// Rolls back unprepared work, and then releases the client ids, for which a successor may be waiting.
+    /// Rolls back unprepared work, and then releases the client ids, for which a successor may be
+    /// waiting.
     ///
     /// The connection's links must be closed. The socket may log in again.
     pub(crate) fn log_out(&mut self, broker: &mut Broker<'_>) {

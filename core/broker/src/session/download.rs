@@ -49,7 +49,8 @@ impl Download {
         browses: bool,
     ) -> Download {
         let length = message.content.length();
-        // A consumer may take a browsed message, and its file with it. Only AMQP can abort a delivery that has begun.
+        // A consumer may take a browsed message, and its file with it. Only AMQP can abort a
+        // delivery that has begun.
         let may_vanish = browses && target.is_some_and(|target| target != Target::Amqp10);
         let source = match message.content {
             Content::Body(place) => Source::Memory(
@@ -154,7 +155,8 @@ impl Download {
         }
     }
 
-    /// Frees the download's share of the memory for whole reads. Returns whether the answer to a read is still to come.
+    /// Frees the download's share of the memory for whole reads. Returns whether the answer to a
+    /// read is still to come.
     pub(super) fn release(self, broker: &mut Broker<'_>) -> bool {
         broker.end_whole_read(self.link);
         self.is_reading

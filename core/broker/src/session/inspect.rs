@@ -7,7 +7,8 @@ use packhorse_model::sort_by_key;
 
 const KEPT_PROPERTIES: usize = 16;
 
-/// The first few properties that a client has stated, shortened for reports. Users with the viewer role can see them.
+/// The first few properties that a client has stated, shortened for reports. Users with the viewer
+/// role can see them.
 #[derive(Default)]
 pub(crate) struct ClientProperties(Box<[(String, String)]>);
 

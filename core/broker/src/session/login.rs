@@ -1,4 +1,5 @@
-//! The server's side of a login, for any protocol. The shell hashes passwords and throttles failures.
+//! The server's side of a login, for any protocol. The shell hashes passwords and throttles
+//! failures.
 
 use crate::error::{Error, ErrorKind};
 use crate::io::{Effect, LoginCheck};
@@ -115,7 +116,8 @@ impl Login {
         Ok(LoginStep::Accepted(principal, None))
     }
 
-    /// Begins a login for a protocol without SASL. A client that gives no password may be known by its certificate.
+    /// Begins a login for a protocol without SASL. A client that gives no password may be known by
+    /// its certificate.
     pub(super) fn authenticate_password(
         &mut self,
         broker: &mut Broker<'_>,
@@ -175,7 +177,8 @@ impl Login {
         LoginStep::Pending
     }
 
-    /// Holds back the result of a node's login, so that the cluster secret is as slow to guess as a password.
+    /// Holds back the result of a node's login, so that the cluster secret is as slow to guess as a
+    /// password.
     pub(super) fn throttle_node_login(
         &mut self,
         broker: &mut Broker<'_>,
@@ -227,7 +230,8 @@ impl Login {
     }
 }
 
-/// Returns the error of a failed login. Its text is for the log only, because it reveals whether a user exists.
+/// Returns the error of a failed login. Its text is for the log only, because it reveals whether a
+/// user exists.
 pub(super) fn refusal(text: impl Into<String>) -> Error {
     Error::new(ErrorKind::Unauthorized, text)
 }

@@ -1,7 +1,8 @@
 //! The login between nodes of a cluster: each proves that it knows the secret, which is never sent.
 //!
-//! Both sides introduce themselves with a fresh nonce. A proof is an HMAC over both introductions and the prover's
-//! role, so it is valid on no other connection and in no other direction. A node proves nothing to its own broker id.
+//! Both sides introduce themselves with a fresh nonce. A proof is an HMAC over both introductions
+//! and the prover's role, so it is valid on no other connection and in no other direction. A node
+//! proves nothing to its own broker id.
 
 use crate::command::Stall;
 use crate::links::Broker;

@@ -1,4 +1,5 @@
-//! Logins between brokers: a bridge's SASL client, and both sides of the login between cluster nodes.
+//! Logins between brokers: a bridge's SASL client, and both sides of the login between cluster
+//! nodes.
 
 use super::login::refusal;
 use super::{LoginStep, NodeLogin};
@@ -89,7 +90,8 @@ impl PeerLogin {
                     None => self.negotiator()?.finish(data).map_err(login_refused)?,
                 }
 
-                // Some brokers refuse a second connection with the same client id, even while the first is half-open.
+                // Some brokers refuse a second connection with the same client id, even while the
+                // first is half-open.
                 let unique = u128::from_be_bytes(broker.nonce()) as u32;
                 let node = &broker.env().config.broker_name;
                 Ok(DialReply::Open(format!(
@@ -119,7 +121,8 @@ impl PeerLogin {
     ) -> Result<LoginStep, Error> {
         let mut login =
             NodeLogin::new(broker, false).ok_or_else(|| refusal("this broker is in no cluster"))?;
-        // Even an unsuitable node gets the challenge, from which it can tell its operator what is wrong.
+        // Even an unsuitable node gets the challenge, from which it can tell its operator what is
+        // wrong.
         login.on_introduction(introduction);
 
         let challenge = login.introduction();
@@ -147,7 +150,8 @@ fn login_refused(why: impl std::fmt::Display) -> Stall {
     Stall::new("login-refused", format!("authentication failed: {why}"))
 }
 
-/// Many brokers offer only PLAIN, so a bridge without TLS falls back to it, unless its peer must be Packhorse.
+/// Many brokers offer only PLAIN, so a bridge without TLS falls back to it, unless its peer must be
+/// Packhorse.
 fn credentials(bridge: &Bridge) -> Credentials {
     let mut credentials = Credentials::default();
     let password = bridge

@@ -1,4 +1,5 @@
-//! Messages on their way in. A large one goes into a file of its own, as it arrives or from its spool.
+//! Messages on their way in. A large one goes into a file of its own, as it arrives or from its
+//! spool.
 
 use super::Session;
 use crate::content::stream::Importer;
@@ -52,7 +53,8 @@ pub(crate) enum Upload {
 }
 
 impl Session {
-    /// Extends or discards the large message that a producer is receiving. An error discards it too.
+    /// Extends or discards the large message that a producer is receiving. An error discards it
+    /// too.
     pub(crate) fn upload(
         &mut self,
         broker: &mut Broker<'_>,
@@ -78,7 +80,8 @@ impl Session {
 
     /// Passes a complete message to the link layer.
     ///
-    /// Fails only if a [`Body::Large`] cannot be written, in which case the link layer has not seen the message.
+    /// Fails only if a [`Body::Large`] cannot be written, in which case the link layer has not seen
+    /// the message.
     #[inline]
     pub(crate) fn publish(
         &mut self,

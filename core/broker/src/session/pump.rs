@@ -1,7 +1,9 @@
-//! The delivery pump: takes one consumer's messages from its queue to the front end, and passes credit back.
+//! The delivery pump: takes one consumer's messages from its queue to the front end, and passes
+//! credit back.
 //!
-//! A message in memory is sent whole. A large one is read in chunks, converted if necessary, and sent as the output
-//! drains. A pump that cannot send is *blocked*: its queue dispatches nothing more to it, and other links are unaffected.
+//! A message in memory is sent whole. A large one is read in chunks, converted if necessary, and
+//! sent as the output drains. A pump that cannot send is *blocked*: its queue dispatches nothing
+//! more to it, and other links are unaffected.
 
 use super::download::{Download, Failure};
 use crate::content;
@@ -50,10 +52,12 @@ pub(crate) enum Unsent {
 
 /// The front end's side of a pump: the peer's flow state, and the encoder.
 ///
-/// A delivery is either one [`Sink::send`], or [`Sink::announce`], [`Sink::begin`] and one [`Sink::append`] per chunk.
-/// `begin` is left out for content that needs no conversion, and [`Sink::abort`] may end the sequence early.
+/// A delivery is either one [`Sink::send`], or [`Sink::announce`], [`Sink::begin`] and one
+/// [`Sink::append`] per chunk. `begin` is left out for content that needs no conversion, and
+/// [`Sink::abort`] may end the sequence early.
 pub(crate) trait Sink {
-    /// A body of this length or more comes with [`Deliver::body`] set, so that the sink can keep it without a copy.
+    /// A body of this length or more comes with [`Deliver::body`] set, so that the sink can keep it
+    /// without a copy.
     const SHARE_FROM_BYTES: u64 = u64::MAX;
 
     fn target(&self) -> Target;
@@ -63,7 +67,8 @@ pub(crate) trait Sink {
     /// Returns whether credit and output allow a new delivery.
     fn can_begin(&self) -> bool;
 
-    /// Returns whether the sink has passed on all that it was given, and can take the next part of a large message.
+    /// Returns whether the sink has passed on all that it was given, and can take the next part of
+    /// a large message.
     fn can_continue(&self) -> bool;
 
     /// Returns whether the link is blocked even if no delivery waits.
@@ -152,7 +157,8 @@ impl From<Box<Consumer>> for Pump {
 }
 
 impl Pump {
-    /// Handles an answer for the link. Without one, sends what waits and passes the peer's credit on.
+    /// Handles an answer for the link. Without one, sends what waits and passes the peer's credit
+    /// on.
     ///
     /// Returns whether the pump is blocked. It must then run again when the sink can take more.
     #[inline]
@@ -290,7 +296,8 @@ impl Pump {
         if let Some(holder) = self.consumer.holder_of(broker, delivery.message.key) {
             delivery.queue = holder.queue;
             delivery.holder = Some(holder);
-            // The other encoders derive an id from the head, so they take it unchanged and use the holder's clock.
+            // The other encoders derive an id from the head, so they take it unchanged and use the
+            // holder's clock.
             if target == Target::Amqp10 {
                 delivery.message.head =
                     holder.localize(delivery.message.head, broker.env().broker_ms);
@@ -469,7 +476,8 @@ impl Pump {
         Ok(())
     }
 
-    /// Gives up the large message, if there is one. Returns whether the answer to a read is still to come.
+    /// Gives up the large message, if there is one. Returns whether the answer to a read is still
+    /// to come.
     fn drop_streaming(&mut self, broker: &mut Broker<'_>) -> bool {
         match self.streaming.take() {
             Some(streaming) => streaming.download.release(broker),

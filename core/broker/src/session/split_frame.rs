@@ -1,6 +1,8 @@
-//! Takes the body out of a frame that is too large to buffer. What remains is the same frame with an empty body.
+//! Takes the body out of a frame that is too large to buffer. What remains is the same frame with
+//! an empty body.
 
-/// The most bytes that a frame may have besides its body. The fields of a message can take two bytes per character.
+/// The most bytes that a frame may have besides its body. The fields of a message can take two
+/// bytes per character.
 pub(crate) const MAX_FIELDS_BYTES: usize = 4 * crate::content::FIELDS_BYTES as usize;
 
 #[derive(Debug)]
@@ -13,8 +15,9 @@ pub(crate) struct SplitFrame {
 }
 
 impl SplitFrame {
-    /// `front` is what precedes the body. It starts with the 32-bit length of the rest of the frame, and ends with a
-    /// 32-bit length that includes the body. The caller has checked that the body lies within the frame.
+    /// `front` is what precedes the body. It starts with the 32-bit length of the rest of the
+    /// frame, and ends with a 32-bit length that includes the body. The caller has checked that the
+    /// body lies within the frame.
     pub(crate) fn new(front: &[u8], body_length: usize) -> SplitFrame {
         let mut frame = front.to_vec();
         let shorten = |length: &mut [u8; 4]| {

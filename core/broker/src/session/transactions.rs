@@ -1,4 +1,5 @@
-//! Ends a transaction's work in the right order, for protocols whose deliveries wait for the outcome.
+//! Ends a transaction's work in the right order, for protocols whose deliveries wait for the
+//! outcome.
 //!
 //! 1. The transaction's messages have all reached their queues.
 //! 2. Consumers whose credit is for the transaction stop acquiring.

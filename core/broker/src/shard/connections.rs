@@ -1,4 +1,5 @@
-//! A shard's connections and their timers. A turn visits only the connections that something happened to.
+//! A shard's connections and their timers. A turn visits only the connections that something
+//! happened to.
 
 use crate::frontend::{AnyFrontend, Report, StoreOutbox};
 use crate::idle::IdleSlots;
@@ -38,7 +39,8 @@ pub(super) struct Connections {
     by_id: Map<ConnectionId, usize>,
     /// Connections to visit at the end of the turn.
     touched: Vec<usize>,
-    /// Closed connections. They stay until the next turn, so that the shell can write their last bytes.
+    /// Closed connections. They stay until the next turn, so that the shell can write their last
+    /// bytes.
     closed: Vec<usize>,
     /// Monotonic deadlines in milliseconds, each with the slot of its connection.
     timers: SortedSet<(u64, usize)>,
@@ -63,7 +65,8 @@ impl Connections {
         }
     }
 
-    /// Adds a connection. `create` gets the origin of its links and a secret derived from the node's seed.
+    /// Adds a connection. `create` gets the origin of its links and a secret derived from the
+    /// node's seed.
     pub(super) fn insert(
         &mut self,
         id: ConnectionId,

@@ -1,4 +1,5 @@
-//! Holds the owners of a shard's state, and delivers mail and events to them. It makes no decisions of its own.
+//! Holds the owners of a shard's state, and delivers mail and events to them. It makes no decisions
+//! of its own.
 
 use super::connections::Connections;
 use crate::admin::{Admin, Executor};

@@ -9,7 +9,8 @@ use packhorse_model::Pattern;
 use packhorse_store::{Meta, MetaKind, Op, Recovered};
 
 impl Recovery {
-    /// Gives a page of recovered items to their owners, and completes their state after the last page.
+    /// Gives a page of recovered items to their owners, and completes their state after the last
+    /// page.
     pub(super) fn restore(
         &mut self,
         owners: &mut Owners,

@@ -1,4 +1,5 @@
-//! A channel: it passes each method to its publisher, its consumers or its declarations, and runs its transactions.
+//! A channel: it passes each method to its publisher, its consumers or its declarations, and runs
+//! its transactions.
 
 use super::consumers::Consumers;
 use super::declare::Declarer;
@@ -212,7 +213,8 @@ impl Channel {
         Ok(())
     }
 
-    /// Ends the transaction, with [`COMMIT`] or [`ROLLBACK`] as `tag`. The reply waits for the outcome.
+    /// Ends the transaction, with [`COMMIT`] or [`ROLLBACK`] as `tag`. The reply waits for the
+    /// outcome.
     fn discharge(
         &mut self,
         broker: &mut Broker<'_>,

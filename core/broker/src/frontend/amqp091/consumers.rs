@@ -24,7 +24,8 @@ use packhorse_queue::{ConsumerOptions, Passive};
 const POLLING: ConsumerRole = ConsumerRole::Passive(Passive::Polling);
 const IDLE: ConsumerRole = ConsumerRole::Passive(Passive::Idle);
 
-/// What was delivered up to `tag` must be acknowledged by the monotonic time `due_ms`, when the next period begins.
+/// What was delivered up to `tag` must be acknowledged by the monotonic time `due_ms`, when the
+/// next period begins.
 struct Timeout {
     period_ms: u64,
     due_ms: u64,
@@ -45,8 +46,8 @@ pub(super) struct Consumers {
     prefetch: u32,
     /// What the open transaction settles.
     deferred: Vec<(Sent, Outcome)>,
-    /// The settlements from a commit's first requeue on. Their credit waits for the commit, or a later message would
-    /// overtake the requeued one.
+    /// The settlements from a commit's first requeue on. Their credit waits for the commit, or a
+    /// later message would overtake the requeued one.
     committing: Vec<Sent>,
     /// The temporary queue for direct replies, and the link that keeps it once that is open.
     replies: Option<(QueueName, Option<Box<Producer>>)>,
@@ -259,7 +260,8 @@ impl Consumers {
         None
     }
 
-    /// Creates the channel's temporary queue for direct replies. Returns its name when the frame runs again.
+    /// Creates the channel's temporary queue for direct replies. Returns its name when the frame
+    /// runs again.
     fn open_replies(
         &mut self,
         broker: &mut Broker<'_>,
@@ -498,7 +500,8 @@ impl Consumers {
             }
         }
 
-        // The credit must reach the queue together with a returned message, or a consumer of lower priority gets it.
+        // The credit must reach the queue together with a returned message, or a consumer of lower
+        // priority gets it.
         let has_requeued = !defers && *outcome == RETURN_SEEN;
         if has_requeued || self.ledger.global_prefetch != u32::MAX {
             self.run_all(broker, shared);
@@ -559,7 +562,8 @@ impl Consumers {
         self.run_all(broker, shared);
     }
 
-    /// Passes the deferred settlements to the transaction that commits, or else makes their messages unacknowledged again.
+    /// Passes the deferred settlements to the transaction that commits, or else makes their
+    /// messages unacknowledged again.
     pub(super) fn end_transaction(
         &mut self,
         broker: &mut Broker<'_>,
@@ -568,7 +572,8 @@ impl Consumers {
     ) {
         let mut deferred = std::mem::take(&mut self.deferred);
         if commits.is_some() {
-            // As in RabbitMQ, consecutive settlements of one kind take effect in the order of their deliveries.
+            // As in RabbitMQ, consecutive settlements of one kind take effect in the order of their
+            // deliveries.
             for run in deferred.chunk_by_mut(|(_, first), (_, second)| first == second) {
                 run.sort_unstable_by_key(|(sent, _)| sent.tag);
             }
@@ -619,7 +624,8 @@ impl Consumers {
         }
 
         pump.consumer.revoke_credit(broker);
-        // Later messages may have reached the client's next connection, so these must not pass for first deliveries.
+        // Later messages may have reached the client's next connection, so these must not pass for
+        // first deliveries.
         let is_lost = matches!(reason, CloseReason::Lost | CloseReason::Stolen);
         if is_lost {
             pump.consumer.abandon_pending(broker);
@@ -645,7 +651,8 @@ impl Consumers {
         }
     }
 
-    /// Returns the unacknowledged messages of quorum queues as failed, because those count every delivery.
+    /// Returns the unacknowledged messages of quorum queues as failed, because those count every
+    /// delivery.
     fn fail_quorum_deliveries(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
         // Otherwise the queues would dispatch the messages to this channel again.
         for subscriber in self.all.values_mut() {

@@ -62,7 +62,8 @@ impl Declarer {
         })
     }
 
-    /// Runs a method on an exchange, a binding or a queue. Returns the reply, if the client wants one.
+    /// Runs a method on an exchange, a binding or a queue. Returns the reply, if the client wants
+    /// one.
     pub(super) fn run<'a>(
         &'a mut self,
         broker: &mut Broker<'_>,
@@ -215,7 +216,8 @@ impl Declarer {
                 let action = if passive {
                     QueueAction::Inspect
                 } else if local.starts_with("amq.") && !queue.is_empty() {
-                    // Generated names are refused too, or another user could get the replies to one who is away.
+                    // Generated names are refused too, or another user could get the replies to one
+                    // who is away.
                     let text = format!("queue name '{local}' contains reserved prefix 'amq.*'");
                     return refuse(ACCESS_REFUSED, text);
                 } else {

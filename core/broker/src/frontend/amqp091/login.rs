@@ -144,7 +144,8 @@ impl Login {
                     .admit(broker, XaMode::Explicit)
                     .or_else(|error| refuse(NOT_ALLOWED, error.text))?;
 
-                // RabbitMQ notices silence after two to three intervals, and clients that block rely on that.
+                // RabbitMQ notices silence after two to three intervals, and clients that block
+                // rely on that.
                 let intervals = Intervals {
                     send_ms: self.heartbeat_ms / 2,
                     timeout_ms: 3 * self.heartbeat_ms,

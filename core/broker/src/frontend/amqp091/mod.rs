@@ -1,7 +1,8 @@
 //! The AMQP 0-9-1 front end (`docs/decisions/0053-amqp-0-9-1.md`).
 //!
-//! A connection's frames run in order. One that needs a login, a link, a transaction or a declaration stays in the input,
-//! and runs again when that is there. Durability and full queues only delay a confirm.
+//! A connection's frames run in order. One that needs a login, a link, a transaction or a
+//! declaration stays in the input, and runs again when that is there. Durability and full queues
+//! only delay a confirm.
 
 mod channel;
 mod connection;

@@ -65,7 +65,8 @@ pub(super) struct Publisher {
     returning: Option<Box<Returning>>,
     exchange: String,
     key: String,
-    /// The stored form of the arriving message as far as it is not in a file, or the frames of its return.
+    /// The stored form of the arriving message as far as it is not in a file, or the frames of its
+    /// return.
     content: Vec<u8>,
     /// The messages since `confirm.select`, how many of them are answered, and the latest of those.
     published: u64,
@@ -212,7 +213,8 @@ impl Publisher {
         Ok(())
     }
 
-    /// Routes a message by its header, which decides what becomes of its body, and encodes what precedes that.
+    /// Routes a message by its header, which decides what becomes of its body, and encodes what
+    /// precedes that.
     fn route(
         &mut self,
         broker: &mut Broker<'_>,
@@ -299,7 +301,8 @@ impl Publisher {
         Frame::Header(length.into(), returned).encode(self.channel, &mut self.content);
     }
 
-    /// Publishes a complete message. One without a queue is published too, so that it gets its confirm.
+    /// Publishes a complete message. One without a queue is published too, so that it gets its
+    /// confirm.
     fn finish(
         &mut self,
         broker: &mut Broker<'_>,
@@ -375,7 +378,8 @@ impl Publisher {
         Ok(())
     }
 
-    /// Holds back the connection's input until a large message has returned, which must precede its confirm.
+    /// Holds back the connection's input until a large message has returned, which must precede its
+    /// confirm.
     #[cold]
     fn begin_return(
         &mut self,
@@ -470,7 +474,8 @@ impl Publisher {
         Ok(())
     }
 
-    /// Confirms a range of messages. One frame can stand for several only if all before them are answered.
+    /// Confirms a range of messages. One frame can stand for several only if all before them are
+    /// answered.
     fn confirm(&mut self, shared: &mut Shared, first: u64, last: u64) {
         self.answered += last - first + 1;
         self.highest = self.highest.max(last);
@@ -499,8 +504,9 @@ impl Publisher {
         confirm: Option<u64>,
         error: &Error,
     ) {
-        // It is as if the queue had been deleted just after the message arrived. Its other queues have stored it.
-        // But a mandatory message may then be in no queue, and it is too late to return it.
+        // It is as if the queue had been deleted just after the message arrived. Its other queues
+        // have stored it. But a mandatory message may then be in no queue, and it is too late to
+        // return it.
         if matches!(error.kind, ErrorKind::Deleted | ErrorKind::Lapsed)
             && confirm.is_none_or(|tag| tag > self.last_required)
         {

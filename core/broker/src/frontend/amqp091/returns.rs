@@ -55,8 +55,8 @@ impl LargeReturn {
         }
     }
 
-    /// Returns whether the return has ended. If the body is unreadable, the output stays in the middle of a frame,
-    /// which closes the connection.
+    /// Returns whether the return has ended. If the body is unreadable, the output stays in the
+    /// middle of a frame, which closes the connection.
     pub(super) fn on_read(&mut self, shared: &mut Shared, chunk: Option<Bytes>) -> bool {
         let range = self.next_read();
         let Some(chunk) = chunk.filter(|chunk| chunk.len() as u64 == range.end - range.start)

@@ -1,4 +1,5 @@
-//! What all channels of a connection use: its session, its output, and the progress of the running frame.
+//! What all channels of a connection use: its session, its output, and the progress of the running
+//! frame.
 
 use super::{ACCESS_REFUSED, RESOURCE_ERROR, Stop, refuse};
 use crate::content::amqp091::Buffers;
@@ -50,7 +51,8 @@ pub(crate) struct Shared {
     has_entered: bool,
     /// The monotonic time at which the first consumer with a timeout is examined.
     pub(super) timeouts_ms: Option<u64>,
-    /// The bytes of replies that were added to a full output, and those of the copies that this turn has published.
+    /// The bytes of replies that were added to a full output, and those of the copies that this
+    /// turn has published.
     pub(super) excess_bytes: usize,
     pub(super) copied_bytes: usize,
     pub(super) wants_cancel: bool,
@@ -144,7 +146,8 @@ impl Shared {
         }
     }
 
-    /// Returns the full name for one that the client uses. As in RabbitMQ, line ends are no part of it.
+    /// Returns the full name for one that the client uses. As in RabbitMQ, line ends are no part of
+    /// it.
     pub(super) fn qualify(&self, name: &str) -> Result<String, Stop> {
         let prefix = &*self.session.peer.host_prefix;
         let full = [prefix, &name.replace(['\r', '\n'], "")].concat();
@@ -224,7 +227,8 @@ impl Shared {
         self.session.close_link(broker, link, reason);
     }
 
-    /// Tells the client that a consumer has ended. If the client is deleting the queue, it expects the reply first.
+    /// Tells the client that a consumer has ended. If the client is deleting the queue, it expects
+    /// the reply first.
     pub(super) fn notify_cancel(&mut self, channel: u16, tag: Box<str>) {
         if let Some(Wait::Answers(_)) = self.wait {
             self.cancelled.push((channel, tag))

@@ -1,5 +1,5 @@
-//! One consumer link, and the frames of its deliveries. Frames cannot be interleaved, so a connection sends one large
-//! message at a time.
+//! One consumer link, and the frames of its deliveries. Frames cannot be interleaved, so a
+//! connection sends one large message at a time.
 
 use super::shared::Shared;
 use crate::content::amqp091::{Buffers, describe};
@@ -41,7 +41,8 @@ pub(super) struct Sent {
     pub(super) tag: u64,
     pub(super) subscriber: u32,
     pub(super) delivery: DeliveryId,
-    /// It went to a consumer. What `basic.get` has fetched does not count towards the global prefetch.
+    /// It went to a consumer. What `basic.get` has fetched does not count towards the global
+    /// prefetch.
     pub(super) is_consumed: bool,
 }
 
@@ -55,7 +56,8 @@ pub(super) struct Ledger {
     pub(super) global_prefetch: u32,
     /// The unsettled deliveries that count towards the global prefetch.
     pub(super) consumed: u32,
-    /// The subscribers that had to return a message because of the global prefetch. Each has a claim on the next free place.
+    /// The subscribers that had to return a message because of the global prefetch. Each has a
+    /// claim on the next free place.
     pub(super) passed_over: VecDeque<u32>,
     /// A subscriber has given up its claim, so the others may have more credit.
     pub(super) has_released_claim: bool,
@@ -171,14 +173,16 @@ impl Subscriber {
             turns.push_back(self.terms.link);
         }
 
-        // More messages may be on their way, and would overtake those that are returned now. So the queue stops first.
+        // More messages may be on their way, and would overtake those that are returned now. So the
+        // queue stops first.
         if self.has_surplus(ledger) && !self.pump.consumer.state().is_halted {
             self.pump.consumer.halt(broker, self.terms.link);
         }
     }
 
-    /// Returns whether the link holds messages beyond the prefetch. Under a global prefetch, each consumer has credit
-    /// for all free places, because any of the queues may be the next to have a message.
+    /// Returns whether the link holds messages beyond the prefetch. Under a global prefetch, each
+    /// consumer has credit for all free places, because any of the queues may be the next to have a
+    /// message.
     #[inline]
     fn has_surplus(&self, ledger: &Ledger) -> bool {
         self.pump.consumer.has_pending()

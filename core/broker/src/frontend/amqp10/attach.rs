@@ -25,7 +25,8 @@ use packhorse_model::{Outcome, ProducerId, Temporary};
 use packhorse_queue::ConsumerOptions;
 use std::sync::Arc;
 
-/// A JMS client states the kind of destination and a default outcome. Other clients rarely state both.
+/// A JMS client states the kind of destination and a default outcome. Other clients rarely state
+/// both.
 fn follows_jms_mapping(source: &Source<'_>) -> bool {
     let kinds = ["queue", "topic", "temporary-queue", "temporary-topic"];
     source.default_outcome.is_some() && kinds.iter().any(|kind| source.capabilities.contains(kind))
@@ -152,7 +153,8 @@ impl Request<'_> {
         })
     }
 
-    /// Names a dynamic node, or looks an address up. Fails if the peer expects a temporary node where none can be.
+    /// Names a dynamic node, or looks an address up. Fails if the peer expects a temporary node
+    /// where none can be.
     fn find(&self, broker: &mut Broker<'_>, node: &Node<'_>) -> Result<FoundNode, Refused> {
         let is_temporary = node.capabilities.contains("temporary-queue")
             || node.capabilities.contains("temporary-topic");
@@ -295,7 +297,8 @@ impl Connection {
         self.use_credit(broker, token, credit_txn.as_deref(), false);
     }
 
-    /// Takes what a link has kept from the peer's `attach`. A bridge's link, which the peer has not asked for, has the default.
+    /// Takes what a link has kept from the peer's `attach`. A bridge's link, which the peer has not
+    /// asked for, has the default.
     fn take_opening(&mut self, token: u64) -> Opening {
         match self.links.get(token).map(|link| &mut link.kind) {
             Some(Kind::Opening(opening)) => std::mem::take(opening),
@@ -367,7 +370,8 @@ impl Connection {
     }
 }
 
-/// Reads the link properties that rank a consumer. Artemis and RabbitMQ name the priority differently.
+/// Reads the link properties that rank a consumer. Artemis and RabbitMQ name the priority
+/// differently.
 fn consumer_options(properties: Map<'_>) -> Result<ConsumerOptions, Refused> {
     let invalid = |rule| Refused::new("amqp:invalid-field", format!("link property {rule}"));
     let get = |name| properties.get(name).filter(|value| !value.is_null());

@@ -28,7 +28,8 @@ const DIAL_IDLE_MS: u32 = 15_000;
 pub(super) struct Listener {
     /// The broker's address that the peer connected to.
     pub(super) address: String,
-    /// Whether the peer needs failover servers with TLS. `None` over WebSocket, for which none are known.
+    /// Whether the peer needs failover servers with TLS. `None` over WebSocket, for which none are
+    /// known.
     pub(super) failover_tls: Option<bool>,
     /// The other protocol that the peer has begun with.
     pub(super) foreign: Option<Greeting>,
@@ -270,7 +271,8 @@ impl Frontend for Connection {
         &mut self.session
     }
 
-    /// Keeps a foreign protocol for the log. The engine still answers with its own header, as the standard requires.
+    /// Keeps a foreign protocol for the log. The engine still answers with its own header, as the
+    /// standard requires.
     fn on_greeting(&mut self, _: &mut Broker<'_>, greeting: Option<Greeting>) {
         if let Some(greeting) = greeting
             && greeting != Greeting::Served(Protocol::Amqp10)
@@ -357,7 +359,8 @@ impl Frontend for Connection {
             self.engine.flush(now_ms);
             turn.has_output = self.engine.output_len() > 0;
             turn.pause = match &self.pipelined {
-                // A silent peer is still read while its login is checked, so that hanging up cancels the check.
+                // A silent peer is still read while its login is checked, so that hanging up
+                // cancels the check.
                 Some(bytes) if !bytes.is_empty() => Some(Pause::Broker),
                 None if !self.engine.wants_read() => Some(Pause::Peer),
                 _ => None,

@@ -1,4 +1,5 @@
-//! Links on which the peer receives: encodes what their pumps deliver, and gives blocked links their turns.
+//! Links on which the peer receives: encodes what their pumps deliver, and gives blocked links
+//! their turns.
 
 use super::errors::Refused;
 use super::link::{Kind, Link, Wire};
@@ -72,7 +73,8 @@ struct Sending {
 }
 
 impl Sending {
-    /// Takes the next chunk. `length` overrides that of the stored content, if the header is still to be rendered.
+    /// Takes the next chunk. `length` overrides that of the stored content, if the header is still
+    /// to be rendered.
     fn push(&mut self, chunk: Bytes, length: Option<u64>, broker_ms: u64, limits: &Limits) {
         let skip = self.unrendered.take().and_then(|(front, stored)| {
             put_front(
@@ -113,7 +115,8 @@ impl Sending {
 /// What the consumer links of a connection share.
 #[derive(Default)]
 pub(super) struct Outflow {
-    /// Links that wait for the session window, for space in the output or for a chunk, oldest first.
+    /// Links that wait for the session window, for space in the output or for a chunk, oldest
+    /// first.
     blocked: Vec<u64>,
     /// Reused buffer for the header of an outgoing message.
     header: Vec<u8>,
@@ -151,7 +154,8 @@ struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    /// Calls `send` with the fields of a delivery's first `transfer`, and with the source of its header.
+    /// Calls `send` with the fields of a delivery's first `transfer`, and with the source of its
+    /// header.
     #[inline]
     fn with_params(
         &mut self,
@@ -385,7 +389,8 @@ impl Sink for Sender<'_> {
 }
 
 impl Connection {
-    /// Handles a consumer's `flow`. `opened` is the link's session, if the frame has also opened its window.
+    /// Handles a consumer's `flow`. `opened` is the link's session, if the frame has also opened
+    /// its window.
     pub(super) fn on_flow(
         &mut self,
         broker: &mut Broker<'_>,
@@ -410,7 +415,8 @@ impl Connection {
         }
     }
 
-    /// Records the transaction that the link's credit is for, and uses the credit unless the link awaits its turn.
+    /// Records the transaction that the link's credit is for, and uses the credit unless the link
+    /// awaits its turn.
     pub(super) fn use_credit(
         &mut self,
         broker: &mut Broker<'_>,
@@ -438,7 +444,8 @@ impl Connection {
         }
     }
 
-    /// Passes an answer to a link's pump. Without one, sends what waits and passes the peer's credit on.
+    /// Passes an answer to a link's pump. Without one, sends what waits and passes the peer's
+    /// credit on.
     #[inline]
     pub(super) fn run_pump(&mut self, broker: &mut Broker<'_>, token: u64, answer: Option<Answer>) {
         // The queue takes back the deliveries of a closed link.
@@ -491,7 +498,8 @@ impl Connection {
         }
     }
 
-    /// Resumes the blocked links of one session, or of all. The first that sends may fill the window, so it comes last next time.
+    /// Resumes the blocked links of one session, or of all. The first that sends may fill the
+    /// window, so it comes last next time.
     pub(super) fn unblock(&mut self, broker: &mut Broker<'_>, session: Option<SessionId>) {
         let mut first = None;
         for token in std::mem::take(&mut self.outflow.blocked) {

@@ -36,7 +36,8 @@ const REQUEST_BYTES: u64 = 16 << 10;
 pub(super) struct Coordinator {
     /// The frames so far of the request in progress.
     partial: Vec<u8>,
-    /// Tags and bytes of complete requests. The first may wait for a producer's backlog, and none overtakes it.
+    /// Tags and bytes of complete requests. The first may wait for a producer's backlog, and none
+    /// overtakes it.
     pub(super) requests: VecDeque<(u64, Vec<u8>)>,
 }
 
@@ -45,7 +46,8 @@ pub(super) struct Coordinator {
 pub(super) struct Coordinators {
     /// Links with a request that waits for a producer's backlog.
     stalled: SortedSet<u64>,
-    /// The newest transaction that has had a multi-frame delivery. Newer ones have no incomplete delivery.
+    /// The newest transaction that has had a multi-frame delivery. Newer ones have no incomplete
+    /// delivery.
     newest_fragmented_txn: Option<TxnHandle>,
 }
 
@@ -124,7 +126,8 @@ impl Link {
 }
 
 impl Connection {
-    /// Transactions belong to their connection, so a coordinator link has no address and steals no name.
+    /// Transactions belong to their connection, so a coordinator link has no address and steals no
+    /// name.
     pub(super) fn accept_coordinator(&mut self, token: u64, attach: &Attach<'_>) {
         let Some(link) = self.links.get(token) else {
             return;

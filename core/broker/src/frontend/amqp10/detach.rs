@@ -16,7 +16,8 @@ use packhorse_model::QueueId;
 use packhorse_model::{SortedMap, SortedSet};
 use packhorse_txn::Cause;
 
-/// Tags of the barriers that the reply to a link's or the connection's close waits for. No delivery id is this large.
+/// Tags of the barriers that the reply to a link's or the connection's close waits for. No delivery
+/// id is this large.
 pub(super) const LINK_BARRIER: u64 = u64::MAX;
 pub(super) const CONNECTION_BARRIER: u64 = u64::MAX - 1;
 
@@ -32,7 +33,8 @@ enum DeferredClose {
 #[derive(Default)]
 pub(super) struct Teardown {
     deferred: Vec<DeferredClose>,
-    /// Consumer links whose deliveries the broker has taken back, until the peer's `detach` shows that it knows.
+    /// Consumer links whose deliveries the broker has taken back, until the peer's `detach` shows
+    /// that it knows.
     revoked: SortedSet<(SessionId, u64)>,
     /// A consumer link has closed, whose settlements may not be durable yet.
     has_consumed: bool,
@@ -47,7 +49,8 @@ impl Teardown {
         self.barriers -= 1;
     }
 
-    /// Returns whether the peer may still try to settle deliveries of this session that were taken back.
+    /// Returns whether the peer may still try to settle deliveries of this session that were taken
+    /// back.
     pub(super) fn has_revoked(&self, session: SessionId) -> bool {
         self.revoked
             .range((session, 0)..=(session, u64::MAX))
@@ -156,7 +159,8 @@ impl Connection {
         }
     }
 
-    /// Removes a closed link's durable subscription, and makes the reply to the detach wait for that.
+    /// Removes a closed link's durable subscription, and makes the reply to the detach wait for
+    /// that.
     fn end_subscription(&mut self, broker: &mut Broker<'_>, token: u64, queue: QueueId) {
         let receipt = self.link_receipt(token);
         if let Some(link) = self.links.get(token)
@@ -225,7 +229,8 @@ impl Connection {
         fault: &Fault,
     ) {
         broker.log(Level::Warn, self.id, format!("session ended: {fault}"));
-        // The engine drops the frames that follow on this session, which may be work for any coordinator.
+        // The engine drops the frames that follow on this session, which may be work for any
+        // coordinator.
         self.session
             .txns
             .mark_txn(broker, TxnMark::AllFailed(Cause::OperationFailed));
@@ -327,7 +332,8 @@ impl Connection {
                 self.close_link(broker, token, CloseReason::Stolen);
                 let _ = self.engine.steal(id);
             }
-            // No transaction fails: whatever is still on its way would have been deleted with the queue.
+            // No transaction fails: whatever is still on its way would have been deleted with the
+            // queue.
             _ if error.kind == ErrorKind::Lapsed => {
                 self.detach(broker, token, CloseReason::Clean, &error.into())
             }
@@ -450,7 +456,8 @@ impl Connection {
                     refusal.as_ref().map(Refused::error).as_ref(),
                 );
                 if !closed {
-                    // The deliveries have returned to their queue, so a late disposition has nothing to settle.
+                    // The deliveries have returned to their queue, so a late disposition has
+                    // nothing to settle.
                     self.engine
                         .forget_deliveries(link.wire.session, link.wire.id);
                 }

@@ -1,4 +1,5 @@
-//! The client's side of the SASL exchange and of `open`, on a connection that this broker has dialed.
+//! The client's side of the SASL exchange and of `open`, on a connection that this broker has
+//! dialed.
 
 use super::plain::Plain;
 use super::remote::Remote;

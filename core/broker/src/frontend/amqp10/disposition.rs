@@ -1,4 +1,5 @@
-//! Turns a consumer's `disposition` into settlements (`docs/protocols/amqp.md` has the table of outcomes).
+//! Turns a consumer's `disposition` into settlements (`docs/protocols/amqp.md` has the table of
+//! outcomes).
 
 use super::errors::Refused;
 use super::{Connection, txn_id};
@@ -48,7 +49,8 @@ impl Connection {
         self.outcomes = outcomes;
     }
 
-    /// Acknowledges the leading settled deliveries of one link together. Returns how many those are.
+    /// Acknowledges the leading settled deliveries of one link together. Returns how many those
+    /// are.
     fn accept_in_txn(
         &mut self,
         broker: &mut Broker<'_>,
@@ -137,7 +139,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Fails a transaction that tries to settle a delivery that is gone: its other work relies on that settlement.
+    /// Fails a transaction that tries to settle a delivery that is gone: its other work relies on
+    /// that settlement.
     pub(super) fn on_stale_disposition(
         &mut self,
         broker: &mut Broker<'_>,
@@ -179,7 +182,8 @@ fn unknown_outcome() -> Refused {
     )
 }
 
-/// Translates the engine's decision, with details from `state`. Returns `None` if it is not terminal.
+/// Translates the engine's decision, with details from `state`. Returns `None` if it is not
+/// terminal.
 #[inline]
 fn outcome(decision: Decision, state: Option<&DeliveryState<'_>>) -> Option<Outcome> {
     match (decision, state) {

@@ -7,10 +7,12 @@ use packhorse_amqp10::codec::{self, ValueWriter};
 const OTHER_FIELDS_BYTES: usize = 512;
 /// Peers may limit the size of the `open` more tightly than that of later frames.
 const MAX_OPEN_BYTES: usize = 4096;
-/// An upper bound for an entry without its host names, including a share of the list's own overhead.
+/// An upper bound for an entry without its host names, including a share of the list's own
+/// overhead.
 const ENTRY_BYTES: usize = 112;
 
-/// Adds as many servers as fit. An empty list is omitted, because a client would replace its own list with it.
+/// Adds as many servers as fit. An empty list is omitted, because a client would replace its own
+/// list with it.
 pub(super) fn put_servers(
     map: &mut ValueWriter<'_>,
     servers: &[FailoverServer],

@@ -50,7 +50,8 @@ impl Connection {
             return self.force_close(broker, CloseReason::Stolen, reason);
         }
 
-        // The engine drops the frames that follow on this session, which may be work for any coordinator.
+        // The engine drops the frames that follow on this session, which may be work for any
+        // coordinator.
         self.session
             .txns
             .mark_txn(broker, TxnMark::AllFailed(Cause::OperationFailed));
@@ -130,7 +131,8 @@ impl Inspect for Connection {
         }
     }
 
-    /// Closes the connection, a session or a link. As with a takeover, no unsettled message uses a delivery attempt.
+    /// Closes the connection, a session or a link. As with a takeover, no unsettled message uses a
+    /// delivery attempt.
     fn dismiss(&mut self, broker: &mut Broker<'_>, kind: ClientKind, number: u32, reason: &str) {
         let subject = match kind {
             ClientKind::Connection => {

@@ -1,4 +1,5 @@
-//! A connection's table of links. A *token* names a link in the engine: its generation and its slot.
+//! A connection's table of links. A *token* names a link in the engine: its generation and its
+//! slot.
 
 use super::attach::Opening;
 use super::consumer::Outbound;
@@ -31,7 +32,8 @@ pub(super) struct Wire {
     pub(super) may_reject: bool,
     /// Whether the consumer follows the JMS mapping, and so reads its annotations.
     pub(super) is_jms: bool,
-    /// Answers that the peer is still owed. The reply to its `detach`, `end` or `close` waits for them.
+    /// Answers that the peer is still owed. The reply to its `detach`, `end` or `close` waits for
+    /// them.
     pub(super) owed: u32,
 }
 

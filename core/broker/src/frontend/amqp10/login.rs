@@ -69,7 +69,8 @@ impl Connection {
             }
             Ok(LoginStep::Pending) => self.pipelined = Some(Vec::new()),
             Ok(LoginStep::Accepted(_, final_data)) => {
-                // A SASL outcome cannot carry a reason, so a refusal waits for the peer's `open` or for the timeout.
+                // A SASL outcome cannot carry a reason, so a refusal waits for the peer's `open` or
+                // for the timeout.
                 let _ = self.session.admit_client(broker, Introduction::default());
                 self.session.peer.is_authenticated = true;
                 let _ = self
@@ -116,7 +117,8 @@ impl Connection {
                 self.accept_open(broker, &super::open::CAPABILITIES);
                 self.resume_input(broker);
             }
-            // A silent holder keeps its id until its idle timeout, because Qpid JMS answers no `echo` even when healthy.
+            // A silent holder keeps its id until its idle timeout, because Qpid JMS answers no
+            // `echo` even when healthy.
             Notice::ClientIdInUse => {
                 let text = format!(
                     "the container id (JMS client id) \"{}\" is in use by another connection; close that or choose another id",

@@ -1,7 +1,7 @@
 //! The AMQP 1.0 front end, between the protocol engine and the session layer.
 //!
-//! Engine commands fail when the peer has ended the link or session meanwhile. Such errors are ignored here, because
-//! the engine reports that end as an event.
+//! Engine commands fail when the peer has ended the link or session meanwhile. Such errors are
+//! ignored here, because the engine reports that end as an event.
 
 mod attach;
 mod connection;

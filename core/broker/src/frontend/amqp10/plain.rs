@@ -1,7 +1,7 @@
 //! A bridge to a broker without lanes: one link per queue and direction, attached by this side.
 //!
-//! Once attached, a link is a consumer or producer like a client's. A message is settled at its source only after its
-//! destination has accepted it, so it arrives at least once.
+//! Once attached, a link is a consumer or producer like a client's. A message is settled at its
+//! source only after its destination has accepted it, so it arrives at least once.
 
 mod bridge_link;
 
@@ -308,7 +308,8 @@ impl Connection {
         };
 
         match event {
-            // The peer must not get at any queue by itself, because this connection has every permission.
+            // The peer must not get at any queue by itself, because this connection has every
+            // permission.
             Event::Attach(attach) if !attach.answer => {
                 let error = codec::Error {
                     condition: "amqp:not-allowed",
@@ -466,7 +467,8 @@ impl Connection {
         }
     }
 
-    /// Visits the bridge's links that are due. Returns when the bridge needs another turn, or the reason to close the connection now.
+    /// Visits the bridge's links that are due. Returns when the bridge needs another turn, or the
+    /// reason to close the connection now.
     pub(super) fn end_plain_turn(&mut self, broker: &mut Broker<'_>) -> Result<Option<u64>, Stall> {
         let now_ms = broker.env().mono_ms;
         while let Some(plain) = self.plain()
@@ -495,7 +497,8 @@ impl Connection {
         Err(why)
     }
 
-    /// Attaches a link if it is needed, applies its window and reports its state. Then schedules its retry or removes it.
+    /// Attaches a link if it is needed, applies its window and reports its state. Then schedules
+    /// its retry or removes it.
     fn visit_bridge_link(&mut self, broker: &mut Broker<'_>, key: Key) -> Option<()> {
         let plain = self.remote.as_mut()?.plain.as_mut()?;
         let link = plain.links.get(&key)?;

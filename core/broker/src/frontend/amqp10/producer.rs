@@ -44,7 +44,8 @@ impl Inbound {
 }
 
 impl Link {
-    /// Sends the outcome of a delivery. A nonzero `state_key` lets the engine merge equal states without comparing.
+    /// Sends the outcome of a delivery. A nonzero `state_key` lets the engine merge equal states
+    /// without comparing.
     #[inline]
     pub(super) fn settle_incoming(
         &mut self,
@@ -272,7 +273,8 @@ impl Connection {
         self.links.answered(token, 1);
     }
 
-    /// Rejects a delivery. Detaches instead if the sender has settled it or does not allow that outcome.
+    /// Rejects a delivery. Detaches instead if the sender has settled it or does not allow that
+    /// outcome.
     ///
     /// The outcome of a delivery in a transaction goes inside a `transactional-state`.
     //= amqp10 3.5.3, 4.2, 4.4.1

@@ -58,7 +58,8 @@ impl Remote {
         }
     }
 
-    /// Returns whether the registry knows the connection. At a shutdown, the registry closes such a connection after its lanes.
+    /// Returns whether the registry knows the connection. At a shutdown, the registry closes such a
+    /// connection after its lanes.
     pub(super) fn is_registered(&self) -> bool {
         self.tunnel.is_some() || self.plain.is_some()
     }
@@ -69,7 +70,8 @@ impl Remote {
 }
 
 impl Connection {
-    /// Sees each event before the handling for clients does. Returns whether it has dealt with the event.
+    /// Sees each event before the handling for clients does. Returns whether it has dealt with the
+    /// event.
     #[inline(never)]
     pub(super) fn intercept(&mut self, broker: &mut Broker<'_>, event: &Event<'_>) -> bool {
         let Some(remote) = self.remote.as_deref_mut() else {
@@ -152,7 +154,8 @@ impl Connection {
         }
     }
 
-    /// Sends what is due, or reports the end. Returns when it needs another turn, in monotonic milliseconds.
+    /// Sends what is due, or reports the end. Returns when it needs another turn, in monotonic
+    /// milliseconds.
     pub(super) fn end_remote_turn(&mut self, broker: &mut Broker<'_>) -> Option<u64> {
         let remote = self.remote.as_deref_mut()?;
         if self.closed || self.engine.wants_close() {

@@ -1,4 +1,5 @@
-//! Decodes coordinator requests and encodes the responses of the XA extension (`docs/formats/amqp-xa.md`).
+//! Decodes coordinator requests and encodes the responses of the XA extension
+//! (`docs/formats/amqp-xa.md`).
 
 use super::errors::Refused;
 use super::txn_id;

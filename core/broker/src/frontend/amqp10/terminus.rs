@@ -137,7 +137,8 @@ pub(super) struct Termini {
 }
 
 impl Termini {
-    /// `node` is `None` for the transaction coordinator. `max_frame` is the peer's frame size limit.
+    /// `node` is `None` for the transaction coordinator. `max_frame` is the peer's frame size
+    /// limit.
     pub(super) fn for_producer(
         attach: &Attach<'_>,
         node: Option<&Node<'_>>,
@@ -214,7 +215,8 @@ impl Termini {
         }
     }
 
-    /// Returns whether the reply surely fits the peer's frames. If not, the echo of the peer's terminus is left out.
+    /// Returns whether the reply surely fits the peer's frames. If not, the echo of the peer's
+    /// terminus is left out.
     fn fits(&self, attach: &Attach<'_>, max_frame: u32) -> bool {
         REPLY_OVERHEAD_BYTES + attach.name.len() + self.source.len() + self.target.len()
             <= max_frame as usize

@@ -1,4 +1,5 @@
-//! Assembles `transfer` frames into a message to publish. A large message streams into its file as it arrives.
+//! Assembles `transfer` frames into a message to publish. A large message streams into its file as
+//! it arrives.
 
 use super::errors::Refused;
 use super::txn_id;

@@ -1,6 +1,7 @@
 //! Carries the byte streams of lane frames over one pre-settled link in each direction.
 //!
-//! The links always have credit. Flow control belongs to each lane, so nothing here can block one queue for another.
+//! The links always have credit. Flow control belongs to each lane, so nothing here can block one
+//! queue for another.
 
 use super::remote::lost;
 use crate::command::Stall;
@@ -146,7 +147,8 @@ impl Tunnel {
         self.unsent.push_back(frames);
     }
 
-    /// Sends `Ready` with this broker's time. Each heartbeat repeats it, so that the peer can measure time in transit.
+    /// Sends `Ready` with this broker's time. Each heartbeat repeats it, so that the peer can
+    /// measure time in transit.
     pub(super) fn push_ready(&mut self, now_ms: u64) {
         let mut frame = Vec::new();
         Frame::Ready.write_stamped(Some(now_ms), &mut frame);
@@ -158,7 +160,8 @@ impl Tunnel {
         !self.unsent.is_empty()
     }
 
-    /// Sends as much as the output takes. That stays below twice its limit, at which the socket would not be read.
+    /// Sends as much as the output takes. That stays below twice its limit, at which the socket
+    /// would not be read.
     pub(super) fn write(&mut self, engine: &mut Connection, broker: &Broker<'_>) {
         let frame_bytes = engine.peer_max_frame_size() as usize - OVERHEAD_BYTES;
         let max_bytes = DELIVERY_BYTES
@@ -181,7 +184,8 @@ impl Tunnel {
         }
     }
 
-    /// Checks the peer's health, and sends heartbeats, credit and frames. Returns when the tunnel needs another turn, in monotonic milliseconds.
+    /// Checks the peer's health, and sends heartbeats, credit and frames. Returns when the tunnel
+    /// needs another turn, in monotonic milliseconds.
     pub(super) fn end_turn(
         &mut self,
         engine: &mut Connection,

@@ -1,6 +1,7 @@
 //! Transaction ids on the wire: the transaction's id followed by the connection's handle.
 //!
-//! The handle makes an id useless once its association has ended, even if the connection rejoins the same branch.
+//! The handle makes an id useless once its association has ended, even if the connection rejoins
+//! the same branch.
 
 use super::errors::Refused;
 use crate::links::TxnWork;

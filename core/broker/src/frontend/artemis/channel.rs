@@ -123,7 +123,8 @@ impl Channel {
         }
     }
 
-    /// Returns whether a full queue may keep the channel waiting. A transaction that consumes may be what frees the space.
+    /// Returns whether a full queue may keep the channel waiting. A transaction that consumes may
+    /// be what frees the space.
     pub(super) fn may_wait_for_credit(&self) -> bool {
         !self.work.holds_acks()
             || !self
@@ -136,14 +137,16 @@ impl Channel {
     /// Returns the correlation id of a packet's response, or `None` if it gets none.
     fn correlation(&self, shared: &Shared, packet: &Packet<'_>) -> Option<i64> {
         if self.version < VERSION && matches!(packet, Packet::Commit { .. }) {
-            // `Message.acknowledge` does not wait, and an old client would take the response for that of its next call.
+            // `Message.acknowledge` does not wait, and an old client would take the response for
+            // that of its next call.
             return (!shared.is_jms || self.work.transacts_sends || self.has_blocking_acks)
                 .then_some(UNCORRELATED);
         }
         packet.correlation()
     }
 
-    /// Runs a packet about messages or local transactions, and passes any other on to [`Channel::run_xa`].
+    /// Runs a packet about messages or local transactions, and passes any other on to
+    /// [`Channel::run_xa`].
     pub(super) fn run(
         &mut self,
         broker: &mut Broker<'_>,
@@ -406,7 +409,8 @@ impl Channel {
                 new.is_restored = !responds;
                 new.is_durable &= !temporary;
 
-                // A JMS producer would recreate a missing temporary queue, and send where nobody reads.
+                // A JMS producer would recreate a missing temporary queue, and send where nobody
+                // reads.
                 if temporary
                     && shared.is_jms
                     && self.queried == Some(DuplicateId::of(new.name.as_bytes()))
@@ -459,16 +463,19 @@ impl Channel {
         }
     }
 
-    /// Returns whether a send's failure must close the connection, because nothing else would tell its producer.
+    /// Returns whether a send's failure must close the connection, because nothing else would tell
+    /// its producer.
     ///
-    /// Artemis does that for a message that it cannot store. Like Artemis, we only log a refusal that concerns the
-    /// destination, such as a missing right, because it must not end the client's work with other destinations.
+    /// Artemis does that for a message that it cannot store. Like Artemis, we only log a refusal
+    /// that concerns the destination, such as a missing right, because it must not end the client's
+    /// work with other destinations.
     pub(super) fn must_close_for(&self, error: &Error, responds: bool) -> bool {
         let concerns_message = matches!(error.kind, ErrorKind::Invalid | ErrorKind::NotImplemented);
         concerns_message && !responds && !self.work.holds_sends()
     }
 
-    /// Cleans up after a packet that has failed, and answers it with an exception if it expects a response.
+    /// Cleans up after a packet that has failed, and answers it with an exception if it expects a
+    /// response.
     #[cold]
     pub(super) fn on_failure(
         &mut self,
@@ -495,7 +502,8 @@ impl Channel {
             Packet::CloseConsumer { consumer } => {
                 self.end_consumer(broker, shared, names, *consumer, error)
             }
-            // Only the topic's shard knows for certain that other consumers keep a different subscription of this name.
+            // Only the topic's shard knows for certain that other consumers keep a different
+            // subscription of this name.
             Packet::CreateSharedQueue { queue, .. }
                 if !queue.durable && error.kind == ErrorKind::Locked =>
             {

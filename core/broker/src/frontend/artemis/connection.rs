@@ -286,7 +286,8 @@ impl Connection {
         let reply = match result {
             Ok(reply) => reply,
             Err(Stop::Again) => return false,
-            // An earlier connection of the same client has restored the destination first, and is about to end.
+            // An earlier connection of the same client has restored the destination first, and is
+            // about to end.
             Err(Stop::Failed(_, error))
                 if error.kind == ErrorKind::Locked
                     && restores_temporary(packet)

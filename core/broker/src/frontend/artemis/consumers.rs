@@ -156,9 +156,10 @@ impl Consumers {
 
     /// Handles the failure of a listener on a message that the client has not acknowledged.
     ///
-    /// The packet does not say which message that is. A session runs its listeners one at a time in the order of arrival,
-    /// so the oldest delivery uses an attempt. Listeners that were set late can run in another order, and so the next
-    /// message of each other consumer is flagged as redelivered.
+    /// The packet does not say which message that is. A session runs its listeners one at a time in
+    /// the order of arrival, so the oldest delivery uses an attempt. Listeners that were set late
+    /// can run in another order, and so the next message of each other consumer is flagged as
+    /// redelivered.
     pub(super) fn mark_next_seen(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
         let Some(oldest) = self
             .all
@@ -178,7 +179,8 @@ impl Consumers {
         }
     }
 
-    /// Returns all deliveries to their queues and resumes the consumers. Call it after [`Consumers::halt`].
+    /// Returns all deliveries to their queues and resumes the consumers. Call it after
+    /// [`Consumers::halt`].
     pub(super) fn take_back_all(
         &mut self,
         broker: &mut Broker<'_>,

@@ -1,6 +1,7 @@
 //! Maps Core's addresses and queues to queues, topics and subscriptions.
 //!
-//! An anycast queue is a queue, a multicast address is a topic, and a multicast queue is a shared subscription.
+//! An anycast queue is a queue, a multicast address is a topic, and a multicast queue is a shared
+//! subscription.
 
 use super::replies::{Replies, Reply};
 use super::shared::{Shared, Wait};
@@ -64,8 +65,9 @@ struct OwnTemporary {
 
 struct Transient {
     source: Source,
-    /// A consumer without credit, which keeps the subscription until the client's own consumer opens. The Core API can
-    /// use a temporary queue for several consumers in turn, so there the anchor stays.
+    /// A consumer without credit, which keeps the subscription until the client's own consumer
+    /// opens. The Core API can use a temporary queue for several consumers in turn, so there the
+    /// anchor stays.
     anchor: Option<Link>,
 }
 
@@ -128,7 +130,8 @@ impl Source {
         self.subscription.as_ref().is_some_and(|key| key.durable)
     }
 
-    /// Returns the text of the filter. Clients delete a durable subscription if this differs from their own text.
+    /// Returns the text of the filter. Clients delete a durable subscription if this differs from
+    /// their own text.
     fn filter_text(&self, shared: &Shared) -> Option<String> {
         if self.spelling.is_some() {
             self.spelling.clone()
@@ -141,13 +144,15 @@ impl Source {
         }
     }
 
-    /// Returns whether a resource adapter has met an operator's subscription. Unlike the JMS client, the adapter tries to
-    /// delete and create one whose filter differs. Both requests then succeed without an effect.
+    /// Returns whether a resource adapter has met an operator's subscription. Unlike the JMS
+    /// client, the adapter tries to delete and create one whose filter differs. Both requests then
+    /// succeed without an effect.
     fn is_kept_from_adapter(&self, shared: &Shared) -> bool {
         self.is_configured && shared.is_resource_adapter
     }
 
-    /// Checks a request for a queue whose name this one has already. `is_queue` tells whether the request is for an anycast queue.
+    /// Checks a request for a queue whose name this one has already. `is_queue` tells whether the
+    /// request is for an anycast queue.
     fn check_redeclaration(
         &self,
         shared: &Shared,
@@ -174,7 +179,8 @@ impl Source {
         Ok(())
     }
 
-    /// Checks a request to join this durable subscription. As in Artemis, it never replaces the subscription.
+    /// Checks a request to join this durable subscription. As in Artemis, it never replaces the
+    /// subscription.
     fn check_join(&self, new: &Declaration) -> Result<(), Stop> {
         let difference = if self.address != new.address {
             format!("the topic \"{}\"", self.address)
@@ -265,7 +271,8 @@ impl Destinations {
         self.aliases.get(name).map(String::as_str).or_else(of_other)
     }
 
-    /// Returns the temporary destination that a name stands for. Another connection's must end with a UUID and have the same user.
+    /// Returns the temporary destination that a name stands for. Another connection's must end with
+    /// a UUID and have the same user.
     fn temporary(
         &self,
         broker: &Broker<'_>,
@@ -285,7 +292,8 @@ impl Destinations {
             .find(|(name, _)| look_up(broker, shared, name.as_str()).own_alias.is_some())
     }
 
-    /// Replaces `out` with the broker's address for messages to `address`. Returns whether that is a topic.
+    /// Replaces `out` with the broker's address for messages to `address`. Returns whether that is
+    /// a topic.
     pub(super) fn route(
         &self,
         broker: &Broker<'_>,
@@ -456,7 +464,8 @@ impl Destinations {
         Ok(replies.give(shared, &Packet::QueueInfo { info }))
     }
 
-    /// Answers a query about an address. Its list of queues has the one that `text` names, and this connection's non-durable subscriptions.
+    /// Answers a query about an address. Its list of queues has the one that `text` names, and this
+    /// connection's non-durable subscriptions.
     pub(super) fn describe_address(
         &self,
         broker: &Broker<'_>,
@@ -579,14 +588,16 @@ impl Destinations {
             self.open_temporary(broker, shared, replies, &new.address, true)?;
         }
 
-        // Artemis keeps a queue that is neither durable nor temporary until it restarts, also without a connection.
+        // Artemis keeps a queue that is neither durable nor temporary until it restarts, also
+        // without a connection.
         let outlives_connection = !new.is_temporary && !new.is_shared && !new.is_restored;
         new.is_durable |=
             outlives_connection && self.temporary(broker, shared, &new.address).is_none();
         self.subscribe(broker, shared, replies, new)
     }
 
-    /// Makes the running packet try again later. Returns false if the connection has waited long enough.
+    /// Makes the running packet try again later. Returns false if the connection has waited long
+    /// enough.
     pub(super) fn postpone(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) -> bool {
         let may_wait = self.retries < MAX_RETRIES;
         if may_wait {
@@ -744,7 +755,8 @@ impl Destinations {
         }
     }
 
-    /// Deletes what a Core queue stands for. The JMS client deletes only subscriptions and temporary destinations, so it must have mistaken any other queue for one.
+    /// Deletes what a Core queue stands for. The JMS client deletes only subscriptions and
+    /// temporary destinations, so it must have mistaken any other queue for one.
     pub(super) fn delete(
         &mut self,
         broker: &mut Broker<'_>,

@@ -1,4 +1,5 @@
-//! The login, the client id, pings and the topology. Each new session repeats the credentials of its connection.
+//! The login, the client id, pings and the topology. Each new session repeats the credentials of
+//! its connection.
 
 use super::shared::{Shared, Wait};
 use super::{DUPLICATE_METADATA, INCOMPATIBLE_VERSION, Stop, refuse};
@@ -25,7 +26,8 @@ enum Claim {
     None,
     /// The running packet has asked for the id.
     Asked,
-    /// A client that has reconnected does not ask again, and works whether or not its id is still free.
+    /// A client that has reconnected does not ask again, and works whether or not its id is still
+    /// free.
     Restoring,
     Decided,
 }
@@ -70,7 +72,8 @@ impl Login {
             ));
         }
 
-        // Newer clients do not try to reattach. They restore a session with the version that it had negotiated.
+        // Newer clients do not try to reattach. They restore a session with the version that it had
+        // negotiated.
         shared.has_reconnected |= new.version < self.client_version;
         let user = new.user.as_deref();
         let password = new.password.as_deref();

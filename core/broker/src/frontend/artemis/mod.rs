@@ -1,7 +1,8 @@
 //! The Artemis Core front end (`docs/decisions/0052-artemis-core.md`).
 //!
-//! A connection's packets run in order. One that needs a link, a transaction or a login stays in the input, and runs again
-//! when that is there. Durability and full queues only delay a response or a grant of credit.
+//! A connection's packets run in order. One that needs a link, a transaction or a login stays in
+//! the input, and runs again when that is there. Durability and full queues only delay a response
+//! or a grant of credit.
 
 mod channel;
 mod connection;

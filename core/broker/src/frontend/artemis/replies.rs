@@ -1,4 +1,5 @@
-//! The responses of one channel. They keep the order of their requests, because a waiting client sees only the latest one.
+//! The responses of one channel. They keep the order of their requests, because a waiting client
+//! sees only the latest one.
 
 use super::shared::Shared;
 use crate::links::Broker;
@@ -141,7 +142,8 @@ impl Replies {
     }
 }
 
-/// Counts a channel's packets, so that a client with a confirmation window can drop its copies of them.
+/// Counts a channel's packets, so that a client with a confirmation window can drop its copies of
+/// them.
 ///
 /// The count must never be too high, because the client takes a confirmed send for a stored one.
 pub(super) struct Confirmations {

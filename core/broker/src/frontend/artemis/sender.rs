@@ -26,7 +26,8 @@ fn max_encoded_bytes(broker: &Broker<'_>) -> u64 {
         .min(MAX_WHOLE_BYTES)
 }
 
-/// Adds to a body, which is only counted once it exceeds the limit. `link` is any address of the connection.
+/// Adds to a body, which is only counted once it exceeds the limit. `link` is any address of the
+/// connection.
 pub(super) fn append_body(broker: &mut Broker<'_>, link: LinkRef, body: &mut Spool, bytes: &[u8]) {
     let limit = max_encoded_bytes(broker);
     let length = body.length() + bytes.len() as u64;
@@ -52,7 +53,8 @@ enum SentBody<'a> {
 }
 
 impl SentBody<'_> {
-    /// As [`Incoming::encode`]. For a large body, `out` gets only the fields, and there is an importer.
+    /// As [`Incoming::encode`]. For a large body, `out` gets only the fields, and there is an
+    /// importer.
     #[inline]
     fn encode(
         &self,
@@ -96,7 +98,8 @@ impl Sender {
             .map_or(0, |large| large.header.len() + large.body.buffered_bytes())
     }
 
-    /// Opens the channel's producer, unless it is open. It takes the id by which the client's `noLocal` subscriptions know their connection.
+    /// Opens the channel's producer, unless it is open. It takes the id by which the client's
+    /// `noLocal` subscriptions know their connection.
     pub(super) fn open_relay(
         &mut self,
         broker: &mut Broker<'_>,
@@ -122,7 +125,8 @@ impl Sender {
         Ok(())
     }
 
-    /// Begins a message that arrives in chunks. An unfinished earlier one is dropped, because its stream has failed in the client.
+    /// Begins a message that arrives in chunks. An unfinished earlier one is dropped, because its
+    /// stream has failed in the client.
     pub(super) fn begin_large(&mut self, broker: &mut Broker<'_>, header: &Header<'_>) {
         self.drop_large(broker);
 
@@ -302,7 +306,8 @@ struct CreditRequest {
     address: Vec<u8>,
 }
 
-/// The grants of credit that wait for full queues. A client waits for credit without a timeout, unlike for a response.
+/// The grants of credit that wait for full queues. A client waits for credit without a timeout,
+/// unlike for a response.
 #[derive(Default)]
 pub(super) struct Grants {
     /// The requests, by the tag of their answers.

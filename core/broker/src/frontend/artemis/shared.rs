@@ -1,4 +1,5 @@
-//! What all channels of a connection use: its session, its output, and the wait of the running packet.
+//! What all channels of a connection use: its session, its output, and the wait of the running
+//! packet.
 
 use super::{Stop, exception_type, refuse};
 use crate::content::artemis::Buffers;
@@ -42,7 +43,8 @@ pub(crate) struct Shared {
     pub(super) is_resource_adapter: bool,
     /// The channels and ids of the consumers that wait for space in the output.
     pub(super) turns: VecDeque<(u32, i64)>,
-    /// The number of the latest delivery. It starts at random, so that an acknowledgement from before a reconnect matches none.
+    /// The number of the latest delivery. It starts at random, so that an acknowledgement from
+    /// before a reconnect matches none.
     pub(super) last_delivery: i64,
     /// The bytes of responses that were added to a full output.
     pub(super) excess_bytes: usize,

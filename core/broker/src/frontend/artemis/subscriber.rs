@@ -1,7 +1,7 @@
 //! One consumer: its window in bytes, and its deliveries until they are settled.
 //!
-//! The client acknowledges a message when its application gets it, and a commit makes that final. So a delivery without an
-//! acknowledgement has not been seen.
+//! The client acknowledges a message when its application gets it, and a commit makes that final.
+//! So a delivery without an acknowledgement has not been seen.
 
 use super::destinations::{Destinations, Source};
 use super::shared::Shared;
@@ -61,7 +61,8 @@ impl Flow {
         }
     }
 
-    /// Answers a forced delivery, if one is requested, with the marker for an empty queue. Returns the bytes written.
+    /// Answers a forced delivery, if one is requested, with the marker for an empty queue. Returns
+    /// the bytes written.
     fn end_forced(&mut self, output: &mut Output) -> usize {
         let Some(sequence) = self.forced.take() else {
             return 0;
@@ -325,7 +326,8 @@ impl Subscriber {
         self.flow.sent.front().map(|sent| sent.number)
     }
 
-    /// Returns the oldest unacknowledged delivery flagged as redelivered, unless it has the flag already. This uses no attempt.
+    /// Returns the oldest unacknowledged delivery flagged as redelivered, unless it has the flag
+    /// already. This uses no attempt.
     pub(super) fn flag_next(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
         if let Some(Sent { delivery, .. }) = self.flow.sent.pop_front_if(|sent| sent.is_first) {
             let outcome = Some(Outcome::ReturnLost { attempted: false });
@@ -453,7 +455,8 @@ impl Sink for Writer<'_> {
         Target::Core
     }
 
-    /// A request to drain can overtake the credit that the client has granted before it, so it waits for credit.
+    /// A request to drain can overtake the credit that the client has granted before it, so it
+    /// waits for credit.
     fn window(&self) -> Window {
         let credit = self.flow.allowed();
         Window {

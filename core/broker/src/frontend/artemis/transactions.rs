@@ -1,6 +1,7 @@
 //! A channel's local transaction or XA branch.
 //!
-//! Consumers hold their acknowledgements until the work ends, so a session that only acknowledges needs no transaction.
+//! Consumers hold their acknowledgements until the work ends, so a session that only acknowledges
+//! needs no transaction.
 
 use super::consumers::Consumers;
 use super::destinations::Destinations;
@@ -28,7 +29,8 @@ enum State {
     Local(TxnHandle),
     Starting(Xid),
     Branch(Xid, TxnHandle),
-    /// The client still works in a branch that has ended with its previous connection. None of that work may take effect.
+    /// The client still works in a branch that has ended with its previous connection. None of that
+    /// work may take effect.
     Interrupted,
 }
 
@@ -41,7 +43,8 @@ pub(super) struct Work {
     failure: Option<Error>,
     /// The tag of a rollback, and the failure that has turned a commit into it.
     failed_commit: Option<(u64, Error)>,
-    /// The tag of an XA rollback. The branch's messages are older than the consumers', and so return first.
+    /// The tag of an XA rollback. The branch's messages are older than the consumers', and so
+    /// return first.
     rollback: Option<u64>,
     /// The tag of the latest recovery.
     recovery: Option<u64>,
@@ -77,7 +80,8 @@ impl Work {
                 .mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed)),
             _ if self.transacts_sends && self.failure.is_none() => {
                 self.failure = Some(match error.kind {
-                    // Applications catch this exception to learn that an earlier commit has succeeded.
+                    // Applications catch this exception to learn that an earlier commit has
+                    // succeeded.
                     ErrorKind::Duplicate => error.clone(),
                     _ => Error::new(
                         ErrorKind::RolledBack,
@@ -124,7 +128,8 @@ impl Transactor<'_, '_> {
         Reply::After(1)
     }
 
-    /// Returns the local transaction. If there is none yet, begins one and makes the packet run again.
+    /// Returns the local transaction. If there is none yet, begins one and makes the packet run
+    /// again.
     fn local(&mut self) -> Result<TxnHandle, Stop> {
         if let State::Local(handle) = self.work.state {
             return Ok(handle);
@@ -208,7 +213,8 @@ impl Transactor<'_, '_> {
         }
     }
 
-    /// Rolls the session's work back. The client also gives up a branch this way, instead of ending it.
+    /// Rolls the session's work back. The client also gives up a branch this way, instead of ending
+    /// it.
     pub(super) fn roll_back(&mut self, has_seen_next: bool) -> Result<Reply, Stop> {
         self.consumers
             .halt(self.broker, self.shared, self.replies.receipt().link)?;
@@ -296,7 +302,8 @@ impl Transactor<'_, '_> {
             }
             Ok(_) if self.work.transacts_sends || self.work.transacts_acks => Code::Outside,
             Ok(_) if matches!(self.work.state, State::Starting(_)) => Code::Protocol,
-            // A client repeats a start that a reconnect has interrupted, but reports it as failed, and never ends it.
+            // A client repeats a start that a reconnect has interrupted, but reports it as failed,
+            // and never ends it.
             Ok(xid) if current.is_some() && !self.shared.has_reconnected => {
                 if current == Some(xid) && verb == Verb::Start {
                     Code::Duplicate
@@ -398,7 +405,8 @@ impl Transactor<'_, '_> {
                     xids: xids.collect(),
                 });
             }
-            // Only an exception can answer a recovery, and the client turns one into a code that asks for a retry.
+            // Only an exception can answer a recovery, and the client turns one into a code that
+            // asks for a retry.
             TxnResponse::Xa(reply) if self.work.recovery == Some(tag) => {
                 let text = format!("the recovery failed: {}", reply.code());
                 let error = Error::new(ErrorKind::NotJoined, text);

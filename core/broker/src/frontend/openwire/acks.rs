@@ -1,4 +1,5 @@
-//! Acks, and what the outcome of a transaction means for the deliveries that were acknowledged in it.
+//! Acks, and what the outcome of a transaction means for the deliveries that were acknowledged in
+//! it.
 
 use super::deferred;
 use super::deliveries::{self, Deliveries, State};
@@ -30,7 +31,8 @@ fn covered(
         Some(Some(first)) if first > last && ack.transaction_id.is_some() => None,
         Some(Some(first)) => Some(first.min(last)..=last),
         Some(None) if needs_first => None,
-        // These remove messages from their queue, so they must not reach back to ones that the client still holds.
+        // These remove messages from their queue, so they must not reach back to ones that the
+        // client still holds.
         _ if matches!(ack.kind, AckKind::Expired | AckKind::Poison) => {
             Some(deliveries.first_of_run(last, ack.message_count.max(1) as usize)..=last)
         }
@@ -39,7 +41,8 @@ fn covered(
     }
 }
 
-/// Returns whether the client has hidden a redelivery from its application, which had the message before a failover.
+/// Returns whether the client has hidden a redelivery from its application, which had the message
+/// before a failover.
 fn suppresses_duplicate(ack: &MessageAck<'_>) -> bool {
     let cause = ack.poison_cause.and_then(|cause| cause.message);
     match ack.kind {
@@ -49,14 +52,16 @@ fn suppresses_duplicate(ack: &MessageAck<'_>) -> bool {
                 .iter()
                 .any(|start| text.as_bytes().starts_with(start.as_bytes()))
         }),
-        // The open transaction has received it already. The client's other acks of this kind name a first message.
+        // The open transaction has received it already. The client's other acks of this kind name a
+        // first message.
         AckKind::Delivered => ack.first_message_id.is_none(),
         _ => false,
     }
 }
 
 impl Subscriber {
-    /// Decides whether the next messages are deferred, from what the consumer has `acknowledged` in a transaction.
+    /// Decides whether the next messages are deferred, from what the consumer has `acknowledged` in
+    /// a transaction.
     fn note_backlog(&mut self, output: &mut Output, acknowledged: Option<&RangeInclusive<i64>>) {
         let unsent = output.deferred.first_sequence().unwrap_or(i64::MAX);
         self.has_backlog = acknowledged.is_some_and(|range| {
@@ -68,7 +73,8 @@ impl Subscriber {
         }
     }
 
-    /// Settles the deliveries that the client has hidden as duplicates, except for the sequence numbers in `kept`.
+    /// Settles the deliveries that the client has hidden as duplicates, except for the sequence
+    /// numbers in `kept`.
     #[cold]
     fn settle_suppressed(
         &mut self,
@@ -144,8 +150,9 @@ impl Connection {
             }
 
             if subscriber.has_suppressed && txn.is_some() {
-                // A commit is durable, so a message that a transacted session hides was never committed. It is delivered
-                // again, unless the ack names it as an end of its range, which shows that the application has it.
+                // A commit is durable, so a message that a transacted session hides was never
+                // committed. It is delivered again, unless the ack names it as an end of its range,
+                // which shows that the application has it.
                 let ends: Vec<_> = range
                     .iter()
                     .flat_map(|range| [*range.start(), *range.end()])
@@ -155,7 +162,8 @@ impl Connection {
                 && ack.kind == AckKind::Standard
                 && !acks_individually
             {
-                // A session that sends standard acks hides only messages that its application has finished with.
+                // A session that sends standard acks hides only messages that its application has
+                // finished with.
                 subscriber.settle_suppressed(
                     broker,
                     &mut self.session.txns,
@@ -190,7 +198,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Adds an ack to its transaction. `range` is `None` if the ack is stale, which fails the transaction.
+    /// Adds an ack to its transaction. `range` is `None` if the ack is stale, which fails the
+    /// transaction.
     fn ack_in_transaction(
         &mut self,
         broker: &mut Broker<'_>,
@@ -303,7 +312,8 @@ impl Connection {
         });
     }
 
-    /// Acknowledges a range of deliveries in a transaction. Those that are enlisted already stay as they are, because the client names them again until they have an outcome.
+    /// Acknowledges a range of deliveries in a transaction. Those that are enlisted already stay as
+    /// they are, because the client names them again until they have an outcome.
     fn enlist(
         &mut self,
         broker: &mut Broker<'_>,
@@ -392,7 +402,8 @@ impl Connection {
         }
     }
 
-    /// Closes the connection, so that the client drops its copies of rolled-back messages. A client that misses a rollback would acknowledge them with the next transaction, unprocessed.
+    /// Closes the connection, so that the client drops its copies of rolled-back messages. A client
+    /// that misses a rollback would acknowledge them with the next transaction, unprocessed.
     pub(super) fn revoke_copies(&mut self, broker: &mut Broker<'_>) {
         let text = "a transaction with received messages timed out, failed or was rolled back by an operator; \
                     the messages have returned to their queues, so reconnect to receive them again";

@@ -1,4 +1,5 @@
-//! The advisory topics of ActiveMQ Classic. Their messages go straight to the consumers, without a queue or credit.
+//! The advisory topics of ActiveMQ Classic. Their messages go straight to the consumers, without a
+//! queue or credit.
 
 use super::members::Member;
 use super::negotiation::broker_id;
@@ -22,7 +23,8 @@ use std::sync::Arc;
 
 /// A connection that leaves this many bytes of advisories unread is closed.
 const UNREAD_BYTES: usize = 64 << 20;
-/// By whether it is temporary and whether it is a topic: the kind of a destination, and its advisory topic.
+/// By whether it is temporary and whether it is a topic: the kind of a destination, and its
+/// advisory topic.
 const KINDS: [[(DestinationKind, &str); 2]; 2] = [
     [
         (DestinationKind::Queue, "ActiveMQ.Advisory.Queue"),
@@ -66,7 +68,8 @@ impl<'a> Notice<'a> {
     }
 }
 
-/// Returns whether a name may appear in an advisory. A client parses `?` and `,` as options or a list, and can lose its connection over them.
+/// Returns whether a name may appear in an advisory. A client parses `?` and `,` as options or a
+/// list, and can lose its connection over them.
 fn is_safe(name: &str) -> bool {
     !name.contains(['?', ',']) && !name.trim().is_empty()
 }

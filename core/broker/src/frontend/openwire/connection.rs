@@ -31,7 +31,8 @@ const STALLED_BYTES: usize = 64 << 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     Negotiating,
-    /// This has no timeout, because a Java client logs in only when its application first uses the connection.
+    /// This has no timeout, because a Java client logs in only when its application first uses the
+    /// connection.
     LoggedOut,
     Authenticating,
     /// Waits for the connection id.
@@ -346,7 +347,8 @@ impl Frontend for Connection {
         let pause = if self.is_stalled() && self.input.buffered() > STALLED_BYTES {
             Some(Pause::Broker)
         } else if self.output.excess() > broker.env().config.max_output_bytes {
-            // Unread messages alone must not pause: the client's reading thread also writes acks, and would deadlock.
+            // Unread messages alone must not pause: the client's reading thread also writes acks,
+            // and would deadlock.
             Some(Pause::Peer)
         } else {
             None

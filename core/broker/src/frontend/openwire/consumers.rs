@@ -58,9 +58,11 @@ impl Wildcards {
 pub(super) struct Consumers {
     slots: SortedMap<Key, Slot>,
     wildcards: SortedMap<Key, Wildcards>,
-    /// For each undecided transaction, the sequence numbers within which it has acknowledged deliveries.
+    /// For each undecided transaction, the sequence numbers within which it has acknowledged
+    /// deliveries.
     pub(super) enlisted: SortedMap<TxnHandle, SortedMap<Key, RangeInclusive<i64>>>,
-    /// A session uses individual acks, so the application may hold messages that the client hides as duplicates.
+    /// A session uses individual acks, so the application may hold messages that the client hides
+    /// as duplicates.
     pub(super) acks_individually: bool,
     due: VecDeque<Key>,
     /// Consumers that wait for space in the output.
@@ -112,7 +114,8 @@ impl Consumers {
         }
     }
 
-    /// Makes the blocked consumers due. The first one may fill the output again, so that position rotates.
+    /// Makes the blocked consumers due. The first one may fill the output again, so that position
+    /// rotates.
     pub(super) fn unblock(&mut self) {
         self.blocked.rotate_left(self.blocked.len().min(1));
         while let Some(key) = self.blocked.pop_front() {
@@ -156,7 +159,8 @@ fn queue(name: &QueueName) -> Member<'static> {
     }
 }
 
-/// Drops the members that another one covers. The client would dead-letter their messages as duplicates.
+/// Drops the members that another one covers. The client would dead-letter their messages as
+/// duplicates.
 fn without_overlaps(members: Vec<Member<'static>>) -> Vec<Member<'static>> {
     let mut kept: Vec<Member<'static>> = Vec::new();
     for member in members {
@@ -395,7 +399,8 @@ impl Connection {
         }
     }
 
-    /// A wildcard consumer outlives the deletion of a queue. Otherwise the consumer ends with any of its links.
+    /// A wildcard consumer outlives the deletion of a queue. Otherwise the consumer ends with any
+    /// of its links.
     pub(super) fn on_source_ended(
         &mut self,
         broker: &mut Broker<'_>,
@@ -482,7 +487,8 @@ impl Connection {
         let mut served = SortedSet::new();
         deliveries.update(deliveries::ALL, |delivery| {
             served.insert(delivery.link);
-            // The oldest delivery of a lost consumer uses an attempt only if the client has reported none as seen.
+            // The oldest delivery of a lost consumer uses an attempt only if the client has
+            // reported none as seen.
             if reason == CloseReason::Lost && delivery.state != State::Prefetched {
                 reason = CloseReason::Stolen;
             }
@@ -510,7 +516,8 @@ impl Connection {
 
         for (number, mut source) in sources {
             self.links.open.remove(&number);
-            // Later messages may have gone to others meanwhile, so those of a lost consumer return flagged even if unsent.
+            // Later messages may have gone to others meanwhile, so those of a lost consumer return
+            // flagged even if unsent.
             if !is_lost {
                 source.pump.consumer.return_pending(broker);
             }

@@ -1,21 +1,25 @@
 //! Batches the messages for transacted consumers that have a backlog.
 //!
-//! Such a consumer needs several commits to reach a new message, and each commit reports its progress. Sending messages one
-//! at a time would wake two client threads for each, without getting any to the application sooner.
+//! Such a consumer needs several commits to reach a new message, and each commit reports its
+//! progress. Sending messages one at a time would wake two client threads for each, without getting
+//! any to the application sooner.
 
-/// A batch is sent at this age at the latest, in case the consumer's next transaction is much larger.
+/// A batch is sent at this age at the latest, in case the consumer's next transaction is much
+/// larger.
 const MAX_DELAY_MS: u64 = 50;
 const MAX_BYTES: usize = 64 << 10;
 /// The least backlog, in messages and in transactions of the latest size.
 const MIN_BACKLOG: usize = 16;
 const MIN_TRANSACTIONS: usize = 4;
 
-/// Returns whether messages can wait for a consumer that has `acknowledged` some in a transaction and holds `backlog` more.
+/// Returns whether messages can wait for a consumer that has `acknowledged` some in a transaction
+/// and holds `backlog` more.
 pub(super) fn can_wait(acknowledged: usize, backlog: usize) -> bool {
     backlog >= MIN_BACKLOG.max(MIN_TRANSACTIONS * acknowledged)
 }
 
-/// The connection's latest dispatches, encoded. Responses overtake them, but other dispatches do not.
+/// The connection's latest dispatches, encoded. Responses overtake them, but other dispatches do
+/// not.
 #[derive(Debug, Default)]
 pub(super) struct Deferred {
     bytes: Vec<u8>,

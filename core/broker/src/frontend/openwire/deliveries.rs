@@ -1,4 +1,5 @@
-//! A consumer's unsettled deliveries in dispatch order. Acks name ranges of this list, and credit follows from it.
+//! A consumer's unsettled deliveries in dispatch order. Acks name ranges of this list, and credit
+//! follows from it.
 
 use super::producers::digest;
 use super::redelivery::Duplicate;
@@ -23,7 +24,8 @@ pub(super) enum State {
     RolledBack,
     /// The client has reported a redelivery, and that is counted.
     Redelivered,
-    /// The client has hidden it as a duplicate, and the application may not have acknowledged the original yet.
+    /// The client has hidden it as a duplicate, and the application may not have acknowledged the
+    /// original yet.
     Suppressed,
 }
 
@@ -58,7 +60,8 @@ impl Deliveries {
 
     /// Returns the sequence number of a message's delivery.
     ///
-    /// The number in the id tells apart the copies from several queues, but may stem from an earlier connection.
+    /// The number in the id tells apart the copies from several queues, but may stem from an
+    /// earlier connection.
     pub(super) fn find(&self, id: &MessageId<'_>) -> Option<i64> {
         let message = digest(id);
         let hint = self.list.get(self.index_of(id.broker_sequence_id));
@@ -74,7 +77,8 @@ impl Deliveries {
         self.index_of(end).saturating_sub(self.index_of(start))
     }
 
-    /// Returns the sequence number at which the run of `count` deliveries that ends with `last` begins.
+    /// Returns the sequence number at which the run of `count` deliveries that ends with `last`
+    /// begins.
     pub(super) fn first_of_run(&self, last: i64, count: usize) -> i64 {
         self.list[(self.index_of(last) + 1).saturating_sub(count)].sequence
     }

@@ -24,7 +24,8 @@ impl Temporaries {
     }
 }
 
-/// Returns the broker's name for a reply-to, if that is a temporary destination in any of its forms.
+/// Returns the broker's name for a reply-to, if that is a temporary destination in any of its
+/// forms.
 pub(super) fn temporary_reply_to(
     broker: &Broker<'_>,
     reply_to: Destination<'_>,
@@ -39,8 +40,9 @@ pub(super) fn temporary_reply_to(
 
 /// Returns the form in which a consumer can reply to the temporary destination `name`.
 ///
-/// A client refuses to send to a temporary destination that no advisory has announced. That of another user is
-/// therefore an ordinary queue or topic, which works on every connection of the service.
+/// A client refuses to send to a temporary destination that no advisory has announced. That of
+/// another user is therefore an ordinary queue or topic, which works on every connection of the
+/// service.
 pub(super) fn present_reply_to<'a>(
     broker: &'a Broker<'_>,
     consumer: LinkRef,
@@ -90,7 +92,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Creates or deletes a temporary destination. Its name must contain the connection id, which makes it unique and shows its owner.
+    /// Creates or deletes a temporary destination. Its name must contain the connection id, which
+    /// makes it unique and shows its owner.
     fn change_temporary(
         &mut self,
         broker: &mut Broker<'_>,

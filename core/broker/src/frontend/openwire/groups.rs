@@ -1,4 +1,5 @@
-//! Sets `JMSXGroupFirstForConsumer`, by which an application knows when to load its state for a message group.
+//! Sets `JMSXGroupFirstForConsumer`, by which an application knows when to load its state for a
+//! message group.
 
 use packhorse_model::{DuplicateId, SortedSet};
 use packhorse_openwire::Message;
@@ -8,7 +9,8 @@ const MAX_GROUPS: usize = 16_384;
 /// The `JMSXGroupSeq` that closes a group.
 const LAST_IN_GROUP: i32 = -1;
 
-/// The open groups of which a consumer has had a message, each as its link and the digest of its id.
+/// The open groups of which a consumer has had a message, each as its link and the digest of its
+/// id.
 #[derive(Debug, Default)]
 pub(super) struct Groups(SortedSet<(u32, DuplicateId)>);
 

@@ -24,7 +24,8 @@ pub(super) struct Input {
     consumed: usize,
     /// The remaining bytes of an oversized message.
     to_skip: usize,
-    /// A message frame with a large content, until its command has run. The content goes to `spool`.
+    /// A message frame with a large content, until its command has run. The content goes to
+    /// `spool`.
     split: Option<SplitFrame>,
     pub(super) spool: Spool,
     /// The running command has only opened what it needs, and runs again.
@@ -122,7 +123,8 @@ impl Connection {
         }
     }
 
-    /// Spools more of a large message, and runs its command when the frame is complete. Keeps an unfinished `split`.
+    /// Spools more of a large message, and runs its command when the frame is complete. Keeps an
+    /// unfinished `split`.
     fn continue_split(
         &mut self,
         broker: &mut Broker<'_>,
@@ -149,7 +151,8 @@ impl Connection {
         }
     }
 
-    /// Returns how many bytes of the first frame it has taken, or `None` if more of them are needed.
+    /// Returns how many bytes of the first frame it has taken, or `None` if more of them are
+    /// needed.
     fn run_frame(&mut self, broker: &mut Broker<'_>, bytes: &[u8]) -> Result<Option<usize>, Error> {
         let Some(length) = frame_length(bytes).map_err(violation)? else {
             return Ok(None);
@@ -206,8 +209,9 @@ impl Connection {
         Ok(Some(length))
     }
 
-    /// Splits a message frame with a large content, or refuses one with too many other bytes. Returns how many of its
-    /// `length` bytes that has taken, or `None` if the frame is buffered further.
+    /// Splits a message frame with a large content, or refuses one with too many other bytes.
+    /// Returns how many of its `length` bytes that has taken, or `None` if the frame is buffered
+    /// further.
     fn begin_large_message(
         &mut self,
         broker: &mut Broker<'_>,

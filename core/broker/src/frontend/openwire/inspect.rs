@@ -94,7 +94,8 @@ impl Inspect for Connection {
         }
     }
 
-    /// The protocol cannot end a session or a producer from the broker's side, so those close their connection.
+    /// The protocol cannot end a session or a producer from the broker's side, so those close their
+    /// connection.
     fn dismiss(&mut self, broker: &mut Broker<'_>, kind: ClientKind, number: u32, reason: &str) {
         let error = Error::new(ErrorKind::Stolen, reason);
         let (ClientKind::Link, Some(&Owner::Consumer(key))) = (kind, self.links.open.get(&number))

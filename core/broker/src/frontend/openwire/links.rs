@@ -1,4 +1,5 @@
-//! A connection's sessions, and the broker's links behind its producers, consumers and temporary destinations.
+//! A connection's sessions, and the broker's links behind its producers, consumers and temporary
+//! destinations.
 
 use super::consumers::Departure;
 use super::members::Member;

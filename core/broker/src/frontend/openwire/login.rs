@@ -1,4 +1,5 @@
-//! A login checks the credentials, fences an older socket of the same connection, and claims the client id.
+//! A login checks the credentials, fences an older socket of the same connection, and claims the
+//! client id.
 
 use super::Connection;
 use super::connection::Phase;
@@ -12,7 +13,8 @@ use crate::session::{Credentials, LoginStep, Notice, Peer};
 use packhorse_openwire::{Command, ConnectionInfo, Text};
 use std::sync::Arc;
 
-/// How long a refused connection stays open, so that a failover client reads the refusal before it reconnects.
+/// How long a refused connection stays open, so that a failover client reads the refusal before it
+/// reconnects.
 const REFUSED_MS: u64 = 1_000;
 const MAX_ID_BYTES: usize = 1024;
 /// More dispatches than a connection can make in a millisecond.
@@ -58,7 +60,8 @@ impl Connection {
         self.client.expects = self.replies.take_over();
         self.transactions = Default::default();
         if info.failover_reconnect {
-            // A consumer remembers the last number that it saw on the old socket, which must cover nothing here.
+            // A consumer remembers the last number that it saw on the old socket, which must cover
+            // nothing here.
             self.output.sequence = broker.env().wall_ms.saturating_mul(SEQUENCES_PER_MS);
         }
 
@@ -147,7 +150,8 @@ impl Connection {
         self.resume(broker, was_stalled);
     }
 
-    /// Admits the client and answers its login. The user's connection limit applies only now, when a fenced connection no longer counts.
+    /// Admits the client and answers its login. The user's connection limit applies only now, when
+    /// a fenced connection no longer counts.
     fn finish_login(&mut self, broker: &mut Broker<'_>) {
         let xa_mode = if self.client.has_reconnected {
             XaMode::Replaying
@@ -198,7 +202,8 @@ impl Connection {
         );
         self.session.log_out(broker);
 
-        // A client that did not wait for the refusal, such as a replaying one, tries again only on a new socket.
+        // A client that did not wait for the refusal, such as a replaying one, tries again only on
+        // a new socket.
         if self.client.has_reconnected || self.phase == Phase::Fencing || self.input.buffered() > 0
         {
             self.enter(Phase::Refused, Some(broker.env().mono_ms + REFUSED_MS));

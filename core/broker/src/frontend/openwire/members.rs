@@ -1,4 +1,5 @@
-//! Reads a destination as its members: one queue, topic or pattern, or several if it is a composite.
+//! Reads a destination as its members: one queue, topic or pattern, or several if it is a
+//! composite.
 
 use crate::content::openwire::temporary_name;
 use crate::error::{Error, ErrorKind};
@@ -105,7 +106,8 @@ impl<'a> Member<'a> {
             && !self.is_virtual_topic_queue()
     }
 
-    /// `Consumer.A.VirtualTopic.>` is one queue. Its wildcards select the topics that it subscribes to.
+    /// `Consumer.A.VirtualTopic.>` is one queue. Its wildcards select the topics that it subscribes
+    /// to.
     fn is_virtual_topic_queue(&self) -> bool {
         self.kind == DestinationKind::Queue
             && self.name.split('.').nth(1) != Some("*")

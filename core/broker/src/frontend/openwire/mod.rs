@@ -1,7 +1,8 @@
 //! The OpenWire front end, for the clients of ActiveMQ Classic (`docs/protocols/openwire.md`).
 //!
-//! A client sends commands that depend on each other without waiting for responses. They therefore run in order, and
-//! input waits while a login, a link or a transaction is being opened. It never waits for a confirm or for a full queue.
+//! A client sends commands that depend on each other without waiting for responses. They therefore
+//! run in order, and input waits while a login, a link or a transaction is being opened. It never
+//! waits for a confirm or for a full queue.
 
 mod acks;
 mod advisories;

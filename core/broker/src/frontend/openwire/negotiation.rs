@@ -90,14 +90,16 @@ impl Connection {
     }
 }
 
-/// Returns whether a client knows JMS exceptions only under `jakarta.jms`. From 5.18.4 and 6.1 on, clients translate.
+/// Returns whether a client knows JMS exceptions only under `jakarta.jms`. From 5.18.4 and 6.1 on,
+/// clients translate.
 fn needs_jakarta(broker: &Broker<'_>, version: &str) -> bool {
     let mut numbers = version
         .split(['.', '-'])
         .map(|number| number.parse::<u32>().ok());
     match [numbers.next(), numbers.next(), numbers.next()].map(Option::flatten) {
         [Some(6), Some(0), _] => true,
-        // These were released for both packages, and the two builds introduce themselves with the same bytes.
+        // These were released for both packages, and the two builds introduce themselves with the
+        // same bytes.
         [Some(5), Some(18), Some(0..=3)] => !broker.env().javax_exceptions,
         _ => false,
     }

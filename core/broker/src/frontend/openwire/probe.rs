@@ -1,8 +1,8 @@
 //! Tells a network fault from a message that breaks the connection of a `failover:` client.
 //!
-//! A client that has reconnected has survived its earlier deliveries, so losing it again charges no attempt. The exception is
-//! a client that drops the socket because it cannot read a message. To detect that, each run of redeliveries is followed by a
-//! keep-alive that asks for a response.
+//! A client that has reconnected has survived its earlier deliveries, so losing it again charges no
+//! attempt. The exception is a client that drops the socket because it cannot read a message. To
+//! detect that, each run of redeliveries is followed by a keep-alive that asks for a response.
 
 #[derive(Debug, Default)]
 pub(super) struct Probe {

@@ -16,7 +16,8 @@ use packhorse_openwire::{Message, MessageId, MessageStart, ProducerInfo};
 use packhorse_txn::Cause;
 use std::ops::RangeInclusive;
 
-/// The link for messages whose producer has none: its queue was deleted, or it closed before a failover.
+/// The link for messages whose producer has none: its queue was deleted, or it closed before a
+/// failover.
 const FALLBACK: Key = Key::MIN;
 
 #[derive(Debug, Default)]
@@ -28,7 +29,8 @@ struct Sender {
 #[derive(Debug, Default)]
 pub(super) struct Producers {
     senders: SortedMap<Key, Sender>,
-    /// The producer whose message waits for its file or its queue. Later commands must not overtake that.
+    /// The producer whose message waits for its file or its queue. Later commands must not overtake
+    /// that.
     backlogged: Option<Key>,
     /// Reused buffer for the stored form of a message.
     buffer: Vec<u8>,
@@ -136,7 +138,8 @@ impl Connection {
         }
     }
 
-    /// Ends a producer's link once its backlog is answered. Its further messages are routed and checked one by one.
+    /// Ends a producer's link once its backlog is answered. Its further messages are routed and
+    /// checked one by one.
     pub(super) fn detach_producer(&mut self, broker: &mut Broker<'_>, key: Key) {
         let Some(sender) = self.producers.senders.get_mut(&key) else {
             return;
@@ -156,7 +159,8 @@ impl Connection {
 
     /// Makes an asynchronous send return its share of the producer's window, whatever its result.
     fn charge_window(&mut self, key: Key, size: i32) {
-        // A failover client keeps using a producer whose replay has failed, and ignores an ack that it does not need.
+        // A failover client keeps using a producer whose replay has failed, and ignores an ack that
+        // it does not need.
         let is_replayed = self.client.has_reconnected;
         let has_window = || {
             self.producers
@@ -196,7 +200,8 @@ impl Connection {
         routed
     }
 
-    /// Chooses the link for a message, and publishes it to its destination or to each member of a composite.
+    /// Chooses the link for a message, and publishes it to its destination or to each member of a
+    /// composite.
     fn route(
         &mut self,
         broker: &mut Broker<'_>,

@@ -1,10 +1,12 @@
-//! Keeps activemq-client from dead-lettering healthy messages unseen, by its redelivery limit or its duplicate audit.
+//! Keeps activemq-client from dead-lettering healthy messages unseen, by its redelivery limit or
+//! its duplicate audit.
 //!
 //! The limit does not apply on arrival to a message with the property `redeliveryDelay`.
 //!
-//! Under `failover:`, the audit remembers the producer and number of each message per queue, and reports a second arrival with
-//! a poison ack. That may be a message whose acknowledgement was lost, or one that has left the queue and come back. The latter
-//! is delivered again under a new producer and number. The application sees neither, because the id keeps its text.
+//! Under `failover:`, the audit remembers the producer and number of each message per queue, and
+//! reports a second arrival with a poison ack. That may be a message whose acknowledgement was
+//! lost, or one that has left the queue and come back. The latter is delivered again under a new
+//! producer and number. The application sees neither, because the id keeps its text.
 
 use crate::content::openwire::Source;
 use crate::error::Error;
@@ -21,7 +23,8 @@ const MAP_HEADER_BYTES: usize = 3;
 /// The client's audit takes numbers as `int`.
 const NUMBER_BITS: u32 = 30;
 
-/// Returns a delivery so that it gets a new number. This is durable, so that later deliveries keep that number.
+/// Returns a delivery so that it gets a new number. This is durable, so that later deliveries keep
+/// that number.
 pub(super) const RENUMBER: Outcome = Outcome::ReturnModified {
     undeliverable_here: false,
     annotations: Bytes::from_static(RENUMBERED),
@@ -30,7 +33,8 @@ pub(super) const RENUMBER: Outcome = Outcome::ReturnModified {
 /// What it means if the client reports a delivery as a duplicate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Duplicate {
-    /// The client may remember the message from an earlier stay in this queue, or another copy of it.
+    /// The client may remember the message from an earlier stay in this queue, or another copy of
+    /// it.
     OfOtherEntry,
     /// The entry was delivered before the broker restarted, which loses acknowledgements.
     AfterRestart,

@@ -93,7 +93,8 @@ impl Replies {
         std::mem::take(&mut self.current)
     }
 
-    /// Returns the receipt for a request of the running command. If answers will follow, call [`Replies::await_answers`] next.
+    /// Returns the receipt for a request of the running command. If answers will follow, call
+    /// [`Replies::await_answers`] next.
     pub(super) fn receipt(&self) -> Receipt {
         let tag = self.current_tag.unwrap_or(self.pending.vacant_key()) as u64;
         Receipt {
@@ -109,7 +110,8 @@ impl Replies {
         }
     }
 
-    /// Delays the running command's response, if it has one, until the connection's work so far is durable.
+    /// Delays the running command's response, if it has one, until the connection's work so far is
+    /// durable.
     pub(super) fn respond_when_durable(&mut self, broker: &mut Broker<'_>) {
         if self.current.command().is_some() {
             let answers = broker.barrier(self.receipt());
@@ -176,7 +178,8 @@ impl Replies {
         }
     }
 
-    /// Reports a failed command. Log lines and errors without a command id are rate-limited, because every message can cause one.
+    /// Reports a failed command. Log lines and errors without a command id are rate-limited,
+    /// because every message can cause one.
     #[cold]
     pub(super) fn refuse(
         &mut self,

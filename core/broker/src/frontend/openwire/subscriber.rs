@@ -1,7 +1,8 @@
-//! Dispatching to one consumer, which has a link to each queue or subscription that its destination names.
+//! Dispatching to one consumer, which has a link to each queue or subscription that its destination
+//! names.
 //!
-//! Several links cannot know which of them will use the consumer's credit, so each reads ahead by a share of the
-//! prefetch. What the consumer does not take soon goes back to its queue.
+//! Several links cannot know which of them will use the consumer's credit, so each reads ahead by a
+//! share of the prefetch. What the consumer does not take soon goes back to its queue.
 
 use super::Key;
 use super::deliveries::{self, Deliveries, State};
@@ -166,7 +167,8 @@ impl Subscriber {
         }
     }
 
-    /// Reopens the latest pull with its original deadline, because the client has discarded the answer and still waits.
+    /// Reopens the latest pull with its original deadline, because the client has discarded the
+    /// answer and still waits.
     pub(super) fn resume_pull(&mut self) {
         if self.demand.prefetch == 0 && self.demand.pull.is_none() {
             self.set_pull(self.demand.answered_pull);
@@ -250,7 +252,8 @@ impl Subscriber {
         true
     }
 
-    /// Runs a link's pump, which passes the link's window on and `may_send` one message. Returns whether more are pending.
+    /// Runs a link's pump, which passes the link's window on and `may_send` one message. Returns
+    /// whether more are pending.
     fn run(
         &mut self,
         outlet: &mut Outlet<'_, '_>,
@@ -354,7 +357,8 @@ impl Subscriber {
         }
     }
 
-    /// Begins to return the deliveries that have waited too long for credit. Each link is halted first, because a delivery that is under way would overtake the returned ones.
+    /// Begins to return the deliveries that have waited too long for credit. Each link is halted
+    /// first, because a delivery that is under way would overtake the returned ones.
     fn return_surplus(&mut self, broker: &mut Broker<'_>) {
         if self.ready.is_empty() || self.credit() > 0 || self.browses {
             self.surplus_until_ms = None;

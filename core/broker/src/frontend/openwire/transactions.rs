@@ -128,7 +128,8 @@ impl Transactions {
         !self.questions.is_empty()
     }
 
-    /// Forgets the open transactions, which the link layer rolls back. Questions are still answered.
+    /// Forgets the open transactions, which the link layer rolls back. Questions are still
+    /// answered.
     pub(super) fn abandon(&mut self) {
         *self = Transactions {
             questions: std::mem::take(&mut self.questions),
@@ -245,7 +246,8 @@ impl Connection {
             return Ok(());
         }
 
-        // The home limits the transactions that have begun. This limit also counts those that were refused.
+        // The home limits the transactions that have begun. This limit also counts those that were
+        // refused.
         let limit = broker
             .env()
             .config
@@ -283,7 +285,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Keeps a branch whose begin has failed from committing. The client does not wait for that answer, and sends its work anyway.
+    /// Keeps a branch whose begin has failed from committing. The client does not wait for that
+    /// answer, and sends its work anyway.
     fn report_dropped_work(&mut self, broker: &mut Broker<'_>, name: &Name) {
         if let Name::Branch(xid) = name {
             self.session
@@ -360,7 +363,8 @@ impl Connection {
         self.ask(broker, control, question, request);
     }
 
-    /// A transaction manager may ignore the failure and commit on another connection, so the branch must fail first.
+    /// A transaction manager may ignore the failure and commit on another connection, so the branch
+    /// must fail first.
     fn end_dropped_work(
         &mut self,
         broker: &mut Broker<'_>,
@@ -532,7 +536,8 @@ impl Connection {
         }
     }
 
-    /// Records the result of a begin. A failure that the client would not notice now is kept for the end.
+    /// Records the result of a begin. A failure that the client would not notice now is kept for
+    /// the end.
     fn on_begun(
         &mut self,
         broker: &mut Broker<'_>,
@@ -547,7 +552,8 @@ impl Connection {
             TxnResponse::Xa(Reply::Code(Code::Duplicate)) if self.client.has_reconnected => {
                 State::Replayed
             }
-            // A client ignores the response to a replayed begin, so the end must report that the work was dropped.
+            // A client ignores the response to a replayed begin, so the end must report that the
+            // work was dropped.
             failure @ TxnResponse::Xa(Reply::Code(Code::ResourceFailure | Code::Protocol))
                 if self.client.has_reconnected =>
             {
@@ -571,7 +577,8 @@ impl Connection {
             .reply(broker, &mut self.output, expects, Ok(()));
     }
 
-    /// Returns the transaction for the running send. With `None`, the command runs again when that has begun.
+    /// Returns the transaction for the running send. With `None`, the command runs again when that
+    /// has begun.
     pub(super) fn begin_atomic_send(
         &mut self,
         broker: &mut Broker<'_>,

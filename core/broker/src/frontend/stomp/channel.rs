@@ -1,7 +1,8 @@
 //! A channel runs the commands of a STOMP client, which knows neither links nor credit.
 //!
-//! Such a client need not wait for any answer, so its commands run strictly in order: one that depends on the broker
-//! holds back those behind it. Only durability and full queues, which delay a receipt, never do that.
+//! Such a client need not wait for any answer, so its commands run strictly in order: one that
+//! depends on the broker holds back those behind it. Only durability and full queues, which delay a
+//! receipt, never do that.
 
 mod exchanges;
 mod groups;
@@ -107,7 +108,8 @@ enum Wait {
     Declaration,
     /// The removal of a durable subscription.
     Removal(LinkRef),
-    /// The message has not reached its queue: that is being created, or the message's file is being synced.
+    /// The message has not reached its queue: that is being created, or the message's file is being
+    /// synced.
     Backlog,
     Begin(Box<str>),
     Outcome(TxnHandle),
@@ -117,8 +119,9 @@ enum Wait {
 
 /// A session with its subscriptions, transactions and receipts.
 ///
-/// For each command, call [`Channel::run_command`], or [`Channel::refuse_command`] if it fails, and then
-/// [`Channel::finish_command`] once the channel does not wait. Call [`Channel::end_input`] when no more can run.
+/// For each command, call [`Channel::run_command`], or [`Channel::refuse_command`] if it fails, and
+/// then [`Channel::finish_command`] once the channel does not wait. Call [`Channel::end_input`]
+/// when no more can run.
 pub(crate) struct Channel {
     pub(crate) session: Session,
     pub(crate) output: Output,
@@ -192,7 +195,8 @@ impl Channel {
         self.transactions.get(name).copied().ok_or_else(unknown)
     }
 
-    /// Runs one step of a command. Returns false if it must run again after the wait, because it would interrupt a large message.
+    /// Runs one step of a command. Returns false if it must run again after the wait, because it
+    /// would interrupt a large message.
     pub(crate) fn run_command(
         &mut self,
         broker: &mut Broker<'_>,
@@ -293,7 +297,8 @@ impl Channel {
         Ok(true)
     }
 
-    /// Begins to open a subscription. `receipt` is the command whose receipt must precede its messages, or 0.
+    /// Begins to open a subscription. `receipt` is the command whose receipt must precede its
+    /// messages, or 0.
     fn subscribe(
         &mut self,
         broker: &mut Broker<'_>,
@@ -323,7 +328,8 @@ impl Channel {
         broker.declare(peer.origin, &peer.user, request);
     }
 
-    /// Sends the next declaration of a subscription to an exchange, or opens its link after the last.
+    /// Sends the next declaration of a subscription to an exchange, or opens its link after the
+    /// last.
     fn continue_binding(&mut self, broker: &mut Broker<'_>) -> Result<(), Error> {
         let Some(unbound) = &mut self.unbound else {
             return Ok(());
@@ -422,7 +428,8 @@ impl Channel {
         self.session.txns.transact(broker, asker, request);
     }
 
-    /// Abandons the running command, and answers it with an error. `txn` is a transaction that must not commit without it.
+    /// Abandons the running command, and answers it with an error. `txn` is a transaction that must
+    /// not commit without it.
     #[cold]
     pub(crate) fn refuse_command(
         &mut self,
@@ -457,7 +464,8 @@ impl Channel {
         }
     }
 
-    /// Puts an error in the place of a command's receipt. The number of a publish without one may be unknown.
+    /// Puts an error in the place of a command's receipt. The number of a publish without one may
+    /// be unknown.
     #[cold]
     fn refuse(&mut self, broker: &mut Broker<'_>, command: Option<u64>, error: &Error) {
         if self.logged.admit(error.kind, broker.mono_ms()) {
@@ -595,7 +603,8 @@ impl Channel {
     }
 
     fn on_txn_answer(&mut self, broker: &mut Broker<'_>, answer: TxnAnswer) {
-        // No delivery waits for the outcome, because acknowledgements in a transaction ask for no confirm.
+        // No delivery waits for the outcome, because acknowledgements in a transaction ask for no
+        // confirm.
         let (_, response) = self.session.txns.on_txn_answer(broker, answer);
         match response {
             Some((_, TxnResponse::Begun(_, handle)))
@@ -630,12 +639,14 @@ impl Channel {
         self.take_turns(broker);
     }
 
-    /// Writes what is due and ends the session's turn. `has_unread` tells whether input waits behind the running command.
+    /// Writes what is due and ends the session's turn. `has_unread` tells whether input waits
+    /// behind the running command.
     pub(crate) fn finish_turn(&mut self, broker: &mut Broker<'_>, has_unread: bool) -> Status {
         let is_finished =
             self.is_closing && (self.session.peer.is_lost || !self.receipts.has_barriers());
         if is_finished {
-            // The output keeps these back if a message is incomplete, or the client would take them for its body.
+            // The output keeps these back if a message is incomplete, or the client would take them
+            // for its body.
             while let Some(reply) = self
                 .receipts
                 .pop_due()
@@ -673,7 +684,8 @@ impl Channel {
         self.close_channel(broker, reason, Some(failure));
     }
 
-    /// Closes all links and rolls back open transactions. The remaining receipts follow, and then any `failure`.
+    /// Closes all links and rolls back open transactions. The remaining receipts follow, and then
+    /// any `failure`.
     pub(crate) fn close_channel(
         &mut self,
         broker: &mut Broker<'_>,

@@ -1,6 +1,8 @@
-//! A STOMP connection: its state, the broker's events, and the errors that refuse a frame or close the connection.
+//! A STOMP connection: its state, the broker's events, and the errors that refuse a frame or close
+//! the connection.
 //!
-//! As in ActiveMQ Classic, only a failed login and a frame that is malformed or out of place close the connection.
+//! As in ActiveMQ Classic, only a failed login and a frame that is malformed or out of place close
+//! the connection.
 
 use super::channel::{self, Channel, Failure};
 use super::destinations::is_remote;
@@ -86,8 +88,9 @@ impl Connection {
             return;
         }
 
-        // A transaction must not commit without part of its work. The exception is a reply whose requester has left: it
-        // would have ended with its temporary destination, and a rollback would only dead-letter the request.
+        // A transaction must not commit without part of its work. The exception is a reply whose
+        // requester has left: it would have ended with its temporary destination, and a rollback
+        // would only dead-letter the request.
         let fails_transaction = match self.frame.command() {
             Command::Send => error.kind != ErrorKind::NotFound || !is_remote(&self.frame),
             command => matches!(command, Command::Ack | Command::Nack),

@@ -48,7 +48,8 @@ impl Encoder for ServerEncoder {
         };
         message.transform(terms.transformation.as_deref());
 
-        // Before version 1.2 an `ACK` has only this id, so one that a producer has repeated would name the wrong message.
+        // Before version 1.2 an `ACK` has only this id, so one that a producer has repeated would
+        // name the wrong message.
         let is_ambiguous = |id: &str| self.version < Version::V1_2 && is_outstanding(id);
         let message_id = message
             .message_id()

@@ -1,4 +1,5 @@
-//! From the client's destinations to addresses. `/temp-queue/NAME` and `/temp-topic/NAME` are private to a connection.
+//! From the client's destinations to addresses. `/temp-queue/NAME` and `/temp-topic/NAME` are
+//! private to a connection.
 
 use super::channel::{Command, Temporaries};
 use crate::content::stomp::Target;
@@ -76,8 +77,8 @@ pub(super) fn members(frame: &Frame) -> Result<impl Iterator<Item = &str> + Clon
     }
 }
 
-/// Returns one destination of a `SEND` or `SUBSCRIBE` without options, and replaces `address` with its form for
-/// the link layer, which keeps them.
+/// Returns one destination of a `SEND` or `SUBSCRIBE` without options, and replaces `address` with
+/// its form for the link layer, which keeps them.
 pub(super) fn destination<'a>(
     broker: &Broker<'_>,
     temporaries: &'a Temporaries,

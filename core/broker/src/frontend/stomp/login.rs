@@ -15,11 +15,13 @@ const MIN_HEART_BEAT_MS: u64 = 100;
 /// What `CONNECT` has established.
 #[derive(Default)]
 pub(super) struct Handshake {
-    /// Unique among all connections, and the prefix of the ids of this one's messages. Empty before the login.
+    /// Unique among all connections, and the prefix of the ids of this one's messages. Empty before
+    /// the login.
     pub(super) session: Arc<str>,
     /// The client has chosen its id. Otherwise that is `session`.
     pub(super) has_client_id: bool,
-    /// The credentials are being checked without their escapes. If that fails, they are checked as written.
+    /// The credentials are being checked without their escapes. If that fails, they are checked as
+    /// written.
     tries_unescaped: bool,
     /// The broker's side of the agreed heart-beats.
     heart_beat: HeartBeat,
@@ -89,7 +91,8 @@ impl Connection {
         self.admit(broker)
     }
 
-    /// Admits a client whose credentials were accepted, and claims its client id if it has chosen one.
+    /// Admits a client whose credentials were accepted, and claims its client id if it has chosen
+    /// one.
     fn admit(&mut self, broker: &mut Broker<'_>) -> Result<(), Error> {
         let session = &mut self.channel.session;
         check_no_virtual_host(broker, self.frame.get("host"))?;

@@ -1,4 +1,5 @@
-//! The STOMP front end (`docs/protocols/stomp.md`). It turns frames into the commands of a [`Channel`](channel::Channel).
+//! The STOMP front end (`docs/protocols/stomp.md`). It turns frames into the commands of a
+//! [`Channel`](channel::Channel).
 
 mod channel;
 mod connection;

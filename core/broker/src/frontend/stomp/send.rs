@@ -1,4 +1,5 @@
-//! `SEND`. A large body of bytes streams into its file. Text is spooled, because it is stored with its length in front.
+//! `SEND`. A large body of bytes streams into its file. Text is spooled, because it is stored with
+//! its length in front.
 
 use super::channel::Command;
 use super::destinations::{destination, members, resolve};
@@ -177,7 +178,8 @@ impl Connection {
         Ok(arrival)
     }
 
-    /// Addresses a message whose body is in a spool's file. Only its import finds out whether that is UTF-8.
+    /// Addresses a message whose body is in a spool's file. Only its import finds out whether that
+    /// is UTF-8.
     fn encode_spooled(
         &mut self,
         broker: &mut Broker<'_>,

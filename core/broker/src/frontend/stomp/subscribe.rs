@@ -37,7 +37,8 @@ fn nack_outcome(frame: &Frame) -> Result<Outcome, Error> {
     })
 }
 
-/// Returns whether a destination is a pattern. Wildcards in the queue of a virtual topic, or in an exchange's address, are part of the name.
+/// Returns whether a destination is a pattern. Wildcards in the queue of a virtual topic, or in an
+/// exchange's address, are part of the name.
 fn has_wildcards(target: Target<'_>) -> bool {
     let mut segments = target.name.split('.');
     if !segments.any(|segment| matches!(segment, "*" | ">" | "#")) {
@@ -212,7 +213,8 @@ impl Connection {
             topic: Box::new(TopicSpec {
                 key,
                 no_local,
-                // Classic replaces a subscription that differs. Artemis, whose headers are the others, does not.
+                // Classic replaces a subscription that differs. Artemis, whose headers are the
+                // others, does not.
                 keeps_existing: self.frame.get("activemq.subscriptionName").is_none(),
                 is_retroactive: is_set(&self.frame, "activemq.retroactive"),
                 ..TopicSpec::default()
@@ -288,7 +290,8 @@ impl Connection {
         })
     }
 
-    /// Translates `ACK` or `NACK`. Outside a transaction, a delivery that may be over is not an error.
+    /// Translates `ACK` or `NACK`. Outside a transaction, a delivery that may be over is not an
+    /// error.
     pub(super) fn acknowledge(&self) -> Result<Command<'static>, Error> {
         let command = self.frame.command();
         let version = self.channel.encoder.version;

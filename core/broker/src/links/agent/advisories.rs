@@ -1,4 +1,5 @@
-//! Distributes advisories to the connections that want them. Shards and other nodes report only while there is one.
+//! Distributes advisories to the connections that want them. Shards and other nodes report only
+//! while there is one.
 
 use super::node_feeds::{Batch, Feeds, Polls};
 use super::statistics::{is_visible, may_inspect};
@@ -36,7 +37,8 @@ impl Roster {
             .unwrap_or(0)
     }
 
-    /// Records an event. Returns the complete advisory to send, or `None` if watchers need not hear of it.
+    /// Records an event. Returns the complete advisory to send, or `None` if watchers need not hear
+    /// of it.
     fn update(&mut self, node: BrokerId, event: Advisory) -> Option<Arc<Advisory>> {
         let key = (node, event.key);
         let mut event = Arc::new(event);
@@ -81,7 +83,8 @@ impl Roster {
 pub(super) struct Advisories {
     watchers: SortedMap<LinkRef, Watcher>,
     interest: Interest,
-    /// The shards that have yet to list their connections and links, and what has arrived meanwhile.
+    /// The shards that have yet to list their connections and links, and what has arrived
+    /// meanwhile.
     awaited_shards: u16,
     gathered: Vec<Advisory>,
     roster: Roster,
@@ -127,7 +130,8 @@ impl Advisories {
         self.update(broker);
     }
 
-    /// Tells the shards which kinds of advisories are wanted now, and polls the other nodes for them.
+    /// Tells the shards which kinds of advisories are wanted now, and polls the other nodes for
+    /// them.
     fn update(&mut self, broker: &mut Broker<'_>) {
         let own = self.watchers.values().fold(0, |kinds, watcher| {
             kinds | AdvisoryKind::bits_of(&watcher.topics)

@@ -1,4 +1,5 @@
-//! Chooses the queues of a dead letter by the route that it got when it died, and records its death.
+//! Chooses the queues of a dead letter by the route that it got when it died, and records its
+//! death.
 
 use crate::content::amqp091::{
     Buffers, Death, Envelope, Mark, deaths, describe, routing_headers, routing_keys,
@@ -87,7 +88,8 @@ fn find_origin<'a>(broker: &Broker<'_>, overlay: Option<&'a Overlay>) -> Origin<
     }
 }
 
-/// Sets the destinations of the producer's next message, and returns the start of the letter's new content.
+/// Sets the destinations of the producer's next message, and returns the start of the letter's new
+/// content.
 pub(super) fn address(
     broker: &mut Broker<'_>,
     producer: &mut Producer,
@@ -207,7 +209,8 @@ fn choose_queues(
     Ok(())
 }
 
-/// Returns the queues in which a letter has died since it was last rejected. A return to them would never end.
+/// Returns the queues in which a letter has died since it was last rejected. A return to them would
+/// never end.
 fn queues_in_cycle<'a>(origin: &Origin<'a>, headers: Table<'a>) -> Vec<&'a str> {
     let unattended = deaths(headers).take_while(|(_, reason, _)| *reason != "rejected");
     let mut queues = Vec::from_iter(unattended.map(|(queue, ..)| queue));
@@ -221,7 +224,8 @@ fn digest(queue: &str) -> [u8; 8] {
     stable_hash(queue.as_bytes()).to_be_bytes()
 }
 
-/// Returns the digests of the queues that the producer's next message can reach, or none if they are not known.
+/// Returns the digests of the queues that the producer's next message can reach, or none if they
+/// are not known.
 fn list_recipients(broker: &Broker<'_>, producer: &Producer) -> Vec<u8> {
     let sources = match producer
         .relay
@@ -248,8 +252,8 @@ fn list_recipients(broker: &Broker<'_>, producer: &Producer) -> Vec<u8> {
     )
 }
 
-/// Returns whether the broker has sent a message to `queue` as a dead letter. If a client has published it there, any
-/// `x-death` in it is only a header that the client has copied.
+/// Returns whether the broker has sent a message to `queue` as a dead letter. If a client has
+/// published it there, any `x-death` in it is only a header that the client has copied.
 fn was_sent_here(content: &[u8], queue: &str) -> bool {
     let Some(recipients) = Mark::Recipients.read(content) else {
         return false;

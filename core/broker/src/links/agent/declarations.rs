@@ -1,7 +1,8 @@
 //! The life cycle of the queues of AMQP 0-9-1.
 //!
-//! The tasks for one name run one at a time, so that a declaration never confirms a queue that is about to be deleted. A
-//! task asks every node for its [`Census`], because messages and consumers can be anywhere.
+//! The tasks for one name run one at a time, so that a declaration never confirms a queue that is
+//! about to be deleted. A task asks every node for its [`Census`], because messages and consumers
+//! can be anywhere.
 
 use super::host_connections::HostConnections;
 use super::leases::Leases;
@@ -257,7 +258,8 @@ impl Task {
             .topology
             .declare(broker.cx, user, self.name.clone(), own.clone(), waiter)?
         {
-            // A crash during a deletion can leave bindings behind. In a cluster, they may be ahead of their queue instead.
+            // A crash during a deletion can leave bindings behind. In a cluster, they may be ahead
+            // of their queue instead.
             if broker.cx.network.cluster.is_none() {
                 editor(broker).forget_queue(name);
             }
@@ -284,7 +286,8 @@ impl Task {
 
         let step = match self.action {
             _ if self.is_refused => return refuse("in use, or part of a prepared transaction"),
-            // An unreachable node follows the catalog later, or restores the queue if it has messages.
+            // An unreachable node follows the catalog later, or restores the queue if it has
+            // messages.
             _ if let Call::Delete { .. } = self.call => Step::Done,
             QueueAction::Inspect | QueueAction::Declare(..) | QueueAction::Consume => {
                 leases.renew(broker, &self.name, false);
@@ -349,7 +352,8 @@ fn authorize_route(
     Ok(())
 }
 
-/// Fails if a new declaration differs from the existing one. A queue that another protocol has created counts as one without arguments.
+/// Fails if a new declaration differs from the existing one. A queue that another protocol has
+/// created counts as one without arguments.
 fn compare(name: &str, new: &DeclaredQueue, old: Option<DeclaredQueue>) -> Result<(), Error> {
     let old = old.unwrap_or(DeclaredQueue {
         durable: new.durable,
@@ -601,7 +605,9 @@ impl Declarations {
         }
     }
 
-    /// Passes a task's marker from a closed connection's shard to the queue's shard, and back to the registry. Mail keeps its order between two shards, so the queue has then handled all of the connection's mail.
+    /// Passes a task's marker from a closed connection's shard to the queue's shard, and back to
+    /// the registry. Mail keeps its order between two shards, so the queue has then handled all of
+    /// the connection's mail.
     pub(super) fn on_trail(&mut self, broker: &mut Broker<'_>, task: u64, next: Option<ShardId>) {
         if next.is_some() || broker.cx.shard() != REGISTRY {
             return broker.cx.outbox.send(
@@ -616,7 +622,8 @@ impl Declarations {
         }
     }
 
-    /// Begins a task again after its queue was created. Something else may have created the queue first, so the declaration must be compared with it.
+    /// Begins a task again after its queue was created. Something else may have created the queue
+    /// first, so the declaration must be compared with it.
     pub(super) fn on_created(&mut self, broker: &mut Broker<'_>, answer: Answer) {
         match answer {
             Answer::Settled { tag } if let Some(task) = self.tasks.get(&tag) => {

@@ -20,7 +20,8 @@ pub(super) fn has_lost_host(broker: &Broker<'_>, start: &[u8]) -> bool {
     })
 }
 
-/// Sets the destinations of the producer's next message, and returns the start of the message's new content.
+/// Sets the destinations of the producer's next message, and returns the start of the message's new
+/// content.
 pub(super) fn address(
     broker: &mut Broker<'_>,
     producer: &mut Producer,
@@ -43,7 +44,8 @@ pub(super) fn address(
     let (_, properties) = describe(&Outgoing::fields(&stored_head, &content), "", &mut buffers);
     producer.address_due(broker, &route, properties.headers.unwrap_or_default())?;
 
-    // A message that has waited beyond its time to live, as during an outage, has lost that in the system queue.
+    // A message that has waited beyond its time to live, as during an outage, has lost that in the
+    // system queue.
     let expiration = properties
         .expiration
         .and_then(|text| str::from_utf8(text).ok()?.parse::<u64>().ok());

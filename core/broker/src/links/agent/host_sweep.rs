@@ -1,6 +1,7 @@
 //! Removes the messages of deleted virtual hosts from the system queues.
 //!
-//! This only frees their space early. A message that it misses, as after a crash, is discarded when it is due.
+//! This only frees their space early. A message that it misses, as after a crash, is discarded when
+//! it is due.
 
 use super::{Job, SWEEP_COMMAND, dead_letters, delayed};
 use crate::command::{

@@ -1,5 +1,5 @@
-//! A repeating schedule and its progress. It is stored as a delayed message of [`SCHEDULER_QUEUE`] that is due with
-//! the next delivery (`docs/formats/schedules.md`).
+//! A repeating schedule and its progress. It is stored as a delayed message of [`SCHEDULER_QUEUE`]
+//! that is due with the next delivery (`docs/formats/schedules.md`).
 
 use crate::content::amqp10::opaque_head;
 use crate::content::classic::{Purpose, Stamp, copy_scheduled, envelope, open_envelope};
@@ -39,7 +39,8 @@ packhorse_lane::wire_struct! {
     }
 }
 
-/// What tells a job's user and virtual hosts from later ones of the same names. Earlier releases stored none of it.
+/// What tells a job's user and virtual hosts from later ones of the same names. Earlier releases
+/// stored none of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Origin {
     user: Option<StoredUser>,
@@ -126,7 +127,8 @@ impl Job {
             .filter(|job| !job.destinations.is_empty())
     }
 
-    /// Returns the user who sent the message, unless that was removed. A job without one is the broker's own.
+    /// Returns the user who sent the message, unless that was removed. A job without one is the
+    /// broker's own.
     pub(super) fn owner(&self, access: &Access) -> Option<Principal> {
         match (&self.origin.user, &self.owner) {
             (Some(user), _) => user.principal(access),
@@ -165,7 +167,8 @@ impl Job {
         live
     }
 
-    /// Drops all other destinations. `destinations` must be a non-empty subset of [`Job::live_destinations`].
+    /// Drops all other destinations. `destinations` must be a non-empty subset of
+    /// [`Job::live_destinations`].
     pub(super) fn keep_destinations(&mut self, broker: &Broker<'_>, destinations: &[Address]) {
         self.destinations = destinations.iter().map(Address::qualified).collect();
         self.origin.host_generations = host_generations(broker, destinations);
@@ -196,8 +199,8 @@ impl Job {
         copy_scheduled(&self.head, &self.content, &self.id, stamp, purpose)
     }
 
-    /// Returns the job after that delivery, unless it was the last. A late series keeps its period instead of catching
-    /// up, and the times of a cron entry that have passed are skipped.
+    /// Returns the job after that delivery, unless it was the last. A late series keeps its period
+    /// instead of catching up, and the times of a cron entry that have passed are skipped.
     pub(super) fn successor(self, now_ms: u64) -> Option<Job> {
         let Schedule {
             delay_ms,

@@ -1,5 +1,5 @@
-//! Browses or removes the scheduled messages of one node: the jobs, and the messages with a single delay, which wait in
-//! their own queues and topics.
+//! Browses or removes the scheduled messages of one node: the jobs, and the messages with a single
+//! delay, which wait in their own queues and topics.
 
 use super::job::{ID_PREFIX, MAX_CONTENT_BYTES};
 use super::{Job, REQUEST_COMMAND, Sender};
@@ -166,7 +166,8 @@ impl JobSearch {
         }
     }
 
-    /// Sends a message to the browsing client, or returns its sequence number if it is to be removed.
+    /// Sends a message to the browsing client, or returns its sequence number if it is to be
+    /// removed.
     fn examine(
         &mut self,
         broker: &mut Broker<'_>,
@@ -278,7 +279,8 @@ fn is_allowed(broker: &Broker<'_>, user: &Principal, address: &Address, removes:
     }
 
     if removes {
-        // A consumer of a queue could take the message anyway, but a subscriber of a topic only its own copy.
+        // A consumer of a queue could take the message anyway, but a subscriber of a topic only its
+        // own copy.
         has(Right::Manage) || address.kind() == QueueKind::Queue && has(Right::Receive)
     } else {
         has(Right::Browse)

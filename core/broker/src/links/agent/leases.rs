@@ -12,7 +12,8 @@ const MIN_INTERVAL_MS: u64 = 1_000;
 struct Lease {
     used_until: u64,
     examined_at: u64,
-    /// The latest census found consumers. Those of other protocols leave unannounced, so the next one renews the lease.
+    /// The latest census found consumers. Those of other protocols leave unannounced, so the next
+    /// one renews the lease.
     had_consumers: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Carries advisories between nodes. A node that has watchers polls the others, which keep a feed for it meanwhile.
+//! Carries advisories between nodes. A node that has watchers polls the others, which keep a feed
+//! for it meanwhile.
 
 use crate::context::Context;
 use crate::mail::{Advisory, AdvisoryKind, Caller, MAX_CALL_BYTES, Service};
@@ -51,7 +52,8 @@ impl Feeds {
         self.0.retain(|_, feed| feed.bytes <= MAX_FEED_BYTES);
     }
 
-    /// Answers another node's poll. A new feed begins with `present`. Returns whether the caller wants other kinds than before.
+    /// Answers another node's poll. A new feed begins with `present`. Returns whether the caller
+    /// wants other kinds than before.
     pub(super) fn answer<'a>(
         &mut self,
         cx: &mut Context,
@@ -135,7 +137,8 @@ impl Polls {
             .collect()
     }
 
-    /// Returns the batch of a current poll. A node that does not answer counts as having no clients.
+    /// Returns the batch of a current poll. A node that does not answer counts as having no
+    /// clients.
     pub(super) fn on_response(
         &mut self,
         node: BrokerId,

@@ -1,4 +1,5 @@
-//! Publishes the messages of [`Command::Publish`](crate::Command::Publish), each through a producer of its own.
+//! Publishes the messages of [`Command::Publish`](crate::Command::Publish), each through a producer
+//! of its own.
 
 use super::{SCHEDULER_LINK, Sender, check};
 use crate::command::{MessageReply, Refusal, RefusalKind, Reply};

@@ -1,5 +1,6 @@
-//! Requests to the scheduler and for statistics. The node that gets one calls every node, itself included, and the
-//! request is confirmed when all have done their part. A node does one part at a time.
+//! Requests to the scheduler and for statistics. The node that gets one calls every node, itself
+//! included, and the request is confirmed when all have done their part. A node does one part at a
+//! time.
 
 use super::job_search::{self, JobSearch};
 use super::{REPLY_LINK, Scheduler, Sender, statistics};
@@ -297,7 +298,8 @@ impl Requests {
         broker.cx.outbox.send(call.link.shard, Body::Links(served));
     }
 
-    /// Passes an inventory from shard to shard. Each shard gets it twice: first to wait until what was sent before the request is durable, and then to add its own part.
+    /// Passes an inventory from shard to shard. Each shard gets it twice: first to wait until what
+    /// was sent before the request is durable, and then to add its own part.
     pub(super) fn on_inventory(&mut self, broker: &mut Broker<'_>, mut inventory: Inventory) {
         let shards = broker.cx.config.shards;
         let is_search = is_about_jobs(&inventory.query);

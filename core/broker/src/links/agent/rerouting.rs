@@ -1,6 +1,8 @@
-//! Publishes the messages of a system queue to exchanges: dead letters, and delayed messages that are due.
+//! Publishes the messages of a system queue to exchanges: dead letters, and delayed messages that
+//! are due.
 //!
-//! A message is acknowledged once all of its copies are stored. They have a duplicate id, so a crash in between adds none.
+//! A message is acknowledged once all of its copies are stored. They have a duplicate id, so a
+//! crash in between adds none.
 
 use super::{DELAY_LINK, REROUTING_LINK, Sender, dead_letters, delayed};
 use crate::content::{needs_conversion, to_amqp10};
@@ -70,7 +72,8 @@ pub(super) struct Rerouter {
     taken: u64,
     /// The value of `taken` when the current consumer was attached.
     taken_before: u64,
-    /// The letters that wait for their confirms. A letter's tag is the value of `taken` that includes it.
+    /// The letters that wait for their confirms. A letter's tag is the value of `taken` that
+    /// includes it.
     published: SortedMap<u64, DeliveryKey>,
     sender: Sender,
     logged: Throttle,
@@ -170,7 +173,8 @@ impl Rerouter {
         self.advance(broker);
     }
 
-    /// Publishes waiting letters until one must wait, and asks the queue for more when none is left.
+    /// Publishes waiting letters until one must wait, and asks the queue for more when none is
+    /// left.
     fn advance(&mut self, broker: &mut Broker<'_>) {
         let Some((queue, Some(consumer))) = self.source else {
             return;
@@ -244,7 +248,8 @@ impl Rerouter {
         }
     }
 
-    /// Writes one part of a letter, and publishes the letter after its last part. Returns `None` if more parts must follow.
+    /// Writes one part of a letter, and publishes the letter after its last part. Returns `None` if
+    /// more parts must follow.
     fn write(
         &mut self,
         broker: &mut Broker<'_>,

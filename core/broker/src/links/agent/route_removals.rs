@@ -1,7 +1,9 @@
-//! Holds an unbind or the deletion of an exchange back until the messages that died before it have been routed.
+//! Holds an unbind or the deletion of an exchange back until the messages that died before it have
+//! been routed.
 //!
-//! A letter reaches its exchange through a queue, so a client's next command could overtake it. Each *round* of
-//! [`LetterProbe`]s takes the same way as the client's rejections and their letters, and tells how far those have come.
+//! A letter reaches its exchange through a queue, so a client's next command could overtake it.
+//! Each *round* of [`LetterProbe`]s takes the same way as the client's rejections and their
+//! letters, and tells how far those have come.
 
 use crate::links::Broker;
 use crate::mail::{AgentMail, ExchangeChange, LetterProbe, LinkRef, Principal, REGISTRY, Service};
@@ -91,7 +93,8 @@ impl RouteRemovals {
         }
     }
 
-    /// Passes a probe on, on any shard. On the registry, returns the removal that may take effect now.
+    /// Passes a probe on, on any shard. On the registry, returns the removal that may take effect
+    /// now.
     pub(super) fn on_probe(
         &mut self,
         broker: &mut Broker<'_>,

@@ -1,5 +1,5 @@
-//! Consumes the jobs that are due. One transaction removes a job, sends its message and stores its successor, so each
-//! delivery happens exactly once whatever crashes.
+//! Consumes the jobs that are due. One transaction removes a job, sends its message and stores its
+//! successor, so each delivery happens exactly once whatever crashes.
 
 use super::{Job, SCHEDULER_LINK, Sender};
 use crate::error::{Error, ErrorKind, Throttle};
@@ -121,7 +121,8 @@ impl Scheduler {
         }
     }
 
-    /// Takes no further job until [`Scheduler::resume`]. Returns whether all jobs are in their queue.
+    /// Takes no further job until [`Scheduler::resume`]. Returns whether all jobs are in their
+    /// queue.
     pub(super) fn halt(&mut self, broker: &mut Broker<'_>) -> bool {
         match (self.gate, self.source) {
             (Gate::Open, Some((queue, Some(consumer)))) => {
@@ -273,7 +274,8 @@ impl Scheduler {
         self.sender.send(broker, next.entry(broker.cx), txn)
     }
 
-    /// Adds the job's removal to its transaction and commits that, once no message waits to be sent.
+    /// Adds the job's removal to its transaction and commits that, once no message waits to be
+    /// sent.
     fn commit_when_sent(&mut self, broker: &mut Broker<'_>) {
         if self.sender.has_backlog() {
             return;

@@ -1,4 +1,5 @@
-//! The map messages of ActiveMQ Classic's statistics plugin. The statistics cover what the asking user may see.
+//! The map messages of ActiveMQ Classic's statistics plugin. The statistics cover what the asking
+//! user may see.
 
 use super::Sender;
 use crate::content::classic::{Primitive, map_message};
@@ -7,7 +8,8 @@ use crate::mail::{AdvisoryKind, Inventory, Principal, Query, Row, ServiceRequest
 use packhorse_access::Role;
 use packhorse_model::{Pattern, QueueId, QueueKind, QueueName, SortedMap, is_system_queue};
 
-/// The names of a row's numbers, from the second on. They are summed over shards and nodes. The first number is the age of the oldest message, of which the maximum counts.
+/// The names of a row's numbers, from the second on. They are summed over shards and nodes. The
+/// first number is the age of the oldest message, of which the maximum counts.
 const SUMS: [&str; 9] = [
     "size",
     "memoryUsage",

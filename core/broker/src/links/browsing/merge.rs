@@ -1,4 +1,5 @@
-//! One browser: merges the messages of all nodes by priority and time of arrival, and decides when it has seen all.
+//! One browser: merges the messages of all nodes by priority and time of arrival, and decides when
+//! it has seen all.
 
 use super::cursors::LEASE_MS;
 use super::source::{Holder, Source};
@@ -26,8 +27,8 @@ const MAX_SEEN_RUNS: usize = 1 << 15;
 enum Phase {
     Opening,
     Reading,
-    /// Every node has reported its end, and is asked once more. A message may have moved from a node that answered
-    /// late to one that had answered early.
+    /// Every node has reported its end, and is asked once more. A message may have moved from a
+    /// node that answered late to one that had answered early.
     Confirming,
     Failed,
 }
@@ -38,13 +39,15 @@ pub(super) struct Browse {
     pub(super) queue: QueueId,
     cursor: CursorId,
     selector: Option<String>,
-    /// One source per node, this node's first. The list only grows, because the epoch of a delivery's key is an index into it.
+    /// One source per node, this node's first. The list only grows, because the epoch of a
+    /// delivery's key is an index into it.
     sources: Vec<Source>,
     phase: Phase,
     limit: u64,
     given: u64,
     drains: bool,
-    /// A bit for the origin of each shown message, so that one that moves to another node is not shown again.
+    /// A bit for the origin of each shown message, so that one that moves to another node is not
+    /// shown again.
     seen: SortedMap<(u64, (BrokerId, QueueId)), u64>,
     renew_at_ms: u64,
     timer_ms: Option<u64>,
@@ -366,7 +369,8 @@ impl Browse {
                 .then_some(now_ms + NO_QUEUE_MS);
         }
 
-        // As with a lane, a node's messages are read only when its users and rights are in force here.
+        // As with a lane, a node's messages are read only when its users and rights are in force
+        // here.
         let (is_ready, why) = match cx.members.others.get(&source.node) {
             None if index == 0 => (
                 cx.members.is_complete || source.has_answered,

@@ -125,7 +125,8 @@ impl Source {
         }
     }
 
-    /// Returns the chunk, if the response has one. Fails with the reason if the browser cannot continue.
+    /// Returns the chunk, if the response has one. Fails with the reason if the browser cannot
+    /// continue.
     pub(super) fn on_response(
         &mut self,
         cx: &Context,

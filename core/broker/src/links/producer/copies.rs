@@ -1,7 +1,9 @@
-//! Messages that go to other destinations than their link's: by forwarding rules, or to a composite destination.
+//! Messages that go to other destinations than their link's: by forwarding rules, or to a composite
+//! destination.
 //!
-//! Each copy takes the ordinary publish path. Outside the sender's transaction, several copies share one of the broker's
-//! own. A link has one such transaction at a time, which keeps its order, and the next one takes all that have waited.
+//! Each copy takes the ordinary publish path. Outside the sender's transaction, several copies
+//! share one of the broker's own. A link has one such transaction at a time, which keeps its order,
+//! and the next one takes all that have waited.
 
 use super::routed::{delay_queue, without_delay};
 use super::{Backlogged, Plan, Producer, Publish, Published};
@@ -49,7 +51,8 @@ pub(super) struct Copies {
     /// For a large message, the files of all copies but one.
     pub(super) files: Vec<LargeId>,
     state: State,
-    /// The head has the delay of an exchange, which is only for the copy in the queue of delayed messages.
+    /// The head has the delay of an exchange, which is only for the copy in the queue of delayed
+    /// messages.
     has_delayed_copy: bool,
 }
 
@@ -95,7 +98,8 @@ impl Backlogged {
         }
     }
 
-    /// Returns whether the message may share a transaction with others. A large one may not, because a failed transaction discards its files.
+    /// Returns whether the message may share a transaction with others. A large one may not,
+    /// because a failed transaction discards its files.
     fn may_share_txn(&self) -> bool {
         matches!(&self.to, Plan::Copies(copies) if copies.state == State::New && copies.exist())
             && self.message.txn.is_none()
@@ -103,7 +107,8 @@ impl Backlogged {
     }
 }
 
-/// Gives a transaction's outcome to its messages. If several have failed together, each is tried again alone.
+/// Gives a transaction's outcome to its messages. If several have failed together, each is tried
+/// again alone.
 pub(super) fn on_committed(backlog: &mut VecDeque<Backlogged>, error: Option<Box<Error>>) {
     let result = error.map_or(Ok(()), |error| Err(*error));
     let batch = backlog
@@ -281,9 +286,11 @@ impl Producer {
         })))
     }
 
-    /// Returns the duplicate id for a message's copies, which is derived from its identity and its source.
+    /// Returns the duplicate id for a message's copies, which is derived from its identity and its
+    /// source.
     ///
-    /// The identity alone would not do: only its own queue knows a producer's numbers, and two sources may use the same id for different messages.
+    /// The identity alone would not do: only its own queue knows a producer's numbers, and two
+    /// sources may use the same id for different messages.
     pub(super) fn identify_copies(
         &self,
         broker: &Broker<'_>,
@@ -348,7 +355,8 @@ impl Producer {
         Poll::Pending
     }
 
-    /// Sends the copies of the first backlogged messages in a transaction of the broker's own, and commits it.
+    /// Sends the copies of the first backlogged messages in a transaction of the broker's own, and
+    /// commits it.
     fn commit_copies(&mut self, broker: &mut Broker<'_>, txns: &mut TxnWork) -> Result<(), Error> {
         let handle = broker.begin_own(txns, "packhorse.forwarding")?;
         let mut backlog = std::mem::take(&mut self.backlog);
@@ -395,7 +403,8 @@ impl Producer {
         }
     }
 
-    /// Asks each destination with limits to answer under `tag` when it is not full. Returns whether any answer follows.
+    /// Asks each destination with limits to answer under `tag` when it is not full. Returns whether
+    /// any answer follows.
     fn await_capacity(
         &self,
         broker: &mut Broker<'_>,

@@ -1,4 +1,5 @@
-//! Brings a spooled body into its stored form, chunk by chunk, while its message waits in the producer's backlog.
+//! Brings a spooled body into its stored form, chunk by chunk, while its message waits in the
+//! producer's backlog.
 
 use super::upload::{Sending, Upload};
 use super::{
@@ -110,7 +111,8 @@ impl Import {
 }
 
 impl Broker<'_> {
-    /// As [`Broker::publish`], for a message whose payload `importer` makes from `body`. It is always backlogged.
+    /// As [`Broker::publish`], for a message whose payload `importer` makes from `body`. It is
+    /// always backlogged.
     pub(crate) fn publish_spooled(
         &mut self,
         from: &mut Producer,
@@ -144,7 +146,8 @@ impl Broker<'_> {
         Published::Pending
     }
 
-    /// Advances the import at the front of the backlog. Returns the result of its message once it has one.
+    /// Advances the import at the front of the backlog. Returns the result of its message once it
+    /// has one.
     pub(super) fn continue_import(
         &mut self,
         from: &mut Producer,

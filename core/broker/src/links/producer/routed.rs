@@ -1,7 +1,8 @@
 //! Messages for exchanges.
 //!
-//! As in RabbitMQ, each queue stores its copy by itself, and the confirm waits for all of them. A message that needs more
-//! than that, such as a large one, takes the path of a composite destination.
+//! As in RabbitMQ, each queue stores its copy by itself, and the confirm waits for all of them. A
+//! message that needs more than that, such as a large one, takes the path of a composite
+//! destination.
 
 mod delayed;
 
@@ -44,7 +45,8 @@ fn qualify<'a>(prefix: &str, name: &'a str, buffer: &'a mut String) -> &'a str {
     buffer
 }
 
-/// Returns the prefix of the virtual host, and the envelope, for the exchange and the key in an address.
+/// Returns the prefix of the virtual host, and the envelope, for the exchange and the key in an
+/// address.
 fn envelope_of((exchange, key): &(String, String)) -> (&str, Envelope<'_>) {
     let (prefix, exchange) = split_host(exchange);
     (prefix, Envelope { exchange, key })
@@ -57,7 +59,8 @@ fn headers_of(head: &Head, start: &[u8]) -> Vec<u8> {
     properties.headers.unwrap_or_default().0.to_vec()
 }
 
-/// Takes the distinct routes. If there is only one, `routes` keeps its allocation for the next message.
+/// Takes the distinct routes. If there is only one, `routes` keeps its allocation for the next
+/// message.
 fn take_routes(routes: &mut Vec<Route>) -> Addressee {
     routes.sort_unstable_by_key(|route| route.queue);
     routes.dedup_by_key(|route| route.queue);
@@ -67,7 +70,8 @@ fn take_routes(routes: &mut Vec<Route>) -> Addressee {
     }
 }
 
-/// Fails if a node that cannot be asked may know a queue or a binding for a message that has no route here.
+/// Fails if a node that cannot be asked may know a queue or a binding for a message that has no
+/// route here.
 fn check_unroutable(broker: &Broker<'_>) -> Result<(), Error> {
     if broker.cx.network.cluster.is_none() {
         return Ok(());
@@ -101,7 +105,8 @@ impl Addresses<'_> {
         Ok(Some(Addressee::Exchange(to.into())))
     }
 
-    /// Checks that a user may publish to an exchange. The default exchange needs a right on each queue instead.
+    /// Checks that a user may publish to an exchange. The default exchange needs a right on each
+    /// queue instead.
     fn check_exchange(&self, user: &Principal, name: &str) -> Result<(), Error> {
         if split_host(name).1.is_empty() || *user == Principal::System {
             return Ok(());
@@ -275,8 +280,8 @@ impl Producer {
         self.relay_mut().next = Some(to);
     }
 
-    /// Sets the destinations of a relay's next message, except for the queues in `avoided`. Counts it if it has none.
-    /// All names are those within the virtual host with `prefix`.
+    /// Sets the destinations of a relay's next message, except for the queues in `avoided`. Counts
+    /// it if it has none. All names are those within the virtual host with `prefix`.
     pub(crate) fn address_exchange(
         &mut self,
         broker: &mut Broker<'_>,
@@ -307,7 +312,8 @@ impl Producer {
         Ok(Routing { copies })
     }
 
-    /// Sets the destinations of a relay's next message, which has waited at delayed exchanges. Counts it if it has none.
+    /// Sets the destinations of a relay's next message, which has waited at delayed exchanges.
+    /// Counts it if it has none.
     pub(in crate::links) fn address_due(
         &mut self,
         broker: &mut Broker<'_>,

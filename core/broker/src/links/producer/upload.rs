@@ -1,4 +1,5 @@
-//! A large message on its way into its files. Each queue that may get a copy needs a file of its own.
+//! A large message on its way into its files. Each queue that may get a copy needs a file of its
+//! own.
 
 use super::Producer;
 use super::routed::mark_start;
@@ -51,8 +52,8 @@ pub(super) struct Upload {
 }
 
 impl Upload {
-    /// Creates the files. `start` is the first piece of the message, with all of its fields. Returns what must be
-    /// appended in its place.
+    /// Creates the files. `start` is the first piece of the message, with all of its fields.
+    /// Returns what must be appended in its place.
     pub(super) fn create(
         broker: &mut Broker<'_>,
         sending: &Sending,
@@ -121,8 +122,8 @@ impl Upload {
 }
 
 impl Broker<'_> {
-    /// Appends to the producer's large message. The first piece begins it, and must have all of its fields.
-    /// After an error, call [`Broker::abort_large`].
+    /// Appends to the producer's large message. The first piece begins it, and must have all of its
+    /// fields. After an error, call [`Broker::abort_large`].
     pub(crate) fn write_large(&mut self, from: &mut Producer, bytes: Bytes) -> Result<(), Error> {
         if let Some(upload) = &mut from.upload {
             return upload.append(self, bytes);
@@ -133,7 +134,8 @@ impl Broker<'_> {
         from.upload.insert(Box::new(upload)).append(self, start)
     }
 
-    /// Completes the producer's large message. The payload must be passed to [`Broker::publish`] next.
+    /// Completes the producer's large message. The payload must be passed to [`Broker::publish`]
+    /// next.
     pub(crate) fn finish_large(&mut self, from: &mut Producer) -> Payload<'static> {
         let upload = from.upload.as_mut().expect("a large message was begun");
         let id = upload.files.pop().expect("a large message has a file");

@@ -1,4 +1,5 @@
-//! Tells the other nodes of this node's temporary destinations: all of them on a new path, and then each change.
+//! Tells the other nodes of this node's temporary destinations: all of them on a new path, and then
+//! each change.
 
 use super::index::Index;
 use super::wire::{Details, Request, Update};
@@ -10,7 +11,8 @@ use std::collections::VecDeque;
 
 /// The token of the timer and of all updates.
 pub(super) const FEED: u64 = 0;
-/// How long a change waits for a node. Later changes do not wait for that node until it has caught up.
+/// How long a change waits for a node. Later changes do not wait for that node until it has caught
+/// up.
 const ACKNOWLEDGE_MS: u64 = 2_000;
 const UPDATE_TIMEOUT_MS: u64 = 10_000;
 const RETRY_MS: u64 = 100;

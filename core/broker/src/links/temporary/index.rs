@@ -7,11 +7,12 @@ use std::collections::VecDeque;
 
 /// Destinations of other nodes beyond this number are ignored.
 const MAX_KNOWN: usize = 1 << 20;
-/// How many ended destinations are remembered, so that a late reply is refused without asking another node.
+/// How many ended destinations are remembered, so that a late reply is refused without asking
+/// another node.
 const MAX_ENDED: usize = 4096;
 
-/// A name without its home: whether it is a topic, and its nonce. A name that a client has chosen has the same key on
-/// every node.
+/// A name without its home: whether it is a topic, and its nonce. A name that a client has chosen
+/// has the same key on every node.
 type Key = (bool, u128);
 
 fn split(name: &QueueName) -> Option<(Key, BrokerId)> {
@@ -58,8 +59,8 @@ impl Index {
             .collect()
     }
 
-    /// Returns the destinations that differ from `name` at most in their home. There are several after a client has
-    /// reconnected to another node, until its first node reports the end.
+    /// Returns the destinations that differ from `name` at most in their home. There are several
+    /// after a client has reconnected to another node, until its first node reports the end.
     pub(in crate::links) fn namesakes(
         &self,
         name: &QueueName,
@@ -74,7 +75,8 @@ impl Index {
             .map(|(_, info)| info)
     }
 
-    /// Returns the destination that `name` leads to: the newest of its user, or else of the first user who had one.
+    /// Returns the destination that `name` leads to: the newest of its user, or else of the first
+    /// user who had one.
     pub(super) fn current(&self, name: &QueueName) -> Option<&TemporaryInfo> {
         let first = self
             .get(name)

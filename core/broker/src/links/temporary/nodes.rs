@@ -1,6 +1,8 @@
-//! Temporary destinations in a cluster: takes in what other nodes announce, and asks them about unknown names.
+//! Temporary destinations in a cluster: takes in what other nodes announce, and asks them about
+//! unknown names.
 //!
-//! An announcement may be late, so only the possible homes can tell that a destination does not exist.
+//! An announcement may be late, so only the possible homes can tell that a destination does not
+//! exist.
 
 use super::feeds::{self, FEED};
 use super::index::home_of;
@@ -41,7 +43,8 @@ pub(super) struct Question {
     doubt: Option<BrokerId>,
 }
 
-/// Returns the nodes that may have a destination. A name that a client has chosen seems to have this node as its home.
+/// Returns the nodes that may have a destination. A name that a client has chosen seems to have
+/// this node as its home.
 pub(super) fn possible_homes(cx: &Context, name: &QueueName) -> impl Iterator<Item = BrokerId> {
     let home = home_of(name);
     let own = cx.storage.broker_id();
@@ -58,7 +61,8 @@ pub(super) fn possible_homes(cx: &Context, name: &QueueName) -> impl Iterator<It
 pub(crate) struct TemporaryService<'a, 'b>(pub(crate) &'a mut Broker<'b>);
 
 impl TemporaryService<'_, '_> {
-    /// Begins to create a missing queue, topic or proxy for a link, unless other nodes must be asked first.
+    /// Begins to create a missing queue, topic or proxy for a link, unless other nodes must be
+    /// asked first.
     pub(in crate::links) fn require(
         self,
         user: &Principal,
@@ -328,7 +332,8 @@ impl TemporaryService<'_, '_> {
         }
     }
 
-    /// Handles the creation or the end of one of this node's destinations, which the index already shows.
+    /// Handles the creation or the end of one of this node's destinations, which the index already
+    /// shows.
     pub(in crate::links) fn on_changed(mut self, name: &QueueName) {
         let cx = &mut *self.0.cx;
         let state = &mut self.0.links.temporaries;

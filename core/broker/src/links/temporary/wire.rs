@@ -1,4 +1,5 @@
-//! The payloads of the service for temporary destinations, as `docs/formats/destinations.md` describes them.
+//! The payloads of the service for temporary destinations, as `docs/formats/destinations.md`
+//! describes them.
 
 use packhorse_lane::{wire_enum, wire_struct};
 use packhorse_model::QueueName;

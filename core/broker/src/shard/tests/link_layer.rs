@@ -4,7 +4,8 @@ use super::rig::Rig;
 use crate::Command;
 use packhorse_model::ConnectionId;
 
-/// Runs with one shard, and with two and the connection on either. The connection produces to and consumes from `q`.
+/// Runs with one shard, and with two and the connection on either. The connection produces to and
+/// consumes from `q`.
 fn each(test: impl Fn(&mut Rig, ConnectionId)) {
     for (shards, at) in [(1, 0), (2, 0), (2, 1)] {
         let mut rig = Rig::new(shards);

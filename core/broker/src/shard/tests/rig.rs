@@ -1,6 +1,7 @@
 //! Shards with a memory store, virtual time and test front ends.
 //!
-//! Transaction work goes directly to the owners, so that tests can cause races that the link layer would prevent.
+//! Transaction work goes directly to the owners, so that tests can cause races that the link layer
+//! would prevent.
 
 use crate::frontend::AnyFrontend;
 use crate::frontend::test::{self, Got, head};
@@ -93,7 +94,8 @@ impl Rig {
         }
     }
 
-    /// The process dies; each shard keeps what is durable and some prefix of the rest. Started again, with a free store.
+    /// The process dies; each shard keeps what is durable and some prefix of the rest. Started
+    /// again, with a free store.
     pub(super) fn crash(&mut self, seed: u64) {
         self.stamp();
         self.replace(self.memory.crash(self.config.shards, seed));
@@ -207,7 +209,8 @@ impl Rig {
         for _ in 0..10_000 {
             let before = self.heard;
             self.turn();
-            // The store's word comes without a call; a transaction over two shards takes a few of them.
+            // The store's word comes without a call; a transaction over two shards takes a few of
+            // them.
             quiet = if self.busy() || self.heard != before {
                 0
             } else {
@@ -291,7 +294,8 @@ impl Rig {
         self.run();
     }
 
-    /// Sends commands to a test front end, and returns the lines that it has answered since the last call.
+    /// Sends commands to a test front end, and returns the lines that it has answered since the
+    /// last call.
     pub(super) fn say(&mut self, connection: ConnectionId, commands: &str) -> Vec<String> {
         let shard = self.connections[&connection];
         self.input(

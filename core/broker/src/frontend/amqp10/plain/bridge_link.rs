@@ -7,7 +7,8 @@ use packhorse_model::Outcome;
 /// The first and the longest delay of the back-off.
 const MIN_RETRY_MS: u64 = 100;
 const MAX_RETRY_MS: u64 = 5_000;
-/// After so many rejections in a row the fault is probably the peer's, and dead-lettering slows to one per back-off.
+/// After so many rejections in a row the fault is probably the peer's, and dead-lettering slows to
+/// one per back-off.
 const MAX_REJECTIONS: u32 = 10;
 
 #[derive(Default)]
@@ -16,7 +17,8 @@ pub(crate) struct BridgeLink {
     pub(super) name: String,
     pub(super) window: u32,
     pub(super) token: Option<u64>,
-    /// Some brokers refuse a link by ending its session, so a link that was refused retries on one of its own.
+    /// Some brokers refuse a link by ending its session, so a link that was refused retries on one
+    /// of its own.
     pub(super) was_refused: bool,
     pub(super) own_session: Option<SessionId>,
     pub(super) retry_at_ms: u64,
@@ -29,7 +31,8 @@ pub(crate) struct BridgeLink {
 }
 
 impl BridgeLink {
-    /// Records the peer's answer to a pushed message. Returns its outcome, or `None` if it is to be sent again.
+    /// Records the peer's answer to a pushed message. Returns its outcome, or `None` if it is to be
+    /// sent again.
     pub(super) fn on_answer(
         &mut self,
         answer: Result<Outcome, Stall>,
@@ -81,7 +84,8 @@ impl BridgeLink {
         is_new
     }
 
-    /// Returns how many messages may be in flight. After a failure, one message at a time probes the peer.
+    /// Returns how many messages may be in flight. After a failure, one message at a time probes
+    /// the peer.
     pub(super) fn current_window(&self, now_ms: u64) -> u32 {
         if self.retry_delay_ms == 0 {
             self.window

@@ -1,4 +1,5 @@
-//! Subscriptions to several destinations. Each member is a subscriber of its own, under the subscription's name.
+//! Subscriptions to several destinations. Each member is a subscriber of its own, under the
+//! subscription's name.
 
 use super::{Channel, Encoder, Terms, Wait};
 use crate::error::Error;
@@ -198,7 +199,8 @@ impl Channel {
         }
     }
 
-    /// Returns whether the subscription continues without a link that has ended, because its pattern had found the queue.
+    /// Returns whether the subscription continues without a link that has ended, because its
+    /// pattern had found the queue.
     pub(super) fn drop_member(&mut self, broker: &mut Broker<'_>, generation: u32) -> bool {
         let Some(group) = self.groups.of_link(generation) else {
             return false;

@@ -19,7 +19,8 @@ pub(crate) struct Producers {
 }
 
 impl Producers {
-    /// Sets the destinations of the next message. Returns whether that is persistent if it does not say.
+    /// Sets the destinations of the next message. Returns whether that is persistent if it does not
+    /// say.
     pub(crate) fn address_next(
         &mut self,
         broker: &Broker<'_>,

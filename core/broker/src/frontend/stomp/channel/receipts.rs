@@ -1,7 +1,9 @@
-//! The receipts and errors that answer commands. A command's number is the tag of the broker's answers.
+//! The receipts and errors that answer commands. A command's number is the tag of the broker's
+//! answers.
 //!
-//! A receipt waits for a barrier behind its command, so it shows that all earlier commands are durable too, and receipts
-//! keep their order. One that still lacks an answer at its barrier is withheld by a full queue, and lets the others pass.
+//! A receipt waits for a barrier behind its command, so it shows that all earlier commands are
+//! durable too, and receipts keep their order. One that still lacks an answer at its barrier is
+//! withheld by a full queue, and lets the others pass.
 
 use crate::links::Broker;
 use crate::mail::{LinkRef, Receipt};
@@ -65,7 +67,8 @@ impl Receipts {
         self.waiting.insert(command, entry);
     }
 
-    /// Puts an error in the place of a command's receipt. If the command is unknown, it precedes all waiting receipts.
+    /// Puts an error in the place of a command's receipt. If the command is unknown, it precedes
+    /// all waiting receipts.
     pub(super) fn fail(&mut self, command: Option<u64>, text: &str) {
         let receipt = command.and_then(|command| self.cancel(command)?.receipt);
         let reply = Reply {
@@ -92,7 +95,8 @@ impl Receipts {
         }
     }
 
-    /// Makes the command's receipt wait for one more answer, and returns the tag for that if there is a receipt.
+    /// Makes the command's receipt wait for one more answer, and returns the tag for that if there
+    /// is a receipt.
     pub(super) fn expect_answer(&mut self, command: u64) -> Option<u64> {
         self.waiting.get_mut(&command)?.unanswered += 1;
         Some(command)

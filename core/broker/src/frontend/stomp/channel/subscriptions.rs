@@ -1,8 +1,9 @@
-//! A channel's subscriptions: their prefetch windows, their turns at the output, and their acknowledgements.
+//! A channel's subscriptions: their prefetch windows, their turns at the output, and their
+//! acknowledgements.
 //!
-//! Frames cannot be interleaved, so a channel sends one large message at a time. An acknowledgement in a transaction
-//! reaches its queue only with the commit. After a rollback the client still holds the message and acknowledges it
-//! again, as it does with ActiveMQ Classic.
+//! Frames cannot be interleaved, so a channel sends one large message at a time. An acknowledgement
+//! in a transaction reaches its queue only with the commit. After a rollback the client still holds
+//! the message and acknowledges it again, as it does with ActiveMQ Classic.
 
 use super::receipts::Reply;
 use super::unacked::{AckId, Sent, Unacked, all_of};
@@ -24,7 +25,8 @@ const OPEN: &str = "deliveries end with their subscriber";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AckMode {
-    /// A message is acknowledged when it is written. Unlike pre-settling, that loses none that was only dispatched.
+    /// A message is acknowledged when it is written. Unlike pre-settling, that loses none that was
+    /// only dispatched.
     Auto,
     Cumulative,
     Individual,
@@ -65,7 +67,8 @@ pub(crate) enum AckTarget<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Found {
     Unacknowledged(AckId),
-    /// The delivery may be over: a cumulative acknowledgement or an unsubscribe can overtake the thread that processes it.
+    /// The delivery may be over: a cumulative acknowledgement or an unsubscribe can overtake the
+    /// thread that processes it.
     PossiblyLate,
     Unknown,
 }
@@ -86,7 +89,8 @@ pub(crate) trait Encoder {
     const PROTOCOL: &str;
     const TARGET: Target;
 
-    /// Writes a message, or opens its frame if the body follows. Returns the `stable_hash` of its id and its length.
+    /// Writes a message, or opens its frame if the body follows. Returns the `stable_hash` of its
+    /// id and its length.
     fn message(
         &self,
         broker: &Broker<'_>,
@@ -136,7 +140,8 @@ impl Prefetch {
 struct Subscriber {
     pump: Pump,
     prefetch: Prefetch,
-    /// The number of the command that subscribed if its receipt must precede all messages; otherwise 0.
+    /// The number of the command that subscribed if its receipt must precede all messages;
+    /// otherwise 0.
     receipt: u64,
     awaits_turn: bool,
 }
@@ -475,7 +480,8 @@ impl Channel {
         self.serve(broker, last.subscriber, None);
     }
 
-    /// Passes a transaction's settlements on to their queues, or makes their messages unacknowledged again.
+    /// Passes a transaction's settlements on to their queues, or makes their messages
+    /// unacknowledged again.
     pub(super) fn end_transaction(
         &mut self,
         broker: &mut Broker<'_>,
@@ -500,7 +506,8 @@ impl Channel {
                 .prefetch
                 .charge(sent.bytes);
             self.subscriptions.unacked.put(id, sent);
-            // The window has shrunk. With its former credit, the queue would assign messages that cannot be sent.
+            // The window has shrunk. With its former credit, the queue would assign messages that
+            // cannot be sent.
             if restored
                 .peek()
                 .is_none_or(|(next, ..)| next.subscriber != id.subscriber)
@@ -568,10 +575,12 @@ impl Channel {
         }
 
         let reason = match reason {
-            // The application may have seen the messages, so they return flagged, but without using an attempt.
+            // The application may have seen the messages, so they return flagged, but without using
+            // an attempt.
             CloseReason::Clean if prefetch.unacked > 0 => CloseReason::Stolen,
             CloseReason::Clean | CloseReason::Shutdown => reason,
-            // Only unsent deliveries return. They are flagged, because later messages may have gone to others meanwhile.
+            // Only unsent deliveries return. They are flagged, because later messages may have gone
+            // to others meanwhile.
             _ if prefetch.unacked == 0 => CloseReason::Stolen,
             _ => reason,
         };
@@ -631,7 +640,8 @@ impl Writer<'_> {
         }
     }
 
-    /// A waiting command, receipts and the other subscribers all come before this one's next message.
+    /// A waiting command, receipts and the other subscribers all come before this one's next
+    /// message.
     fn end_streaming(&mut self) {
         *self.streaming = None;
         self.may_write = false;

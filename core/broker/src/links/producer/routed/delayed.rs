@@ -1,5 +1,5 @@
-//! Messages that reach a delayed exchange. They wait in [`DELAY_QUEUE`] with a [`DelayedRoute`] in their content, and
-//! the agent routes them when they are due.
+//! Messages that reach a delayed exchange. They wait in [`DELAY_QUEUE`] with a [`DelayedRoute`] in
+//! their content, and the agent routes them when they are due.
 
 use super::super::{Producer, Publish};
 use crate::content::amqp10::opaque_head;
@@ -62,8 +62,8 @@ pub(in crate::links) fn without_delay(head: Head, now_ms: u64) -> Head {
     }
 }
 
-/// Returns what is stored for the first piece of a large message, and the route if an exchange delays the message.
-/// A file cannot change later, so the piece gets that route now.
+/// Returns what is stored for the first piece of a large message, and the route if an exchange
+/// delays the message. A file cannot change later, so the piece gets that route now.
 pub(in crate::links) fn mark_start(
     broker: &Broker<'_>,
     user: &Principal,
@@ -82,7 +82,8 @@ pub(in crate::links) fn mark_start(
     }
 }
 
-/// Routes a message of another protocol on trial, and returns the result if an exchange delays the message.
+/// Routes a message of another protocol on trial, and returns the result if an exchange delays the
+/// message.
 fn find_delay(
     broker: &Broker<'_>,
     user: &Principal,
@@ -125,7 +126,8 @@ impl Producer {
             message.payload = self.mark_whole(broker, &delayed, content)?;
         }
 
-        // As in RabbitMQ's plugin, every waiting message survives a restart, and its time to live begins afterwards.
+        // As in RabbitMQ's plugin, every waiting message survives a restart, and its time to live
+        // begins afterwards.
         message.head.arrived_ms += delayed.route.delay_ms;
         message.head.flags = message
             .head
