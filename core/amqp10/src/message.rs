@@ -377,13 +377,11 @@ impl<'a> MessageView<'a> {
     /// A section that is cut short is left out, with all that follows it. The header is not read.
     #[must_use]
     pub fn stored(bytes: &'a [u8]) -> Self {
-        let (mut layout, limits) = (
-            Layout::default(),
-            Limits {
-                message_head_bytes: u32::MAX,
-                ..Limits::default()
-            },
-        );
+        let mut layout = Layout::default();
+        let limits = Limits {
+            message_head_bytes: u32::MAX,
+            ..Limits::default()
+        };
         while let Ok(Some(next)) = Self::next_section(bytes, layout.body as usize, false) {
             let span = match next.section {
                 Section::Header => &mut Span::default(),

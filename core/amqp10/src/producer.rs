@@ -121,10 +121,8 @@ impl Tag {
     #[must_use]
     pub fn read(tag: &[u8]) -> Option<Tag> {
         let (number, lowest) = tag.split_first_chunk::<8>()?;
-        let (number, lowest) = (
-            u64::from_be_bytes(*number),
-            u64::from_be_bytes(lowest.try_into().ok()?),
-        );
+        let number = u64::from_be_bytes(*number);
+        let lowest = u64::from_be_bytes(lowest.try_into().ok()?);
         (lowest <= number).then_some(Tag { number, lowest })
     }
 

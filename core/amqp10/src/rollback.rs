@@ -106,7 +106,8 @@ impl Position {
 
     fn read(value: Value<'_>) -> Option<Position> {
         let mut fields = value.as_list()?.iter();
-        let (consumer, credit) = (fields.next()?.as_u32()?, fields.next()?.as_u32()?);
+        let consumer = fields.next()?.as_u32()?;
+        let credit = fields.next()?.as_u32()?;
         Some(Position {
             consumer,
             credit,

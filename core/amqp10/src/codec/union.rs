@@ -432,50 +432,51 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn the_short_form_of_a_transactional_state_is_read_like_any(
-            txn_id in prop::collection::vec(any::<u8>(), 0..40),
-            outcome in prop::sample::select(vec![None, Some(Outcome::Accepted), Some(Outcome::Released)]),
-            behind in prop::collection::vec(any::<u8>(), 0..4),
-            damage in prop::option::of((any::<prop::sample::Index>(), any::<u8>())),
-            cut in any::<prop::sample::Index>(),
-            whole in any::<bool>(),
-        ) {
-            let state = DeliveryState::Transactional(TransactionalState { txn_id: &txn_id, outcome });
-            let mut bytes = Vec::new();
-            state.encode(&mut bytes);
-            bytes.extend(behind);
-            if let Some((at, byte)) = damage {
-                let at = at.index(bytes.len().min(8 + txn_id.len() + 4));
-                if let Some(place) = bytes.get_mut(at) {
-                    *place = byte;
+            #[test]
+            fn the_short_form_of_a_transactional_state_is_read_like_any(
+                txn_id in prop::collection::vec(any::<u8>(), 0..40),
+                outcome in prop::sample::select(vec![None, Some(Outcome::Accepted), Some(Outcome::Released)]),
+                behind in prop::collection::vec(any::<u8>(), 0..4),
+                damage in prop::option::of((any::<prop::sample::Index>(), any::<u8>())),
+                cut in any::<prop::sample::Index>(),
+                whole in any::<bool>(),
+            ) {
+                let state = DeliveryState::Transactional(TransactionalState { txn_id: &txn_id, outcome });
+                let mut bytes = Vec::new();
+                state.encode(&mut bytes);
+                bytes.extend(behind);
+                if let Some((at, byte)) = damage {
+                    let at = at.index(bytes.len().min(8 + txn_id.len() + 4));
+                    if let Some(place) = bytes.get_mut(at) {
+                        *place = byte;
+                    }
+                }
+                let end = if whole { bytes.len() } else { cut.index(bytes.len() + 1) };
+                let bytes = &bytes[..end];
+                prop_assert_eq!(read(bytes, DeliveryState::read), read(bytes, DeliveryState::read_any));
+            }
+
+            #[test]
+            fn the_short_form_is_what_is_written(
+                txn_id in prop::collection::vec(any::<u8>(), 0..60),
+                outcome in prop::sample::select(vec![None, Some(Outcome::Accepted), Some(Outcome::Released)]),
+                before in prop::collection::vec(any::<u8>(), 0..4),
+            ) {
+                let wanted = TransactionalState { txn_id: &txn_id, outcome };
+                let state = DeliveryState::Transactional(wanted);
+    let mut bytes = before.clone();
+    let mut any = before.clone();
+                state.encode(&mut bytes);
+                state.encode_any(&mut any);
+                prop_assert_eq!(&bytes, &any);
+                let short = outcome != Some(Outcome::Released) && txn_id.len() <= TXN_ID_MAX;
+                prop_assert_eq!(state.is_short(), short);
+                if short {
+                    prop_assert!(bytes.len() - before.len() <= DeliveryState::SHORT_BYTES);
+                    prop_assert_eq!(short_transactional(&mut Cursor::new(&bytes[before.len()..])), Some(wanted));
                 }
             }
-            let end = if whole { bytes.len() } else { cut.index(bytes.len() + 1) };
-            let bytes = &bytes[..end];
-            prop_assert_eq!(read(bytes, DeliveryState::read), read(bytes, DeliveryState::read_any));
         }
-
-        #[test]
-        fn the_short_form_is_what_is_written(
-            txn_id in prop::collection::vec(any::<u8>(), 0..60),
-            outcome in prop::sample::select(vec![None, Some(Outcome::Accepted), Some(Outcome::Released)]),
-            before in prop::collection::vec(any::<u8>(), 0..4),
-        ) {
-            let wanted = TransactionalState { txn_id: &txn_id, outcome };
-            let state = DeliveryState::Transactional(wanted);
-            let (mut bytes, mut any) = (before.clone(), before.clone());
-            state.encode(&mut bytes);
-            state.encode_any(&mut any);
-            prop_assert_eq!(&bytes, &any);
-            let short = outcome != Some(Outcome::Released) && txn_id.len() <= TXN_ID_MAX;
-            prop_assert_eq!(state.is_short(), short);
-            if short {
-                prop_assert!(bytes.len() - before.len() <= DeliveryState::SHORT_BYTES);
-                prop_assert_eq!(short_transactional(&mut Cursor::new(&bytes[before.len()..])), Some(wanted));
-            }
-        }
-    }
 
     #[test]
     fn states_without_unbounded_fields_are_short() {

@@ -513,7 +513,8 @@ impl<'a> Array<'a> {
 
     /// The elements in order, without their descriptors.
     pub fn iter(&self) -> impl Iterator<Item = Data<'a>> + use<'a> {
-        let (code, count) = (self.element, self.count);
+        let code = self.element;
+        let count = self.count;
         let mut cursor = Cursor::new(self.items);
         // Unvalidated text that turns out to be invalid is returned as null, so that later elements are not lost.
         (0..count).map(move |_| data(code, &mut cursor).unwrap_or(Data::Null))

@@ -352,7 +352,8 @@ impl Connection {
     }
 
     fn on_frame(&mut self, bytes: &[u8], now_ms: u64) -> Result<Option<Emit>, Fault> {
-        let (channel, body) = (u16::from_be_bytes([bytes[6], bytes[7]]), frame_body(bytes));
+        let channel = u16::from_be_bytes([bytes[6], bytes[7]]);
+        let body = frame_body(bytes);
         // Nearly all frames are transfers. Decoding them directly avoids copying the much larger `Performative`.
         if let [0x00, 0x53, TRANSFER, ..] = body
             && self.open_seen

@@ -129,7 +129,9 @@ mod tests {
             .flat_map(|i| vec![i % 13 + 1; usize::from(i % 13 + 1)])
             .collect();
         for step in 1..40 {
-            let (mut partial, mut taken, mut got) = (Vec::new(), 0, Vec::new());
+            let mut partial = Vec::new();
+            let mut taken = 0;
+            let mut got = Vec::new();
             let mut units = 0;
             for fresh in stream.chunks(step) {
                 let mut input = Input {
@@ -150,7 +152,8 @@ mod tests {
 
     #[test]
     fn whole_units_are_not_copied() {
-        let (mut partial, mut taken) = (Vec::new(), 0);
+        let mut partial = Vec::new();
+        let mut taken = 0;
         let fresh = [2, 2, 3, 3, 3, 4];
         let mut input = Input {
             partial: &mut partial,
@@ -166,7 +169,8 @@ mod tests {
 
     #[test]
     fn held_bytes_are_cut_later() {
-        let (mut partial, mut taken) = (Vec::new(), 0);
+        let mut partial = Vec::new();
+        let mut taken = 0;
         let mut input = Input {
             partial: &mut partial,
             fresh: &[1, 2, 2, 3, 3],

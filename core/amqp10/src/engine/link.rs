@@ -334,7 +334,8 @@ impl Connection {
         link.rcv_mode = attach.rcv_settle_mode;
         link.our_max = attach.max_message_size.unwrap_or(0);
         link.apply_source(attach.source.as_ref());
-        let (id, initial_delivery_count) = (link.id, (attach.role == Role::Sender).then_some(0));
+        let id = link.id;
+        let initial_delivery_count = (attach.role == Role::Sender).then_some(0);
         let ours = Attach {
             handle: link.handle,
             initial_delivery_count,
@@ -456,7 +457,9 @@ impl Connection {
         let Some(link) = self.links.get_mut(id) else {
             return;
         };
-        let (session, handle, role) = (link.session, link.handle, link.role);
+        let session = link.session;
+        let handle = link.handle;
+        let role = link.role;
         if link.state == LinkState::AttachReceived {
             // Even a refusal must state the sender's initial delivery-count (2.7.3).
             let name = Arc::clone(&link.name);
@@ -546,7 +549,8 @@ impl Connection {
         else {
             return Ok(None);
         };
-        let (session, handle) = (owner.id(), attach.handle);
+        let session = owner.id();
+        let handle = attach.handle;
         if handle > self.settings.limits.handle_max {
             return Err(Fault::framing(format!(
                 "attach on handle {handle} exceeds the handle-max of {}",
@@ -603,7 +607,8 @@ impl Connection {
             return Ok(None);
         }
         if attach.name.len() > self.settings.limits.link_name_bytes {
-            let (len, limit) = (attach.name.len(), self.settings.limits.link_name_bytes);
+            let len = attach.name.len();
+            let limit = self.settings.limits.link_name_bytes;
             let text = format!("link name must be at most {limit} bytes, got {len}");
             self.fail_link(id, Fault::new("amqp:resource-limit-exceeded", text));
             if let Some(link) = self.links.get_mut(id) {
@@ -627,7 +632,9 @@ impl Connection {
         let link = self.links.get_mut(id)?;
         link.state = LinkState::Attached;
         link.peer_attached(attach);
-        let (session, token, role) = (link.session, link.token, link.role);
+        let session = link.session;
+        let token = link.token;
+        let role = link.role;
         let refused = link.had_terminus
             && match role {
                 Role::Sender => attach.target.is_none(),
@@ -637,7 +644,8 @@ impl Connection {
             // Credit that was issued before the delivery-count was known is restated with that count.
             link.flow_due = true;
         }
-        let (due, gone) = (link.flow_due, link.detach_sent.is_some());
+        let due = link.flow_due;
+        let gone = link.detach_sent.is_some();
         if gone {
             self.links.release_name(id);
             return None;
@@ -683,11 +691,9 @@ impl Connection {
             return Ok(None);
         };
         link.detach_seen = Some(detach.closed);
-        let (token, answered, midway) = (
-            link.token,
-            link.detach_sent.is_some(),
-            link.incoming.is_some(),
-        );
+        let token = link.token;
+        let answered = link.detach_sent.is_some();
+        let midway = link.incoming.is_some();
         //= amqp10 2.6.2 (the peer may use its handle again before we answer)
         session.peer_handles.remove(detach.handle);
         if let Some(partial) = link.incoming.take() {

@@ -68,8 +68,11 @@ impl Ranges {
     ) {
         self.write(first.role, channel, limits, out);
         let range = &mut self.0[role_index(first.role)];
-        (range.open, range.first, range.last) = (true, first.delivery, first.delivery);
-        (range.settled, range.state_key) = (first.settled, first.state_key);
+        range.open = true;
+        range.first = first.delivery;
+        range.last = first.delivery;
+        range.settled = first.settled;
+        range.state_key = first.state_key;
         range.state.clear();
         first
             .state

@@ -365,7 +365,8 @@ impl Connection {
         else {
             return Ok(None);
         };
-        let (id, token) = (session.id, session.token);
+        let id = session.id;
+        let token = session.token;
         let link = match flow
             .handle
             .map(|handle| session.link_on(handle, "flow"))

@@ -49,7 +49,8 @@ impl Connection {
                     .map_or(Decision::None, |outcome| decision_of(Some(&outcome.into()))),
                 _ => decision,
             };
-            let (settled, outcomes) = (disposition.settled, &mut self.outcomes);
+            let settled = disposition.settled;
+            let outcomes = &mut self.outcomes;
             let forbidden = session.unsettled.on_outcome(
                 (first, last),
                 settled,
@@ -143,10 +144,8 @@ impl Connection {
             .get(link)
             .and_then(|link| link.session_until_detach())
             .ok_or(Misuse::NoLink)?;
-        let (unsettled, delivery) = (
-            &mut self.sessions.get_mut(id).ok_or(Misuse::NoLink)?.unsettled,
-            Serial(delivery_id),
-        );
+        let unsettled = &mut self.sessions.get_mut(id).ok_or(Misuse::NoLink)?.unsettled;
+        let delivery = Serial(delivery_id);
         if !unsettled.has_incoming(link, delivery) {
             return Ok(false);
         }

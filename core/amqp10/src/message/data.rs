@@ -100,7 +100,8 @@ mod tests {
     use crate::message::{write_data, write_value};
 
     fn decode(encoded: &[u8], piece: usize) -> Result<Vec<u8>, DecodeError> {
-        let (mut decoder, mut body) = (DataDecoder::default(), Vec::new());
+        let mut decoder = DataDecoder::default();
+        let mut body = Vec::new();
         for mut input in encoded.chunks(piece).map(Bytes::copy_from_slice) {
             while !input.is_empty() {
                 body.extend(decoder.decode(&mut input, 7)?);

@@ -40,7 +40,8 @@ fn an_early_footer_permits_no_other_disorder() {
         [FOOTER, DATA, SEQUENCE],
         [FOOTER, PROPERTIES, DATA],
     ] {
-        let (bytes, limits) = (sections.concat(), Limits::default());
+        let bytes = sections.concat();
+        let limits = Limits::default();
         let error = MessageView::parse(&bytes, &limits).expect_err("out of order");
         assert!(matches!(error, DecodeError::SectionOrder { .. }), "{error}");
         assert_eq!(BodyScan::new(&limits).push(&bytes), Err(error));

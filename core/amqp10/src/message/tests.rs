@@ -786,7 +786,8 @@ fn part_3_4_5_modified_annotations_merge() {
             .message_annotations()
             .expect("annotations")
     };
-    let (current, changes) = (map_of(current.leak()), map_of(changes.leak()));
+    let current = map_of(current.leak());
+    let changes = map_of(changes.leak());
     let mut merged = Vec::new();
     merge_annotations(&mut merged, Some(current), &changes);
     assert_eq!(merged, expected);

@@ -607,7 +607,8 @@ fn line(channel: u16, performative: &Performative<'_>, payload: &[u8]) -> String
                 }
                 Some(handle) => {
                     let drain = if f.drain { " drain" } else { "" };
-                    let (count, credit) = (f.delivery_count.unwrap(), f.link_credit.unwrap());
+                    let count = f.delivery_count.unwrap();
+                    let credit = f.link_credit.unwrap();
                     format!("flow({handle}: {count}, {credit}{drain}{echo})")
                 }
             }

@@ -709,7 +709,8 @@ fn commands_on_links_of_the_wrong_kind_change_nothing() {
     rig.send(sender("in", 0));
     rig.send(receiver("out", 1));
     rig.out();
-    let (input, output) = (rig.links[0], rig.links[1]);
+    let input = rig.links[0];
+    let output = rig.links[1];
     assert_eq!(rig.conn.grant(output, 1), Err(Misuse::WrongRole));
     assert_eq!(rig.conn.drain(output), Err(Misuse::WrongRole));
     assert_eq!(rig.conn.drained(input), Err(Misuse::WrongRole));

@@ -191,7 +191,8 @@ fn run(count: u64, seed: u64, sizes: u64, cut: Cut) -> (Result, u64, u64) {
         } else {
             (&world.server, &world.client)
         };
-        let (sender, receiver) = (&sender.ends[name], &receiver.ends[name]);
+        let sender = &sender.ends[name];
+        let receiver = &receiver.ends[name];
         assert_eq!(sender.sent, receiver.got, "all of {name}, once, in order");
         assert!(
             sender.out.is_empty() && receiver.waiting.is_empty(),

@@ -254,7 +254,8 @@ fn r2_5_6_links_share_the_window_by_turns_and_other_links_go_in_between() {
         ..link_flow(1, 0, 5)
     });
     rig.out();
-    let (a, b) = (rig.links[0], rig.links[1]);
+    let a = rig.links[0];
+    let b = rig.links[1];
     let body = [1; 1200];
     rig.conn.begin_delivery(a, &SendParams::default()).unwrap();
     let sent = rig

@@ -323,10 +323,8 @@ fn consecutive_deliveries_merge_by_state_number_or_by_equal_state() {
         txn_id,
         outcome: Some(Outcome::Accepted),
     };
-    let (one, two) = (
-        DeliveryState::Transactional(of(b"one")),
-        DeliveryState::Transactional(of(b"two")),
-    );
+    let one = DeliveryState::Transactional(of(b"one"));
+    let two = DeliveryState::Transactional(of(b"two"));
     let bare = DeliveryState::Transactional(TransactionalState {
         txn_id: b"two",
         outcome: None,

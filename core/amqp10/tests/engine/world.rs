@@ -154,7 +154,8 @@ impl Side {
         };
         if end.attached {
             end.attached = false;
-            let (id, session) = (end.id, end.session);
+            let id = end.id;
+            let session = end.session;
             self.conn.detach(id, closed, None).unwrap();
             self.conn.forget_deliveries(session, id);
         }
@@ -249,13 +250,11 @@ impl Side {
                 }
             }
             Event::Transfer(t) => {
-                let (aborted, last, settled, id, payload) = (
-                    t.aborted,
-                    t.last,
-                    t.settled,
-                    t.delivery_id,
-                    t.payload.to_vec(),
-                );
+                let aborted = t.aborted;
+                let last = t.last;
+                let settled = t.settled;
+                let id = t.delivery_id;
+                let payload = t.payload.to_vec();
                 let first = t.first;
                 let end = self
                     .end_of(t.link)
@@ -299,7 +298,8 @@ impl Side {
                         let known = end.out.get_mut(&outcome.token).expect("was unsettled");
                         assert!(known.is_none());
                         *known = Some(outcome.state);
-                        let (session, id) = (end.session, outcome.delivery_id);
+                        let session = end.session;
+                        let id = outcome.delivery_id;
                         end.out.remove(&outcome.token);
                         end.outcomes.insert(outcome.token, outcome.state);
                         assert!(self.conn.settle_outgoing(session, id).unwrap());
@@ -601,10 +601,8 @@ impl World {
                 } else {
                     Role::Sender
                 };
-                let (mine, yours) = (
-                    self.client.conn.unsettled(*ours, role),
-                    self.server.conn.unsettled(*theirs, other),
-                );
+                let mine = self.client.conn.unsettled(*ours, role);
+                let yours = self.server.conn.unsettled(*theirs, other);
                 assert_eq!(mine, yours, "unsettled deliveries sent and received");
             }
         }

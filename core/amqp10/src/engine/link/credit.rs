@@ -101,7 +101,8 @@ impl Connection {
         let ours = self.usable_link(link)?;
         ours.delivery_count = Serial(delivery_count);
         if ours.role == Role::Sender {
-            (ours.credit, ours.drain) = (credit.into(), false);
+            ours.credit = credit.into();
+            ours.drain = false;
             return Ok(());
         }
         ours.limit = ours.delivery_count.plus(credit.min(CREDIT_MAX));

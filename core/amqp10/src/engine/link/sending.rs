@@ -99,7 +99,8 @@ impl Link {
         limits: &Limits,
         out: &mut FrameWriter,
     ) -> Option<bool> {
-        let (handle, outgoing) = (self.handle, self.outgoing.as_mut()?);
+        let handle = self.handle;
+        let outgoing = self.outgoing.as_mut()?;
         if let Some(id) = outgoing.id {
             let transfer = Transfer {
                 handle,
@@ -115,7 +116,8 @@ impl Link {
                 .unsettled
                 .add_outgoing(id, self.id, self.token, outgoing.token);
         }
-        let (auto, encoded) = (id.0.to_be_bytes(), mem::take(&mut outgoing.state));
+        let auto = id.0.to_be_bytes();
+        let encoded = mem::take(&mut outgoing.state);
         let state = Value::from_encoded(&encoded, limits).ok();
         let transfer = Transfer {
             handle,
@@ -255,7 +257,8 @@ impl Connection {
         if !single && out.frames_for(pieces.len(), overhead) > session.peer_window() as usize {
             return Err(Misuse::NotSendable);
         }
-        let (handle, id) = (ours.handle, session.take_delivery_id());
+        let handle = ours.handle;
+        let id = session.take_delivery_id();
         let auto = id.0.to_be_bytes();
         let mut transfer = Transfer {
             handle,

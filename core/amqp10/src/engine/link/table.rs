@@ -53,7 +53,8 @@ impl Links {
         if self.slab.len() >= limits.links as usize {
             return None;
         }
-        let (handle, name) = (session.free_handle()?, Arc::<str>::from(name));
+        let handle = session.free_handle()?;
+        let name = Arc::<str>::from(name);
         let (index, generation) = self.slab.insert_with(|index, generation| {
             Link::new(
                 LinkId { index, generation },

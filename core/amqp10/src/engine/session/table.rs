@@ -141,7 +141,8 @@ impl Sessions {
             old.peer_channel = None;
             self.by_peer_channel.remove(channel.into());
         }
-        let (by_peer, count) = (begin.remote_channel.is_none(), self.slab.len());
+        let by_peer = begin.remote_channel.is_none();
+        let count = self.slab.len();
         let session = if let Some(remote) = begin.remote_channel {
             let ours = self
                 .by_our_channel
@@ -164,7 +165,8 @@ impl Sessions {
         if by_peer {
             session.send_begin(&settings.limits, out);
         }
-        let (id, ended) = (session.id, session.end_sent);
+        let id = session.id;
+        let ended = session.end_sent;
         self.by_peer_channel.insert(channel.into(), id);
         Ok((!ended).then_some(Emit::SessionBegun {
             session: id,
@@ -178,7 +180,9 @@ impl Sessions {
         if core::mem::replace(&mut session.end_seen, true) {
             return Err(after_end(channel, "end"));
         }
-        let (id, token, answered) = (session.id, session.token, session.end_sent);
+        let id = session.id;
+        let token = session.token;
+        let answered = session.end_sent;
         if answered {
             // This `end` answers or has crossed ours, so it gets no reply.
             self.remove(id);
