@@ -21,12 +21,14 @@ pub const PRIVATE_DEAD_LETTER_QUEUE: &str = "amq.packhorse.private.DLQ";
 /// On a broker with users, the default expiry queue of temporary destinations.
 pub const PRIVATE_EXPIRY_QUEUE: &str = "amq.packhorse.private.Expiry";
 
-/// Returns whether a queue holds messages of temporary destinations, which a permission covers only if it names the queue.
+/// Returns whether a queue holds messages of temporary destinations, which a permission covers only
+/// if it names the queue.
 pub fn holds_private_letters(name: &str) -> bool {
     matches!(name, PRIVATE_DEAD_LETTER_QUEUE | PRIVATE_EXPIRY_QUEUE)
 }
 
-/// Returns whether only the broker consumes from a queue. No client or bridge may use it, and its messages stay on their node.
+/// Returns whether only the broker consumes from a queue. No client or bridge may use it, and its
+/// messages stay on their node.
 pub fn is_system_queue(name: &str) -> bool {
     matches!(name, SCHEDULER_QUEUE | REROUTING_QUEUE | DELAY_QUEUE)
 }
@@ -57,7 +59,7 @@ pub enum AddressError {
         /// The character's code point.
         code: u32,
     },
-    /// `%` without two hexadecimal digits, or digits that make no UTF-8.
+    /// A `%` lacks its two hexadecimal digits, or the decoded bytes are not UTF-8.
     #[error("the address has a broken percent escape at byte {at}; write %25 for a percent sign")]
     Escape {
         /// Offset in bytes.
@@ -88,6 +90,7 @@ impl QueueName {
         if let Some((at, c)) = name.char_indices().find(|(_, c)| c.is_control()) {
             return Err(AddressError::Control { at, code: c as u32 });
         }
+
         Ok(QueueName(Arc::from(name)))
     }
 
@@ -139,10 +142,12 @@ impl Address {
         }
     }
 
-    /// Parses the text of an AMQP address. A plain name is a queue; capabilities of the terminus may say otherwise.
+    /// Parses the text of an AMQP address. A plain name is a queue; capabilities of the terminus
+    /// may say otherwise.
     ///
-    /// An address that has a special meaning on another broker is either understood or refused. Taking it for a
-    /// plain name would store messages in a queue that nobody reads. `queue://` reaches a queue of any name.
+    /// An address that has a special meaning on another broker is either understood or refused.
+    /// Taking it for a plain name would store messages in a queue that nobody reads. `queue://`
+    /// reaches a queue of any name.
     pub fn parse(text: &str) -> Result<Address, AddressError> {
         if let Some(name) = text.strip_prefix("queue://") {
             return Ok(Address::Queue(QueueName::new(name)?));
@@ -150,19 +155,22 @@ impl Address {
         if let Some(name) = text.strip_prefix("topic://") {
             return Ok(Address::Topic(QueueName::new(name)?));
         }
-        let after =
+
+        let strip_any =
             |prefixes: &[&str]| prefixes.iter().find_map(|prefix| text.strip_prefix(prefix));
-        if let Some(name) = after(&["/queues/", "/queue/", "/amq/queue/"]) {
+        if let Some(name) = strip_any(&["/queues/", "/queue/", "/amq/queue/"]) {
             return Ok(Address::Queue(QueueName::new(&unescape(name)?)?));
         }
-        if let Some(name) = after(&["/topics/", "/topic/"]) {
+        if let Some(name) = strip_any(&["/topics/", "/topic/"]) {
             return Ok(Address::Topic(QueueName::new(&unescape(name)?)?));
         }
+
         // The fully qualified form of Artemis is `address::queue`.
-        let name = QueueName::new(match text.split_once("::") {
+        let unqualified = match text.split_once("::") {
             Some((address, queue)) if address == queue => queue,
             _ => text,
-        })?;
+        };
+        let name = QueueName::new(unqualified)?;
         match unsupported_meaning(name.as_str()) {
             Some(meaning) => Err(AddressError::Unsupported {
                 address: text.into(),
@@ -173,23 +181,19 @@ impl Address {
     }
 }
 
-/// Splits an address into its name and its options, such as `?consumer.priority=5`, which may be empty.
+/// Splits an address into its name and its options, such as `?consumer.priority=5`, which may be
+/// empty.
 ///
-/// Options begin at the first question mark that an equals sign follows. Any other is part of the name.
+/// Options begin at the first question mark that an equals sign follows. Any other is part of the
+/// name.
 pub fn split_options(address: &str) -> (&str, &str) {
-    let has_pair = |at: &usize| {
-        address[at + 1..]
-            .split('?')
-            .next()
-            .is_some_and(|query| query.contains('='))
-    };
-    address.split_at(
-        address
-            .match_indices('?')
-            .map(|(at, _)| at)
-            .find(has_pair)
-            .unwrap_or(address.len()),
-    )
+    for (at, _) in address.match_indices('?') {
+        let query = address[at + 1..].split('?').next().unwrap_or_default();
+        if query.contains('=') {
+            return address.split_at(at);
+        }
+    }
+    (address, "")
 }
 
 /// Returns what `text` names on other brokers, if that is neither a plain queue nor a topic.
@@ -200,6 +204,7 @@ fn unsupported_meaning(text: &str) -> Option<&'static str> {
             .filter_map(|root| text.strip_prefix(root))
             .any(|rest| rest.is_empty() || rest.starts_with('/'))
     };
+
     if is_under(&[
         "/exchanges",
         "/exchange",
@@ -231,7 +236,8 @@ fn unsupported_meaning(text: &str) -> Option<&'static str> {
 
 /// Decodes the percent escapes in a part of an address.
 pub fn unescape(text: &str) -> Result<Cow<'_, str>, AddressError> {
-    // The decoder passes a malformed escape through, which would turn a typo into another queue's name.
+    // The decoder passes a malformed escape through, which would turn a typo into another queue's
+    // name.
     let is_escape = |at: usize| {
         text.as_bytes()
             .get(at + 1..at + 3)
@@ -240,6 +246,7 @@ pub fn unescape(text: &str) -> Result<Cow<'_, str>, AddressError> {
     if let Some((at, _)) = text.match_indices('%').find(|(at, _)| !is_escape(*at)) {
         return Err(AddressError::Escape { at });
     }
+
     percent_decode_str(text)
         .decode_utf8()
         .map_err(|error| AddressError::Escape {

@@ -1,4 +1,5 @@
-//! What the broker keeps of a message: a small head that it understands, and content that it never rewrites.
+//! What the broker keeps of a message: a small head that it understands, and content that it never
+//! rewrites.
 
 use crate::{LargeId, QueueId, QueueName, Sequence};
 use alloc::boxed::Box;
@@ -8,16 +9,18 @@ use bytes::Bytes;
 const LEVELS: u8 = 10;
 const DEFAULT_LEVEL: u8 = 4;
 
-/// How the content's bytes are to be read. Only `core/content` interprets it; stores and lanes carry its code.
+/// How the content's bytes are to be read. Only `core/content` interprets it; stores and lanes
+/// carry its code.
 ///
 /// The default is the format that AMQP 1.0 consumers get without conversion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum ContentFormat {
-    /// Sections of an AMQP 1.0 message from message-annotations on (header and delivery-annotations are not kept);
-    /// with a `message_format` other than 0, the delivery's bytes as they came.
+    /// Sections of an AMQP 1.0 message from message-annotations on (header and delivery-annotations
+    /// are not kept); with a `message_format` other than 0, the delivery's bytes as they came.
     Amqp10 = 1,
-    /// An OpenWire message with its body moved behind the other fields (`docs/formats/openwire.md`).
+    /// An OpenWire message with its body moved behind the other fields
+    /// (`docs/formats/openwire.md`).
     OpenWire = 2,
 }
 
@@ -40,10 +43,11 @@ impl ContentFormat {
     }
 }
 
-/// Facts of a message beside its content. Copied, 32 bytes.
+/// The metadata that queues and stores keep beside a message's content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Head {
-    /// Broker time of arrival, ms. A delayed message arrives when its delay ends, see [`Head::due_ms`].
+    /// Broker time of arrival, ms. A delayed message arrives when its delay ends, see
+    /// [`Head::due_ms`].
     pub arrived_ms: u64,
     /// Time to live from the arrival; 0 = none. See [`Head::expires_ms`].
     pub ttl_ms: u32,
@@ -51,7 +55,7 @@ pub struct Head {
     pub message_format: u32,
     /// Priority as the producer gave it (default 4); the queue has ten levels, see [`Head::level`].
     pub priority: u8,
-    /// Yes/no facts.
+    /// The boolean properties.
     pub flags: HeadFlags,
     /// Format of the content.
     pub format: ContentFormat,
@@ -74,8 +78,8 @@ impl Head {
         }
     }
 
-    /// Puts the message on the default level, whatever its priority. It keeps that for [`Head::shown_priority`], as a
-    /// value above 9 without [`HeadFlags::PRIORITY_SAID`].
+    /// Puts the message on the default level, whatever its priority. It keeps that for
+    /// [`Head::shown_priority`], as a value above 9 without [`HeadFlags::PRIORITY_SAID`].
     pub fn ignore_priority(&mut self) {
         if self.level() != DEFAULT_LEVEL {
             self.priority = self.priority.saturating_add(LEVELS);
@@ -83,18 +87,22 @@ impl Head {
         }
     }
 
-    /// Maps a priority from 0 to `max` to the levels. If they are too few, priorities from 7 on share the highest three.
+    /// Maps a priority from 0 to `max` to the levels. If they are too few, priorities from 7 on
+    /// share the highest three.
     pub fn scale_priority(&mut self, max: u32) {
         let priority = u32::from(self.stated_priority().unwrap_or(0)).min(max);
-        self.priority = if priority > 7 && max > 9 {
+        let level = if priority > 7 && max > 9 {
             7 + (priority - 7) * 2 / (max - 7)
         } else {
             priority
-        } as u8;
+        };
+
+        self.priority = level as u8;
         self.flags = self.flags.with(HeadFlags::PRIORITY_SAID);
     }
 
-    /// Puts the message on one of the two levels of a quorum queue: the default up to priority 4, and else the highest.
+    /// Puts the message on one of the two levels of a quorum queue: the default up to priority 4,
+    /// and else the highest.
     pub fn reduce_to_two_levels(&mut self) {
         if self.level() > DEFAULT_LEVEL {
             self.priority = self.priority.max(LEVELS - 1);
@@ -119,7 +127,8 @@ impl Head {
         }
     }
 
-    /// Returns the head that the message has in `queue`. Nothing in a transient queue is persistent.
+    /// Returns the head that the message has in `queue`. Nothing in a transient queue is
+    /// persistent.
     #[inline]
     #[must_use]
     pub fn for_queue(mut self, queue: QueueId) -> Head {
@@ -135,20 +144,21 @@ impl Head {
     }
 }
 
-/// Yes/no facts of a message, a set of bits.
+/// The boolean properties of a message, as a bit set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HeadFlags(pub u8);
 
 impl HeadFlags {
-    /// Survives a crash: by the producer's word, or by the queue's `default_durable`.
+    /// The message survives a crash, at the producer's request or by the queue's `default_durable`.
     pub const PERSISTENT: HeadFlags = HeadFlags(1);
-    /// The producer's header said durable=true; only then the header that goes out says it.
+    /// The producer's header had `durable=true`. Only then does the outgoing header have it.
     pub const DURABLE_SAID: HeadFlags = HeadFlags(2);
     /// The producer gave a priority.
     pub const PRIORITY_SAID: HeadFlags = HeadFlags(4);
     /// The message must not be delivered until `arrived_ms` has passed.
     pub const DELAYED: HeadFlags = HeadFlags(8);
-    /// The content states an expiry time, which deliveries must omit once the time to live is stripped.
+    /// The content states an expiry time, which deliveries must omit once the time to live is
+    /// stripped.
     pub const ABSOLUTE_EXPIRY: HeadFlags = HeadFlags(16);
     /// The time to live is not from the producer's header, so the header that goes out has none.
     pub const TTL_IMPLIED: HeadFlags = HeadFlags(32);
@@ -178,7 +188,8 @@ impl HeadFlags {
 /// Where an entry's content is, as the queue knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Content {
-    /// Bytes of this length; in memory at this place if the buffer is still there, otherwise to be loaded from the store.
+    /// A body that is in memory while its buffer is cached, and must otherwise be loaded from the
+    /// store.
     Body(Resident),
     /// A file of its own, streamed.
     Large {
@@ -193,14 +204,14 @@ impl Content {
     /// Length in bytes.
     pub fn length(&self) -> u64 {
         match self {
-            Content::Body(r) => u64::from(r.length),
+            Content::Body(body) => u64::from(body.length),
             Content::Large { length, .. } => *length,
         }
     }
 }
 
-/// A place in the ring of recent buffers: buffers are numbered ascending and evicted oldest first, so "still resident" is
-/// one comparison with the oldest number. Buffer 0 never exists: "not in memory".
+/// The location of a body in the shard's cache. Buffers are numbered in ascending order and evicted
+/// oldest first, so one comparison tells whether a body is still in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Resident {
     /// Number of the buffer, 0 = in the store only.
@@ -253,34 +264,37 @@ impl Reason {
     }
 }
 
-/// A dead letter's history, told on delivery by the annotations `x-opt-packhorse-…`.
+/// Where a dead letter came from and why. Consumers see it in the annotations `x-opt-packhorse-…`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeadLetter {
-    /// Why.
+    /// Why the message was dead-lettered.
     pub reason: Reason,
-    /// The consumer's words: condition and description of a `rejected`; may be empty.
+    /// The error condition and description that the consumer gave. May be empty.
     pub detail: String,
-    /// Name of the queue it came from.
+    /// The name of the source queue.
     pub address: QueueName,
-    /// Its number there.
+    /// The message's sequence number in the source queue.
     pub sequence: Sequence,
-    /// Earlier deliveries there.
+    /// The message's delivery count in the source queue.
     pub deliveries: u32,
-    /// It is there still: a transaction that rejected it was committed, and its way to the dead-letter queue is not over.
+    /// The message is still in the source queue: a committed transaction has rejected it, and the
+    /// move is not complete.
     pub leaving: bool,
 }
 
 /// What was added to a message since it was stored; few messages have one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Overlay {
-    /// Annotations of `modified` outcomes, an encoded AMQP 1.0 map, merged over the message's own; empty = none.
+    /// Annotations of `modified` outcomes, an encoded AMQP 1.0 map, merged over the message's own;
+    /// empty = none.
     pub annotations: Bytes,
-    /// Set in dead-letter queues, and of what is on its way to one, see [`DeadLetter::leaving`].
+    /// Set for a message in a dead-letter queue, or [on its way](DeadLetter::leaving) to one.
     pub dead_letter: Option<Box<DeadLetter>>,
 }
 
 impl Overlay {
-    /// Whether its message leaves its queue for a dead-letter queue, and nobody gets it any more.
+    /// Returns whether the message is on its way to a dead-letter queue, and so must not be
+    /// delivered.
     pub fn leaves(&self) -> bool {
         self.dead_letter
             .as_ref()

@@ -1,7 +1,8 @@
 //! The delivery and expiry times of a message, in broker time, as its [`Head`] encodes them.
 //!
-//! A delayed message counts as arriving in the last millisecond of its delay, and the time to live counts from the
-//! arrival. A message that expires during its delay becomes due and expires at the same instant.
+//! A delayed message counts as arriving in the last millisecond of its delay, and the time to live
+//! counts from the arrival. A message that expires during its delay becomes due and expires at the
+//! same instant.
 
 use crate::{Head, HeadFlags};
 
@@ -18,31 +19,36 @@ impl Head {
 
     /// Returns the time from which the message is expired.
     pub fn expires_ms(&self) -> Option<u64> {
-        let unit = if self.flags.has(HeadFlags::TTL_IN_SECONDS) {
+        if self.ttl_ms == 0 {
+            return None;
+        }
+
+        let unit_ms = if self.flags.has(HeadFlags::TTL_IN_SECONDS) {
             1000
         } else {
             1
         };
-        (self.ttl_ms != 0).then(|| {
-            self.arrived_ms
-                .saturating_add(u64::from(self.ttl_ms) * unit)
-        })
+        let ttl_ms = u64::from(self.ttl_ms) * unit_ms;
+        Some(self.arrived_ms.saturating_add(ttl_ms))
     }
 
-    /// Sets the expiry time. More than 49 days after the arrival it is rounded up to a second, and beyond
-    /// [`MAX_DURATION_MS`] the message never expires.
+    /// Sets the expiry time. More than 49 days after the arrival it is rounded up to a second, and
+    /// beyond [`MAX_DURATION_MS`] the message never expires.
     pub fn expire_at(&mut self, at_ms: u64) {
+        // A time to live of 0 means none, so a message that has expired already is backdated.
         self.arrived_ms = self.arrived_ms.min(at_ms.saturating_sub(1));
         let ttl_ms = (at_ms - self.arrived_ms).max(1);
-        let flags = self.flags.without(HeadFlags::TTL_IN_SECONDS);
-        (self.ttl_ms, self.flags) = match u32::try_from(ttl_ms) {
-            Ok(ttl_ms) => (ttl_ms, flags),
-            Err(_) if ttl_ms > MAX_DURATION_MS => (0, flags.without(HeadFlags::ABSOLUTE_EXPIRY)),
-            Err(_) => (
-                ttl_ms.div_ceil(1000) as u32,
-                flags.with(HeadFlags::TTL_IN_SECONDS),
-            ),
-        };
+
+        self.flags = self.flags.without(HeadFlags::TTL_IN_SECONDS);
+        if let Ok(ttl_ms) = u32::try_from(ttl_ms) {
+            self.ttl_ms = ttl_ms;
+        } else if ttl_ms > MAX_DURATION_MS {
+            self.ttl_ms = 0;
+            self.flags = self.flags.without(HeadFlags::ABSOLUTE_EXPIRY);
+        } else {
+            self.ttl_ms = ttl_ms.div_ceil(1000) as u32;
+            self.flags = self.flags.with(HeadFlags::TTL_IN_SECONDS);
+        }
     }
 
     /// Returns whether the message has a time to live, and no fixed time of expiry.
@@ -51,19 +57,21 @@ impl Head {
         self.ttl_ms != 0 && !self.flags.has(HeadFlags::ABSOLUTE_EXPIRY)
     }
 
-    /// Makes the time to live count from `start_ms`, if that is after the arrival. The arrival time stays, because
-    /// generated message ids contain it.
+    /// Makes the time to live count from `start_ms`, if that is after the arrival. The arrival time
+    /// stays, because generated message ids contain it.
     pub fn restart_ttl(&mut self, start_ms: u64) {
         if let Some(at_ms) = self.expires_ms() {
             self.expire_at(at_ms.saturating_add(start_ms.saturating_sub(self.arrived_ms)));
         }
     }
 
-    /// Delays a message that has just arrived, by at most [`MAX_DURATION_MS`]. Its expiry time stays.
+    /// Delays a message that has just arrived, by at most [`MAX_DURATION_MS`]. Its expiry time
+    /// stays.
     pub fn delay_by(&mut self, delay_ms: u64) {
         if delay_ms == 0 {
             return;
         }
+
         let expires_ms = self.expires_ms();
         self.arrived_ms += delay_ms.min(MAX_DURATION_MS);
         self.flags = self.flags.with(HeadFlags::DELAYED);
@@ -79,7 +87,8 @@ mod tests {
     use crate::ContentFormat;
 
     fn times(expires_ms: u64, delay_ms: u64) -> (Option<u64>, Option<u64>) {
-        let (flags, format) = (HeadFlags::default(), ContentFormat::Amqp10);
+        let flags = HeadFlags::default();
+        let format = ContentFormat::Amqp10;
         let mut head = Head {
             arrived_ms: 1_000,
             ttl_ms: 0,

@@ -2,14 +2,14 @@
 
 use core::fmt;
 
-/// A queue's id: unique in the store for ever. A queue deleted and declared again is another queue with another id.
+/// Identifies a queue within its store. A queue that is deleted and declared again gets a new id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueueId(pub u64);
 
-/// An entry's number within its queue. Drawn ascending, never reused within a queue id; gaps are legal.
+/// An entry's position in its queue. Sequence numbers ascend, may have gaps, and are never reused.
 pub type Sequence = u64;
 
-/// An entry's identity for ever: the queue and its number there.
+/// The permanent identity of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EntryKey {
     /// The queue that owns the entry.
@@ -26,7 +26,7 @@ pub struct ShardId(pub u16);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub u64);
 
-/// A large message's file, unique in the store for ever.
+/// Identifies a large message's file within its store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LargeId(pub u64);
 
@@ -36,11 +36,13 @@ pub struct LargeId(pub u64);
 pub enum QueueKind {
     /// An ordinary queue.
     Queue = 0,
-    /// Takes what is published to the topic of the same name, and passes it on to the subscriptions.
+    /// Takes what is published to the topic of the same name, and passes it on to the
+    /// subscriptions.
     Topic = 1,
     /// Holds the messages of one subscription.
     Subscription = 2,
-    /// Holds the messages of the topic of the same name on their way to the subscriptions of one broker.
+    /// Holds the messages of the topic of the same name on their way to the subscriptions of one
+    /// broker.
     Forwarder = 3,
 }
 
@@ -53,8 +55,8 @@ impl QueueId {
     /// The lowest id of a transient queue.
     pub const FIRST_TRANSIENT: QueueId = QueueId(1 << 62);
 
-    /// Returns whether the queue ends with the process. It holds only non-persistent messages, and the store learns of
-    /// it only if a body does not fit in memory.
+    /// Returns whether the queue ends with the process. It holds only non-persistent messages, and
+    /// the store learns of it only if a body does not fit in memory.
     #[inline]
     pub fn is_transient(self) -> bool {
         self >= QueueId::FIRST_TRANSIENT
@@ -101,8 +103,9 @@ impl QueueId {
         self.0 & !(3 << KIND_SHIFT | VIRTUAL_BIT)
     }
 
-    /// The shard that owns this queue, of `shards` in all. A function of the id alone, so that the count of shards may
-    /// change between two starts. Shard 0 owns all topics and forwarders, and so puts topic messages in one order.
+    /// The shard that owns this queue, of `shards` in all. A function of the id alone, so that the
+    /// count of shards may change between two starts. Shard 0 owns all topics and forwarders, and
+    /// so puts topic messages in one order.
     pub fn owner(self, shards: u16) -> ShardId {
         match self.kind() {
             QueueKind::Topic | QueueKind::Forwarder => ShardId(0),

@@ -12,7 +12,8 @@ pub enum LaneRole {
     Target,
 }
 
-/// The local end of a lane: a one-way path between a local queue and a queue of a peer. Ordered by local queue first.
+/// The local end of a lane: a one-way path between a local queue and a queue of a peer. Ordered by
+/// local queue first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LaneId {
     /// The local queue, which may have been deleted. Its shard owns the lane.
@@ -47,15 +48,17 @@ pub struct Origin {
 }
 
 impl Origin {
-    /// Returns the node that has lent out the message with this route (`docs/formats/homes.md`). Such a route begins
-    /// with the node's id, and has one byte more than its header and its visits.
-    pub fn lender(route: &[u8]) -> Option<crate::BrokerId> {
+    /// Returns the node that has lent out the message with this route (`docs/formats/homes.md`).
+    /// Such a route begins with the node's id, and has one byte more than its header and its
+    /// visits.
+    pub fn lender(route: &[u8]) -> Option<BrokerId> {
         const HEADER_BYTES: usize = 29;
         const VISIT_BYTES: usize = 9;
+
         let is_lent = route.len().checked_sub(HEADER_BYTES)? % VISIT_BYTES == 1;
-        route
-            .first_chunk()
-            .filter(|_| is_lent)
-            .map(|id| crate::BrokerId(*id))
+        if !is_lent {
+            return None;
+        }
+        route.first_chunk().copied().map(BrokerId)
     }
 }

@@ -1,7 +1,12 @@
-//! Nouns of the broker: ids, message heads, addresses, outcomes, time. No behaviour beyond what a noun needs to be valid.
-//! And the maps that all of core uses.
+//! The value types that all parts of the broker share. This crate imports no other part.
 //!
-//! Must not know: anything else. Everything in `core/` may import it.
+//! - Messages: [`Head`], [`Content`], [`Overlay`] and the [`Outcome`] of a delivery.
+//! - Names and ids: [`Address`], [`QueueName`], [`Pattern`], [`QueueId`], [`TxnId`] and [`Xid`].
+//! - Settings: [`Policy`] and [`AddressRule`].
+//! - Time, which the core takes as an input: [`Now`] and [`BrokerClock`].
+//! - Collections with a reproducible order: [`Map`], [`SortedMap`] and [`SortedSet`].
+//!
+//! Start reading at `content.rs`, then `ids.rs` and `address.rs`.
 #![no_std]
 
 extern crate alloc;

@@ -1,4 +1,5 @@
-//! The one hash map of core: keyed, seeded by the node, so that a peer cannot choose colliding keys and a simulation repeats.
+//! The one hash map of core: keyed, seeded by the node, so that a peer cannot choose colliding keys
+//! and a simulation repeats.
 
 use core::hash::{BuildHasher, Hash};
 use siphasher::sip::SipHasher13;
@@ -35,5 +36,6 @@ impl BuildHasher for Seed {
     }
 }
 
-/// A hash map whose order is a function of the seed. Where order can be seen from outside, use an ordered map.
+/// A hash map whose order is a function of the seed. Where order can be seen from outside, use an
+/// ordered map.
 pub type Map<K, V> = hashbrown::HashMap<K, V, Seed>;

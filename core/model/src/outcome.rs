@@ -1,4 +1,5 @@
-//! What a consumer says about a delivery, without any protocol's words (table in `docs/protocols/amqp.md`).
+//! The outcome of a delivery, independent of the protocol. `docs/protocols/amqp.md` maps AMQP's
+//! outcomes to it.
 
 use alloc::string::String;
 use bytes::Bytes;
@@ -6,39 +7,42 @@ use bytes::Bytes;
 /// How a delivery ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Done: the entry is gone.
+    /// Removes the entry.
     Acknowledge,
-    /// Back to its place, both numbers unchanged: the application did not see it.
+    /// Requeues the entry with its counts unchanged, because the application did not see it.
     ReturnUnseen,
-    /// Back to its place, deliveries + 1 and attempts + 1.
+    /// Requeues the entry, and counts a delivery and a failed attempt.
     ReturnSeen {
-        /// Never again to this consumer.
+        /// This consumer must not get the entry again.
         undeliverable_here: bool,
         /// Annotations to merge over the message's own, encoded map; empty = none.
         annotations: Bytes,
     },
-    /// Back to its place; deliveries + 1 and attempts as said: an abrupt disconnect (`docs/getting-started/guarantees.md`).
+    /// Requeues the entry after an abrupt disconnect, and counts a delivery
+    /// (`docs/getting-started/guarantees.md`).
     ReturnLost {
-        /// Whether the application was working on it, as far as can be known.
+        /// Also counts a failed attempt, because the application was probably processing the
+        /// message.
         attempted: bool,
     },
-    /// Back to its place with numbers unchanged, never again to this consumer, annotations merged.
+    /// Requeues the entry with its counts unchanged, and applies the consumer's modifications.
     ReturnModified {
-        /// Never again to this consumer.
+        /// This consumer must not get the entry again.
         undeliverable_here: bool,
         /// Annotations to merge over the message's own, encoded map; empty = none.
         annotations: Bytes,
     },
-    /// The consumer gives up. A queue with a redelivery delay tries again, up to its delivery limit. Otherwise as `Reject`.
+    /// The consumer gives up. A queue with a redelivery delay tries again, up to its delivery
+    /// limit. Otherwise as `Reject`.
     Fail {
         /// The consumer's reason, may be empty.
         detail: String,
         /// A rollback has charged the attempt already.
         is_charged: bool,
     },
-    /// To the dead-letter queue at once.
+    /// Moves the entry to the dead-letter queue at once.
     Reject {
-        /// The consumer's words, may be empty.
+        /// The consumer's reason, may be empty.
         detail: String,
     },
 }

@@ -39,7 +39,8 @@ impl Pattern {
         Ok(Pattern(name))
     }
 
-    /// Parses patterns as people write them: separated by commas, and each plain or in the form of an address.
+    /// Parses patterns as people write them: separated by commas, and each plain or in the form of
+    /// an address.
     pub fn parse_list(text: &str) -> Result<Vec<Pattern>, PatternError> {
         let parse = |item: &str| match Address::parse(item) {
             Ok(address) => Pattern::new(address.name().as_str()),
@@ -55,17 +56,20 @@ impl Pattern {
         {
             return self.as_str().into();
         }
+
         const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b',').add(b' ');
         alloc::format!("/queues/{}", utf8_percent_encode(self.as_str(), ESCAPED))
     }
 
-    /// Reads the topic that a subscriber names. A final `>` means `#`, and only whole segments are wildcards.
+    /// Reads the topic that a subscriber names. A final `>` means `#`, and only whole segments are
+    /// wildcards.
     pub fn of_topic(topic: &QueueName) -> Pattern {
         // ActiveMQ reads `a.>.>` as `a.>`.
         let mut text = topic.as_str();
         while text == ">.>" || text.ends_with(".>.>") {
             text = &text[..text.len() - 2];
         }
+
         match text
             .strip_suffix('>')
             .filter(|start| start.is_empty() || start.ends_with('.'))
@@ -105,19 +109,22 @@ impl Pattern {
         self.matches_where(name, |_| true)
     }
 
-    /// Returns whether all that `address` stands for matches. It may be a name, the pattern of a subscription, or the
-    /// name of that subscription's queue, which continues with `::`.
+    /// Returns whether all that `address` stands for matches. It may be a name, the pattern of a
+    /// subscription, or the name of that subscription's queue, which continues with `::`.
     pub fn covers(&self, address: &str) -> bool {
         self.matches_where(address, |segment| {
             segment != "#" && !segment.starts_with("#::")
         })
     }
 
+    /// As [`Pattern::matches`], but `*` matches only the segments that satisfy `is_single`.
     fn matches_where(&self, name: &str, is_single: impl Fn(&str) -> bool) -> bool {
         if split_host(self.as_str()).0 != split_host(name).0 {
             return false;
         }
-        let (mut pattern, mut name) = (self.as_str().split('.'), name.split('.'));
+
+        let mut pattern = self.as_str().split('.');
+        let mut name = name.split('.');
         // Only the latest `#` is ever retried: it can absorb whatever an earlier one could.
         let mut retry = None;
         loop {
@@ -126,16 +133,21 @@ impl Pattern {
                 retry = Some((pattern.clone(), name.clone()));
                 continue;
             }
-            match (expected, name.next(), &mut retry) {
-                (expected, None, _) => return expected.is_none(),
-                (Some(expected), Some(segment), _)
-                    if expected == "*" && is_single(segment) || expected == segment => {}
-                (_, _, None) => return false,
-                (_, _, Some((after_wildcard, rest))) => {
-                    rest.next();
-                    (pattern, name) = (after_wildcard.clone(), rest.clone());
-                }
+
+            let Some(segment) = name.next() else {
+                return expected.is_none();
+            };
+            if (expected == Some("*") && is_single(segment)) || expected == Some(segment) {
+                continue;
             }
+
+            // After a mismatch, the latest `#` absorbs one more segment.
+            let Some((after_wildcard, rest)) = &mut retry else {
+                return false;
+            };
+            rest.next();
+            pattern = after_wildcard.clone();
+            name = rest.clone();
         }
     }
 }

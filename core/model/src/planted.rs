@@ -1,9 +1,10 @@
-//! Faults that are planted on purpose, to see that the harnesses find them: which there are, and the question at each place.
+//! Deliberate bugs, which prove that the test harnesses detect them.
 //!
-//! Behind the feature `planted`, for tests only. Without it the question is a constant `false`, and nothing of this is in the
-//! program. With it a process makes at most one choice at its start; a fault then happens once in so many occasions, counted,
-//! so that it is as rare as a real one. The choice is the one thing in core that a whole process shares: a harness must not
-//! know the places, and the places must not carry a setting that no release has.
+//! Without the feature `planted`, [`planted()`] is the constant `false` and the faults are compiled
+//! out. With it, a process chooses at most one fault at its start. That fault triggers on every nth
+//! check, so that it is as rare as a real one.
+//!
+//! The choice is global, so that product code need not carry a setting that no release has.
 
 /// A fault that can be planted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,9 +14,9 @@ pub enum Planted {
     SkipFlush = 1,
     /// A producer gets its confirm when the message is handed to the store.
     ConfirmEarly,
-    /// The last record of a batch is in no block.
+    /// The last record of a batch is not written.
     DropLastRecord,
-    /// An acknowledgement is answered, and no record says so.
+    /// An acknowledgement is confirmed but not recorded.
     ForgetAcknowledgement,
     /// Of two neighbors the later one is handed out first.
     SwapMessages,
@@ -23,7 +24,7 @@ pub enum Planted {
     RedeliverUnflagged,
     /// A consumer gets the same delivery twice.
     DeliverTwice,
-    /// A message that comes while memory is full is confirmed and in no queue.
+    /// A message that arrives while memory is full is confirmed and dropped.
     DropWhenFull,
     /// A message goes into another queue of the shard.
     WrongQueue,
@@ -33,19 +34,20 @@ pub enum Planted {
     DeliverToTwo,
     /// A delivery costs its consumer credit for two.
     LeakCredit,
-    /// What was acknowledged stays in the store's index: the next checkpoint says that it is there.
+    /// An acknowledged entry stays in the store's index, so the next checkpoint restores it.
     ResurrectAcknowledged,
-    /// What is on its way to the disk is visible as if it were there.
+    /// An entry becomes visible before it is durable.
     ShowEarly,
-    /// A message that moves to the dead-letter queue leaves its own durably, and arrives in memory only.
+    /// A message that moves to the dead-letter queue leaves its own durably, and arrives in memory
+    /// only.
     ForgetDeadLetterHalf,
-    /// A message that comes back waits until everything else is given.
+    /// A requeued message goes to the tail of its queue.
     ReturnToTail,
-    /// A range of numbers is dispatched from, and no mark says so.
+    /// Entries are delivered without a dispatch mark.
     LoseMark,
-    /// The new delivery count of a message is in no record.
+    /// The new delivery count of a message is not recorded.
     ForgetCount,
-    /// After a start, numbers are drawn that messages of another priority have.
+    /// After a restart, the sequence numbers of messages with another priority are reused.
     ReuseSequence,
     /// A message that moves to the dead-letter queue stays in its own as well.
     KeepSource,
@@ -69,9 +71,11 @@ pub enum Planted {
     AcceptOldEpoch,
     /// The source of a lane sends a message before its departure is durable.
     SendBeforeLeave,
-    /// An orderly stop leaves its dispatch marks, and each restart raises the delivery count of all that they cover.
+    /// An orderly stop leaves its dispatch marks, and each restart raises the delivery count of all
+    /// that they cover.
     CountRestarts,
-    /// The shards ignore when the store set its clock, so stored times move with the length of a start.
+    /// The shards ignore when the store set its clock, so stored times move with the length of a
+    /// start.
     IgnoreStoreClock,
     /// A node routes topic messages before it knows the subscriptions on the other nodes.
     RouteBeforeJoin,
@@ -93,9 +97,10 @@ mod choice {
     use super::Planted;
     use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-    /// The fault in the low byte, 0 = none; above it the occasions for each time it happens.
+    /// The low byte is the chosen fault, or 0 for none. The bytes above it are the checks per
+    /// trigger.
     static CHOICE: AtomicU64 = AtomicU64::new(0);
-    static OCCASIONS: AtomicU32 = AtomicU32::new(0);
+    static CHECKS: AtomicU32 = AtomicU32::new(0);
 
     /// Each fault in the order of the enum, with its [`Planted::name`] and [`Planted::usual`].
     const TABLE: [(Planted, &str, u32); 33] = [
@@ -150,7 +155,8 @@ mod choice {
 
         /// All faults.
         pub const VARIANTS: &[Planted] = &{
-            let (mut all, mut index) = ([Planted::SkipFlush; TABLE.len()], 0);
+            let mut all = [Planted::SkipFlush; TABLE.len()];
+            let mut index = 0;
             while index < all.len() {
                 all[index] = TABLE[index].0;
                 assert!(
@@ -162,7 +168,7 @@ mod choice {
             all
         };
 
-        /// Its name outside.
+        /// Returns the name by which harnesses select the fault.
         #[must_use]
         pub fn name(self) -> &'static str {
             TABLE[self as usize - 1].1
@@ -177,30 +183,31 @@ mod choice {
                 .find(|fault| fault.name() == name)
         }
 
-        /// Occasions for each time that it happens, unless another number is asked for. An occasion is what the place that asks
-        /// does: a flush, a message sent, a batch of several records, an acknowledgement, a dispatch, a return, a start, a
-        /// connection lost, a message committed with others, a branch prepared, something that a home of transactions hears, a message sent again.
+        /// Returns the default number of checks per trigger. Depending on the fault, there is one
+        /// check per flush, message, batch, dispatch or similar event.
         #[must_use]
         pub fn usual(self) -> u32 {
             TABLE[self as usize - 1].2
         }
     }
 
-    /// Makes the process's choice: `fault` happens at each `one_in`-th occasion (0 counts as 1), or nothing does.
+    /// Makes `fault` trigger on every `one_in`-th check in this process, where 0 counts as 1.
+    /// `None` disables all faults.
     pub fn choose(fault: Option<Planted>, one_in: u32) {
         let word = fault.map_or(0, |fault| fault as u64 | u64::from(one_in.max(1)) << 8);
         CHOICE.store(word, Ordering::Relaxed);
-        OCCASIONS.store(0, Ordering::Relaxed);
+        CHECKS.store(0, Ordering::Relaxed);
     }
 
-    /// Whether `fault` happens here and now. Asking is an occasion.
+    /// Counts a check for `fault`, and returns whether it triggers.
     #[must_use]
     pub fn planted(fault: Planted) -> bool {
         let word = CHOICE.load(Ordering::Relaxed);
         if word & 0xff != fault as u64 {
             return false;
         }
+
         let one_in = (word >> 8) as u32;
-        OCCASIONS.fetch_add(1, Ordering::Relaxed) % one_in == one_in - 1
+        CHECKS.fetch_add(1, Ordering::Relaxed) % one_in == one_in - 1
     }
 }

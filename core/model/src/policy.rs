@@ -22,7 +22,8 @@ pub enum QueueType {
     Quorum,
 }
 
-/// The broker's defaults, overridden by matching [`AddressRule`]s and then by a queue's own settings.
+/// The broker's defaults, overridden by matching [`AddressRule`]s and then by a queue's own
+/// settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Policy {
@@ -60,9 +61,11 @@ pub struct Policy {
     pub retroactive_messages: u32,
     /// Upper bound of every message's time to live; 0 for none.
     pub max_ttl_ms: u64,
-    /// Priorities run from 0, which is then the default, to this number. With 0, they are those of JMS.
+    /// Priorities run from 0, which is then the default, to this number. With 0, they are those of
+    /// JMS.
     pub max_priority: u32,
-    /// A queue that drops or rejects counts neither unacknowledged messages nor headers against its limits.
+    /// A queue that drops or rejects counts neither unacknowledged messages nor headers against its
+    /// limits.
     pub limit_ready_only: bool,
     /// Follows from the queue's declaration, and is no setting.
     pub queue_type: Option<QueueType>,
@@ -107,13 +110,12 @@ impl From<QueueSettings> for Policy {
 impl Policy {
     /// Returns how long a message waits after `attempts` failed deliveries.
     pub fn backoff_ms(&self, attempts: u32) -> u64 {
-        let (mut delay, percent) = (
-            self.redelivery_delay_ms,
-            u64::from(self.redelivery_multiplier_percent),
-        );
+        let mut delay = self.redelivery_delay_ms;
+        let percent = u64::from(self.redelivery_multiplier_percent);
         let max = self
             .max_redelivery_delay_ms
             .unwrap_or(delay.saturating_mul(DEFAULT_MAX_BACKOFF_FACTOR));
+
         for _ in 1..attempts {
             let next = delay.saturating_mul(percent).div_ceil(100).min(max);
             if next <= delay {
@@ -125,7 +127,8 @@ impl Policy {
     }
 }
 
-/// Valid values for some of the [`PolicySetting`]s, as text. An empty value resets an optional setting.
+/// Valid values for some of the [`PolicySetting`]s, as text. An empty value resets an optional
+/// setting.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PolicyPatch(BTreeMap<&'static str, String>);
 
@@ -148,10 +151,13 @@ impl PolicyPatch {
     /// A sentence with the setting, the value and the rule that it breaks.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
         let setting = PolicySetting::find(name).ok_or_else(|| format!("unknown setting {name}"))?;
+
+        // A round trip through a policy validates the value and normalizes its spelling.
         let mut scratch = Policy::default();
         setting
             .set(&mut scratch, value)
             .ok_or_else(|| format!("{name} = {value:?}: must be {}", setting.kind.rule()))?;
+
         self.0
             .insert(setting.name, setting.get(&scratch).unwrap_or_default());
         Ok(())
@@ -213,7 +219,8 @@ impl AddressRule {
         }
     }
 
-    /// Returns the rules that match `name`, each overriding those before it. One for `#` applies to all virtual hosts.
+    /// Returns the rules that match `name`, each overriding those before it. One for `#` applies to
+    /// all virtual hosts.
     pub fn matching<'r>(rules: &'r [AddressRule], name: &str) -> Vec<&'r AddressRule> {
         let mut matching: Vec<_> = rules
             .iter()
@@ -223,11 +230,13 @@ impl AddressRule {
         matching
     }
 
+    /// Ranks a rule by its literal segments, then by the absence of `#`, then by its number of `*`.
     fn specificity(&self) -> (usize, bool, usize) {
         let segments = || self.pattern.as_str().split('.');
-        let [one, any] =
-            ["*", "#"].map(|wildcard| segments().filter(|segment| *segment == wildcard).count());
-        (segments().count() - one - any, any == 0, one)
+        let stars = segments().filter(|segment| *segment == "*").count();
+        let hashes = segments().filter(|segment| *segment == "#").count();
+        let literals = segments().count() - stars - hashes;
+        (literals, hashes == 0, stars)
     }
 }
 

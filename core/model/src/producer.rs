@@ -1,40 +1,42 @@
-//! What tells that a message is sent twice, so that it is stored once (`docs/decisions/0013-numbered-producers.md`): the number that a producer
-//! of ours gave it, or the id that somebody else did.
+//! The identities by which a queue detects a resent message: a producer's number
+//! (`docs/decisions/0013-numbered-producers.md`), or a duplicate id that any client can set.
 
 use siphasher::sip128::SipHasher24;
 
-/// A producer over all its connections, named by its client. It is known to one queue.
+/// Identifies a producer to one queue, across reconnects. The client chooses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProducerId(pub [u8; 16]);
 
-/// The number of a message.
+/// A message's position in its producer's series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Numbered {
-    /// Whose.
+    /// The producer that sent the message.
     pub producer: ProducerId,
-    /// Its number, ascending in the order of sending. A message that is sent again has the number that it had.
+    /// Ascends in the order of sending. A resent message keeps its number.
     pub number: u64,
-    /// The producer's lowest number that is not confirmed; it sends none below again.
+    /// The producer's lowest unconfirmed number. It never resends a lower one.
     pub lowest: u64,
-    /// It was never sent before.
+    /// The message is sent for the first time.
     pub fresh: bool,
 }
 
-/// The duplicate id that a client gave a message, as its hash. One queue remembers the last of them.
+/// The hash of the duplicate id that a client gave a message. Each queue remembers the latest ones.
 ///
-/// The hash is short and has no secret: whoever may send to a queue may use any id there, also that of somebody else.
+/// The hash needs no secret key, because a client that may send to a queue can use any id there
+/// anyway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DuplicateId(pub [u8; 16]);
 
 impl DuplicateId {
-    /// That of these bytes. SipHash-2-4-128 with a key of zeros; it is stored, and must stay what it is.
+    /// Hashes an id with SipHash-2-4-128 and a key of zeros. The result is stored, so this must not
+    /// change.
     #[must_use]
     pub fn of(id: &[u8]) -> DuplicateId {
         DuplicateId(SipHasher24::new().hash(id).as_bytes())
     }
 }
 
-/// Which message one is.
+/// How a message is identified for duplicate detection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Identity {
     /// By its producer's number.
@@ -43,7 +45,7 @@ pub enum Identity {
     Id(DuplicateId),
 }
 
-/// The same, as others that are sent compare with it.
+/// The part of an [`Identity`] that stays the same when the message is resent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum IdentityKey {
     /// See [`Identity::Number`].
@@ -53,7 +55,7 @@ pub enum IdentityKey {
 }
 
 impl Identity {
-    /// What others compare with.
+    /// Returns the key that all duplicates of the message share.
     #[must_use]
     pub fn key(&self) -> IdentityKey {
         match self {

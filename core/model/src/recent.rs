@@ -5,15 +5,15 @@ use alloc::collections::btree_map::Range;
 use core::ops::RangeBounds;
 use slab::Slab;
 
-/// Room for so many is kept when all are gone.
-const KEPT: usize = 64;
+/// The largest capacity that an empty map keeps.
+const MAX_IDLE_CAPACITY: usize = 64;
 
-/// As a `BTreeMap`; the value that was changed last is found again by one comparison.
+/// An ordered map that caches its latest mutable lookup, so that repeating it costs one comparison.
 #[derive(Clone, Debug)]
 pub struct Recent<K, V> {
     places: BTreeMap<K, usize>,
     values: Slab<V>,
-    /// The key that was looked for last, and its place.
+    /// The key of the latest mutable lookup, and its index in `values`.
     last: Option<(K, usize)>,
 }
 
@@ -28,7 +28,7 @@ impl<K, V> Default for Recent<K, V> {
 }
 
 impl<K: Copy + Ord, V> Recent<K, V> {
-    /// An empty one.
+    /// Creates an empty map.
     #[must_use]
     pub const fn new() -> Recent<K, V> {
         Recent {
@@ -38,31 +38,31 @@ impl<K: Copy + Ord, V> Recent<K, V> {
         }
     }
 
-    /// How many there are.
+    /// Returns the number of entries.
     #[must_use]
     pub fn len(&self) -> usize {
         self.places.len()
     }
 
-    /// Whether there are none.
+    /// Returns whether the map has no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.places.is_empty()
     }
 
-    /// Whether there is one with this key.
+    /// Returns whether the map has `key`.
     #[must_use]
     pub fn contains_key(&self, key: &K) -> bool {
         self.places.contains_key(key)
     }
 
-    /// The value, to be read.
+    /// Returns the value of `key`, without using the cache.
     #[must_use]
     pub fn get(&self, key: &K) -> Option<&V> {
         self.places.get(key).map(|place| &self.values[*place])
     }
 
-    /// The value, to be changed.
+    /// Returns the mutable value of `key`.
     #[inline]
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         let place = self.place(key)?;
@@ -73,46 +73,47 @@ impl<K: Copy + Ord, V> Recent<K, V> {
     fn place(&mut self, key: &K) -> Option<usize> {
         match self.last {
             Some((last, place)) if last == *key => Some(place),
-            _ => self.look_for(key),
+            _ => self.find_and_cache(key),
         }
     }
 
-    fn look_for(&mut self, key: &K) -> Option<usize> {
+    fn find_and_cache(&mut self, key: &K) -> Option<usize> {
         let place = *self.places.get(key)?;
         self.last = Some((*key, place));
         Some(place)
     }
 
-    /// The value, to be changed; `value` makes it if there is none.
+    /// Returns the value of `key`, after inserting the result of `value` if there is none.
     #[inline]
     pub fn get_or_insert_with(&mut self, key: K, value: impl FnOnce() -> V) -> &mut V {
         let place = match self.place(&key) {
             Some(place) => place,
-            None => self.put(key, value()),
+            None => self.insert_new(key, value()),
         };
         &mut self.values[place]
     }
 
-    fn put(&mut self, key: K, value: V) -> usize {
+    fn insert_new(&mut self, key: K, value: V) -> usize {
         let place = self.values.insert(value);
         self.places.insert(key, place);
         self.last = Some((key, place));
         place
     }
 
-    /// Puts a value in; the one that was there.
+    /// Sets the value of `key`, and returns the previous one.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let before = self.remove(&key);
-        self.put(key, value);
+        self.insert_new(key, value);
         before
     }
 
-    /// Takes a value out.
+    /// Removes `key` and returns its value.
     pub fn remove(&mut self, key: &K) -> Option<V> {
         let place = self.places.remove(key)?;
         self.last = None;
         let value = self.values.remove(place);
-        if self.places.is_empty() && self.values.capacity() > KEPT {
+
+        if self.places.is_empty() && self.values.capacity() > MAX_IDLE_CAPACITY {
             self.values = Slab::new();
         }
         Some(value)

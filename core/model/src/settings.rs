@@ -5,29 +5,29 @@ use crate::QueueName;
 /// What an operator may set on a queue. Defaults are the safe ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueSettings {
-    /// A message without a word on durability is persistent.
+    /// Persists messages whose header omits `durable`.
     pub default_durable: bool,
     /// Attempts after which a message goes to the dead-letter queue; 0 = never.
     pub delivery_limit: u32,
     /// Name of the dead-letter queue; `None` = the broker's default, `DLQ`.
     pub dead_letter: Option<QueueName>,
-    /// How much it takes. In a dead-letter queue only bytes are limited, and nothing is dropped.
+    /// The size limits. In a dead-letter queue only bytes are limited, and nothing is dropped.
     pub limits: QueueLimits,
 }
 
-/// How much a queue takes, and what happens when it has that much.
+/// The size limits of a queue, and its overflow behavior.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueueLimits {
-    /// Most messages; `None` = no such limit.
+    /// The maximum number of messages, if any.
     pub max_messages: Option<u64>,
-    /// Most bytes of messages; `None` = no such limit.
+    /// The maximum total size of the messages, if any.
     pub max_bytes: Option<u64>,
     /// What happens to producers, or to messages, when a limit is reached.
     pub on_full: OnFull,
 }
 
 impl QueueLimits {
-    /// Whether there is any.
+    /// Returns whether either limit is set.
     pub fn any(&self) -> bool {
         self.max_messages.is_some() || self.max_bytes.is_some()
     }
@@ -37,17 +37,18 @@ impl QueueLimits {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum OnFull {
-    /// Its producers get no credit until there is room. What credit already allowed is taken.
+    /// Producers get no new credit until there is capacity. Credit that was already granted stays
+    /// valid.
     #[default]
     Block = 0,
-    /// What is sent to it is rejected.
+    /// New messages are rejected.
     Reject = 1,
-    /// Its oldest messages that are ready go to the dead-letter queue.
+    /// The oldest ready messages go to the dead-letter queue.
     DropOldest = 2,
 }
 
 impl OnFull {
-    /// The stable word for configuration and API.
+    /// Returns the name used in the configuration and the API.
     pub fn as_str(self) -> &'static str {
         match self {
             OnFull::Block => "block",
@@ -56,11 +57,11 @@ impl OnFull {
         }
     }
 
-    /// The policy with this word.
+    /// Parses the result of [`OnFull::as_str`].
     pub fn parse(word: &str) -> Option<OnFull> {
         [OnFull::Block, OnFull::Reject, OnFull::DropOldest]
             .into_iter()
-            .find(|p| p.as_str() == word)
+            .find(|policy| policy.as_str() == word)
     }
 }
 

@@ -16,10 +16,8 @@ pub struct Temporary {
 impl Temporary {
     /// Makes a name. Whoever knows it may send to it, so `nonce` must be unpredictable.
     pub fn name(is_topic: bool, home: BrokerId, nonce: u128) -> QueueName {
-        let (kind, home) = (
-            if is_topic { "topic" } else { "queue" },
-            u128::from_be_bytes(home.0),
-        );
+        let kind = if is_topic { "topic" } else { "queue" };
+        let home = u128::from_be_bytes(home.0);
         QueueName::new(&format!("$temp.{kind}.{home:032x}.{nonce:032x}"))
             .expect("the name is short and printable")
     }
@@ -27,16 +25,21 @@ impl Temporary {
     /// Returns `None` for an ordinary name.
     pub fn parse(name: &str) -> Option<Temporary> {
         let (kind, rest) = name.strip_prefix("$temp.")?.split_once('.')?;
-        let (home, nonce) = rest.split_once('.')?;
-        let number = |hex: &str| {
-            u128::from_str_radix(hex, 16)
-                .ok()
-                .filter(|_| hex.len() == 32)
+        let is_topic = match kind {
+            "queue" => false,
+            "topic" => true,
+            _ => return None,
         };
-        let home = BrokerId(number(nonce).and(number(home))?.to_be_bytes());
-        matches!(kind, "queue" | "topic").then_some(Temporary {
-            is_topic: kind == "topic",
-            home,
+
+        let (home, nonce) = rest.split_once('.')?;
+        if home.len() != 32 || nonce.len() != 32 || u128::from_str_radix(nonce, 16).is_err() {
+            return None;
+        }
+
+        let home = u128::from_str_radix(home, 16).ok()?;
+        Some(Temporary {
+            is_topic,
+            home: BrokerId(home.to_be_bytes()),
         })
     }
 }

@@ -1,11 +1,13 @@
-//! Time as a value: read once a turn by the shell, handed in; core never asks a clock.
+//! Time as an input. The shell reads the clocks once per turn, and the core never does.
 
 /// One reading of both clocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
-    /// Monotonic microseconds since an arbitrary start of the process. Timers and deadlines use this.
+    /// Monotonic microseconds since an arbitrary start of the process. Timers and deadlines use
+    /// this.
     pub mono_us: u64,
-    /// Wall clock, milliseconds since 1970-01-01T00:00:00Z. For display and conversion at the edges only.
+    /// Wall clock, milliseconds since 1970-01-01T00:00:00Z. For display and conversion at the edges
+    /// only.
     pub wall_ms: i64,
 }
 
@@ -16,10 +18,12 @@ impl Now {
     }
 }
 
-/// Converts monotonic time to broker time, which continues across restarts and is what stored deadlines use.
+/// Converts monotonic time to broker time, which continues across restarts and is what stored
+/// deadlines use.
 ///
-/// The store sets it when it begins to recover, and stamps its writes with it. The shards must use the same one: the
-/// next start continues from the last stamp, so any difference would move every stored deadline.
+/// The store sets it when it begins to recover, and stamps its writes with it. The shards must use
+/// the same one: the next start continues from the last stamp, so any difference would move every
+/// stored deadline.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BrokerClock {
     started_at_ms: u64,

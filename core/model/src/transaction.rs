@@ -3,14 +3,15 @@
 use crate::ShardId;
 use core::fmt;
 
-/// A transaction, for ever: the run of the store makes sure that none is ever used again.
+/// Identifies a transaction. It includes the broker's run, so it is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TxnId {
-    /// The start of the store in which it began.
+    /// The run of the broker in which the transaction began.
     pub run: u64,
-    /// The number that its home drew in that run, ascending from 1.
+    /// Ascends from 1 for each run and home shard.
     pub number: u64,
-    /// Its home when it began. After a restart a prepared branch is at home in shard 0, as it was.
+    /// The shard on which the transaction began. Shard 0 owns prepared branches, also after a
+    /// restart.
     pub home: ShardId,
 }
 
@@ -18,7 +19,7 @@ impl TxnId {
     /// Length of [`TxnId::to_bytes`].
     pub const BYTES: usize = 18;
 
-    /// The id as bytes, as clients see it: AMQP allows 32.
+    /// Encodes the id for clients. AMQP allows up to 32 bytes.
     #[must_use]
     pub fn to_bytes(self) -> [u8; Self::BYTES] {
         let mut out = [0; Self::BYTES];
@@ -28,7 +29,7 @@ impl TxnId {
         out
     }
 
-    /// The way back; `None` when these bytes are no id of ours.
+    /// Decodes the result of [`TxnId::to_bytes`]. Returns `None` for any other length.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<TxnId> {
         let bytes: &[u8; Self::BYTES] = bytes.try_into().ok()?;
@@ -48,11 +49,11 @@ impl fmt::Display for TxnId {
     }
 }
 
-/// A broker's identity: that of its store. Equal ids are what `isSameRM` asks for.
+/// Identifies a broker by its store. XA's `isSameRM` compares these ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BrokerId(pub [u8; 16]);
 
-/// A client's session over all its connections, named by the client.
+/// Identifies a client's session across reconnects. The client chooses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientSession(pub [u8; 16]);
 
@@ -70,21 +71,21 @@ pub struct Token {
 /// Why a queue is asked for its part of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Purpose {
-    /// To commit: numbers are drawn for what is added.
+    /// For a one-phase commit, which assigns sequence numbers to the sent messages.
     Commit,
-    /// To prepare: no numbers.
+    /// For a prepare, which assigns no sequence numbers yet.
     Prepare,
-    /// To commit what is prepared: only the numbers, now.
+    /// For the commit of a prepared branch, which needs only the sequence numbers.
     Decide,
 }
 
 /// What a queue does with its part of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Resolution {
-    /// It is prepared.
+    /// Keeps the part in doubt.
     Prepared,
-    /// What it adds appears, what it removes is gone.
+    /// Makes the sent messages visible, and removes the acknowledged ones.
     Commit,
-    /// What it adds is gone, what it removes comes back.
+    /// Discards the sent messages, and requeues the acknowledged ones.
     Rollback,
 }

@@ -1,4 +1,5 @@
-//! Virtual hosts. The full name of a queue or exchange in one is `vhost:HOST.NAME`, and in `/` it is the name itself.
+//! Virtual hosts. The full name of a queue or exchange in one is `vhost:HOST.NAME`, and in `/` it
+//! is the name itself.
 
 use alloc::borrow::Cow;
 use alloc::format;
@@ -6,7 +7,7 @@ use alloc::string::String;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 const MARK: &str = "vhost:";
-/// What has a meaning in patterns and addresses.
+/// The characters that have a meaning in patterns and addresses.
 const ESCAPED: &AsciiSet = &CONTROLS
     .add(b'%')
     .add(b'.')
@@ -28,17 +29,19 @@ pub fn host_prefix(host: &str) -> String {
 /// Splits a full name into the prefix of its virtual host and its name there.
 #[inline]
 pub fn split_host(name: &str) -> (&str, &str) {
-    name.split_at(if name.starts_with(MARK) {
-        name.find('.').map_or(0, |dot| dot + 1)
+    if name.starts_with(MARK)
+        && let Some(dot) = name.find('.')
+    {
+        name.split_at(dot + 1)
     } else {
-        0
-    })
+        ("", name)
+    }
 }
 
 /// Returns the virtual host of a full name.
 pub fn host_of(name: &str) -> Cow<'_, str> {
-    let escaped = split_host(name)
-        .0
+    let (prefix, _) = split_host(name);
+    let escaped = prefix
         .strip_prefix(MARK)
         .and_then(|rest| rest.strip_suffix('.'));
     percent_decode_str(escaped.unwrap_or("/")).decode_utf8_lossy()
@@ -52,7 +55,8 @@ mod tests {
     #[test]
     fn only_a_pattern_with_its_prefix_reaches_into_a_host() {
         for host in ["a", "/a.b", "#", "*", "%2E", "é :,"] {
-            let (prefix, name) = (host_prefix(host), host_prefix(host) + "q.r");
+            let prefix = host_prefix(host);
+            let name = host_prefix(host) + "q.r";
             assert_eq!(
                 (split_host(&name), &*host_of(&name)),
                 ((&*prefix, "q.r"), host)

@@ -1,4 +1,4 @@
-//! The name of a branch, and the notations in which people meet it.
+//! The identifier of an XA branch, and its text notations.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -6,10 +6,10 @@ use alloc::vec::Vec;
 use base64::engine::{DecodePaddingMode, Engine, GeneralPurpose, GeneralPurposeConfig};
 use core::fmt::{self, Write as _};
 
-/// Most bytes of the global id, and of the qualifier.
+/// The maximum length of the global id, and of the branch qualifier.
 pub const PART_LIMIT_BYTES: usize = 64;
 
-/// A branch's name. Equal when all three parts are.
+/// Identifies an XA branch by its format id, global id and branch qualifier.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Xid {
     format_id: i32,
@@ -18,10 +18,10 @@ pub struct Xid {
     bytes: Box<[u8]>,
 }
 
-/// Reads a part of a notation.
-type Read = fn(&str) -> Option<Vec<u8>>;
+/// Decodes the text of a global id or a branch qualifier.
+type Decoder = fn(&str) -> Option<Vec<u8>>;
 
-/// Why something is no xid: `XAER_INVAL`.
+/// Why an xid is invalid. XA reports all cases as `XAER_INVAL`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum XidError {
     /// A part is too long.
@@ -32,7 +32,7 @@ pub enum XidError {
         /// Its length in bytes.
         bytes: usize,
     },
-    /// Format −1 is XA's word for no xid at all.
+    /// The format id is −1, which XA reserves for the null xid.
     #[error("the format id must not be -1, which denotes a null xid")]
     Null,
     /// The text is in none of the notations.
@@ -44,7 +44,7 @@ pub enum XidError {
 }
 
 impl Xid {
-    /// A name of these parts.
+    /// Creates an xid. Fails if a part is too long, or for the null xid.
     pub fn new(format_id: i32, global: &[u8], qualifier: &[u8]) -> Result<Xid, XidError> {
         for (part, bytes) in [("global id", global), ("branch qualifier", qualifier)] {
             if bytes.len() > PART_LIMIT_BYTES {
@@ -57,6 +57,7 @@ impl Xid {
         if format_id == -1 {
             return Err(XidError::Null);
         }
+
         let bytes = [global, qualifier].concat().into_boxed_slice();
         Ok(Xid {
             format_id,
@@ -108,33 +109,23 @@ impl Xid {
     /// Reads any of the three notations.
     pub fn parse(text: &str) -> Result<Xid, XidError> {
         let text = text.trim();
-        let (format, global, qualifier, read): (_, _, _, Read) =
-            if let Some(rest) = text.strip_prefix("X'").or_else(|| text.strip_prefix("x'")) {
-                let (global, rest) = rest.split_once("',").ok_or(XidError::Notation)?;
-                let rest = rest
-                    .strip_prefix("X'")
-                    .or_else(|| rest.strip_prefix("x'"))
-                    .ok_or(XidError::Notation)?;
-                let (qualifier, format) = rest.split_once("',").ok_or(XidError::Notation)?;
-                (format, global, qualifier, hex)
-            } else {
-                let (separator, read): (_, Read) = if text.contains(':') {
-                    (':', hex)
-                } else {
-                    ('_', base64)
-                };
-                let mut parts = text.splitn(3, separator);
-                let mut part = || parts.next().ok_or(XidError::Notation);
-                (part()?, part()?, part()?, read)
-            };
+        let (parts, decode): (_, Decoder) = if text.starts_with("X'") || text.starts_with("x'") {
+            (split_sql(text), hex)
+        } else if text.contains(':') {
+            (split_separated(text, ':'), hex)
+        } else {
+            (split_separated(text, '_'), base64)
+        };
+
+        let [format, global, qualifier] = parts.ok_or(XidError::Notation)?;
         let format = format.trim().parse().map_err(|_| XidError::Notation)?;
-        let global = read(global).ok_or(XidError::Notation)?;
-        let qualifier = read(qualifier).ok_or(XidError::Notation)?;
+        let global = decode(global).ok_or(XidError::Notation)?;
+        let qualifier = decode(qualifier).ok_or(XidError::Notation)?;
         Xid::new(format, &global, &qualifier)
     }
 }
 
-/// `format:global:qualifier`, the last two in hexadecimal: ours.
+/// Writes Packhorse's own notation: `format:global:qualifier`, the last two in hexadecimal.
 impl fmt::Display for Xid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut out = String::new();
@@ -149,6 +140,26 @@ impl fmt::Debug for Xid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{self}")
     }
+}
+
+/// Returns the format id, global id and qualifier of `X'global',X'qualifier',format`.
+fn split_sql(text: &str) -> Option<[&str; 3]> {
+    let (global, rest) = split_sql_literal(text)?;
+    let (qualifier, format) = split_sql_literal(rest)?;
+    Some([format, global, qualifier])
+}
+
+/// Splits `X'digits',rest` into the digits and the rest.
+fn split_sql_literal(text: &str) -> Option<(&str, &str)> {
+    text.strip_prefix(['X', 'x'])?
+        .strip_prefix('\'')?
+        .split_once("',")
+}
+
+fn split_separated(text: &str, separator: char) -> Option<[&str; 3]> {
+    let (format, rest) = text.split_once(separator)?;
+    let (global, qualifier) = rest.split_once(separator)?;
+    Some([format, global, qualifier])
 }
 
 fn put_hex(out: &mut String, bytes: &[u8]) {
@@ -181,10 +192,11 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 
 fn base64(text: &str) -> Option<Vec<u8>> {
     let digits = text.trim_end_matches('=');
-    BASE64
-        .decode(digits)
-        .ok()
-        .filter(|_| text.len() - digits.len() <= 2)
+    let padding = text.len() - digits.len();
+    if padding > 2 {
+        return None;
+    }
+    BASE64.decode(digits).ok()
 }
 
 #[cfg(test)]

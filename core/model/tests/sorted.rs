@@ -18,12 +18,14 @@ fn range(rng: &mut Rng) -> (Bound<u32>, Bound<u32>) {
 /// The size of the values decides how many entries a chunk holds.
 fn compare_maps<const N: usize>(seed: u64) {
     let mut rng = Rng::with_seed(seed);
-    let (mut map, mut tree) = (SortedMap::new(), BTreeMap::new());
+    let mut map = SortedMap::new();
+    let mut tree = BTreeMap::new();
     for step in 0..6000 {
         // Growth alternates with shrinking, so that chunks are both split and merged.
         let grows = step / 1000 % 2 == 0;
         let key = [rng.u32(..KEYS), step % KEYS, KEYS - step % KEYS][seed as usize % 3];
-        let (value, range) = ([step; N], range(&mut rng));
+        let value = [step; N];
+        let range = range(&mut rng);
         match rng.u8(..if grows { 4 } else { 9 }) {
             0 => assert_eq!(map.insert(key, value), tree.insert(key, value)),
             1 => assert_eq!(
@@ -35,7 +37,8 @@ fn compare_maps<const N: usize>(seed: u64) {
                     .or_insert(value)
             ),
             2 => {
-                let (mut ours, mut theirs) = (map.range(range), tree.range(range));
+                let mut ours = map.range(range);
+                let mut theirs = tree.range(range);
                 for _ in 0..100 {
                     match rng.bool() {
                         true => assert_eq!(ours.next(), theirs.next()),
@@ -52,7 +55,8 @@ fn compare_maps<const N: usize>(seed: u64) {
                     .map(|first| first.remove_entry())
             ),
             7 => {
-                let (divisor, most) = (rng.u32(1..4), rng.usize(..40));
+                let divisor = rng.u32(1..4);
+                let most = rng.usize(..40);
                 // The change of the value shows an entry that is skipped or visited twice.
                 let matches = |key: &u32, value: &mut [u32; N]| {
                     value[0] += 1;
@@ -100,12 +104,12 @@ fn a_set_behaves_like_a_b_tree() {
                 .map(|_| rng.u32(..KEYS))
                 .collect::<BTreeSet<_>>()
         };
-        let (mut tree, other_tree) = (draw(), draw());
-        let (mut set, other) = (
-            SortedSet::from_iter(tree.clone()),
-            SortedSet::from_iter(other_tree.clone()),
-        );
-        let (item, range) = (rng.u32(..KEYS), range(&mut rng));
+        let mut tree = draw();
+        let other_tree = draw();
+        let mut set = SortedSet::from_iter(tree.clone());
+        let other = SortedSet::from_iter(other_tree.clone());
+        let item = rng.u32(..KEYS);
+        let range = range(&mut rng);
         assert!(set.difference(&other).eq(tree.difference(&other_tree)));
         assert_eq!(set.is_disjoint(&other), tree.is_disjoint(&other_tree));
         assert_eq!(

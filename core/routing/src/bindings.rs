@@ -45,6 +45,7 @@ impl<V: Copy + Ord> Bindings<V> {
         if values.is_some_and(|values| values.contains(&value)) {
             return;
         }
+
         let mut node = ROOT;
         for segment in pattern.as_str().split('.') {
             let edge = self
@@ -77,6 +78,7 @@ impl<V: Copy + Ord> Bindings<V> {
         if values.is_empty() {
             self.values.remove(&end);
         }
+
         let mut node = ROOT;
         for segment in pattern.as_str().split('.') {
             let key = (node, Cow::Owned(segment.into()));
@@ -100,24 +102,33 @@ impl<V: Copy + Ord> Bindings<V> {
 
     /// Returns the values of all patterns that match `name`.
     ///
-    /// All partial matches advance together, one segment at a time, so that no pattern causes backtracking.
+    /// All partial matches advance together, one segment at a time, so that no pattern causes
+    /// backtracking.
     pub fn matching(&self, name: &QueueName) -> Vec<V> {
         if name.is_temporary() {
             return self.exact(name).collect();
         }
-        // Each state is a node, and whether a `#` leads to it, which can take any further segment as well.
+
+        // Each state is a node, and whether a `#` leads to it, which can take any further segment
+        // as well.
         let mut states = BTreeSet::new();
         self.enter(ROOT, &mut states);
         for segment in name.as_str().split('.') {
             for (node, repeats) in core::mem::take(&mut states) {
-                states.extend(repeats.then_some((node, true)));
-                let literal = self.child(node, segment).filter(|_| segment != "#");
-                literal
-                    .into_iter()
-                    .chain(self.child(node, "*"))
-                    .for_each(|child| self.enter(child, &mut states));
+                if repeats {
+                    states.insert((node, true));
+                }
+                if segment != "#"
+                    && let Some(child) = self.child(node, segment)
+                {
+                    self.enter(child, &mut states);
+                }
+                if let Some(child) = self.child(node, "*") {
+                    self.enter(child, &mut states);
+                }
             }
         }
+
         let mut values: Vec<_> = states
             .iter()
             .filter_map(|(node, _)| self.values.get(node))
@@ -128,7 +139,8 @@ impl<V: Copy + Ord> Bindings<V> {
         values
     }
 
-    /// Adds a node to the states, with the nodes behind it that a `#` reaches without taking a segment.
+    /// Adds a node to the states, with the nodes behind it that a `#` reaches without taking a
+    /// segment.
     fn enter(&self, mut node: Node, states: &mut BTreeSet<(Node, bool)>) {
         states.insert((node, false));
         while let Some(child) = self.child(node, "#") {
@@ -144,7 +156,8 @@ impl<V: Copy + Ord> Bindings<V> {
     }
 
     fn child(&self, node: Node, segment: &str) -> Option<Node> {
-        // The map is covariant, so a key that borrows its segment can be compared with the stored ones.
+        // The map is covariant, so a key that borrows its segment can be compared with the stored
+        // ones.
         let edges: &BTreeMap<(Node, Cow<'_, str>), Edge> = &self.edges;
         edges
             .get(&(node, Cow::Borrowed(segment)))

@@ -1,5 +1,5 @@
-//! The binding keys of all exchanges, as a trie in a hash table. A node is the digest of its parent and its segment, so a
-//! step costs the same however many bindings there are.
+//! The binding keys of all exchanges, as a trie in a hash table. A node is the digest of its parent
+//! and its segment, so a step costs the same however many bindings there are.
 
 use alloc::vec::Vec;
 use packhorse_model::{Map, Seed, SortedSet};
@@ -10,8 +10,10 @@ type NodeId = (u64, u64);
 struct Node<V> {
     /// The bindings that pass through or end here.
     uses: usize,
-    /// Whether `*` and `#` have ever followed, which saves looking for them.
-    has_wildcard: [bool; 2],
+    /// A `*` has followed this node at some time. Otherwise a search need not look for one.
+    has_star: bool,
+    /// As `has_star`, for `#`.
+    has_hash: bool,
     values: SortedSet<V>,
 }
 
@@ -25,9 +27,18 @@ pub struct Keys<V> {
 /// Memory that successive searches share.
 #[derive(Debug, Default)]
 pub struct KeySearch {
-    /// Each partial match: its node, whether a `#` leads to it, and whether a `*` may follow.
-    current: Vec<(NodeId, bool, bool)>,
-    next: Vec<(NodeId, bool, bool)>,
+    current: Vec<PartialMatch>,
+    next: Vec<PartialMatch>,
+}
+
+/// A node whose path matches the segments that a search has read so far.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct PartialMatch {
+    id: NodeId,
+    /// A `#` leads to the node, so it also matches any further segment.
+    repeats: bool,
+    /// A copy of [`Node::has_star`], which saves a lookup.
+    has_star: bool,
 }
 
 /// The empty key has no segment, so `*` does not match it.
@@ -46,27 +57,31 @@ impl<V: Ord> Keys<V> {
 
     /// Adds a binding that is not there yet.
     pub fn insert(&mut self, exchange: &str, key: &str, value: V) {
-        let (mut id, mut rest) = (self.seed.digest(exchange), segments(key));
+        let mut id = self.seed.digest(exchange);
+        let mut rest = segments(key);
         loop {
             let node = self.nodes.entry(id).or_insert_with(|| Node {
                 uses: 0,
-                has_wildcard: [false; 2],
+                has_star: false,
+                has_hash: false,
                 values: SortedSet::new(),
             });
             node.uses += 1;
+
             let Some(segment) = rest.next() else {
                 node.values.insert(value);
                 return;
             };
-            node.has_wildcard[0] |= segment == "*";
-            node.has_wildcard[1] |= segment == "#";
+            node.has_star |= segment == "*";
+            node.has_hash |= segment == "#";
             id = self.seed.digest((id, segment));
         }
     }
 
     /// Removes a binding that is there.
     pub fn remove(&mut self, exchange: &str, key: &str, value: &V) {
-        let (mut id, mut rest) = (self.seed.digest(exchange), segments(key));
+        let mut id = self.seed.digest(exchange);
+        let mut rest = segments(key);
         while let Some(node) = self.nodes.get_mut(&id) {
             let next = rest.next();
             node.uses -= 1;
@@ -75,6 +90,7 @@ impl<V: Ord> Keys<V> {
             } else if next.is_none() {
                 node.values.remove(value);
             }
+
             let Some(segment) = next else { return };
             id = self.seed.digest((id, segment));
         }
@@ -91,48 +107,57 @@ impl<V: Ord> Keys<V> {
             .flat_map(|node| node.values.iter())
     }
 
-    /// Visits the values whose key matches `key` as a pattern. All partial matches advance together, without backtracking.
+    /// Visits the values whose key matches `key` as a pattern. All partial matches advance
+    /// together, without backtracking.
     pub fn matching<'k>(
         &'k self,
         exchange: &str,
         key: &str,
         search: &mut KeySearch,
-        visit: impl FnMut(&'k V),
+        mut visit: impl FnMut(&'k V),
     ) {
         let KeySearch { current, next } = search;
         self.enter(self.seed.digest(exchange), current);
+
         for segment in segments(key) {
-            for (id, repeats, has_star) in current.drain(..) {
-                next.extend(repeats.then_some((id, repeats, has_star)));
-                let literal = Some(segment).filter(|_| segment != "#");
-                literal
-                    .into_iter()
-                    .chain(has_star.then_some("*"))
-                    .for_each(|edge| self.enter(self.seed.digest((id, edge)), next));
+            for partial in current.drain(..) {
+                if partial.repeats {
+                    next.push(partial);
+                }
+                if segment != "#" {
+                    self.enter(self.seed.digest((partial.id, segment)), next);
+                }
+                if partial.has_star {
+                    self.enter(self.seed.digest((partial.id, "*")), next);
+                }
             }
+
             next.sort_unstable();
             next.dedup();
             core::mem::swap(current, next);
         }
-        current
-            .drain(..)
-            .flat_map(|(id, ..)| self.nodes[&id].values.iter())
-            .for_each(visit);
+
+        for matched in current.drain(..) {
+            for value in &self.nodes[&matched.id].values {
+                visit(value);
+            }
+        }
     }
 
     /// Adds a node if it exists, with those that a `#` reaches without taking a segment.
-    fn enter(&self, mut id: NodeId, states: &mut Vec<(NodeId, bool, bool)>) {
+    fn enter(&self, mut id: NodeId, states: &mut Vec<PartialMatch>) {
         let mut repeats = false;
-        while let Some(&Node {
-            has_wildcard: [has_star, has_hash],
-            ..
-        }) = self.nodes.get(&id)
-        {
-            states.push((id, repeats, has_star));
-            if !has_hash {
+        while let Some(node) = self.nodes.get(&id) {
+            states.push(PartialMatch {
+                id,
+                repeats,
+                has_star: node.has_star,
+            });
+            if !node.has_hash {
                 break;
             }
-            (id, repeats) = (self.seed.digest((id, "#")), true);
+            id = self.seed.digest((id, "#"));
+            repeats = true;
         }
     }
 }

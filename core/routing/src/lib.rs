@@ -1,10 +1,14 @@
-//! Matches names and patterns in both directions, at a cost that does not depend on how many of them are unrelated.
+//! Matches names and patterns in both directions, at a cost that does not depend on how many of
+//! them are unrelated.
 //!
-//! [`Bindings`] finds the patterns that match a name, for a new topic. [`Names`] finds the names that a pattern matches,
-//! for a new subscription. Both agree with [`subscribes_to`], and return their values in ascending order. The caller
-//! keeps the result, so that a publish looks nothing up.
+//! [`Bindings`] finds the patterns that match a name, for a new topic. [`Names`] finds the names
+//! that a pattern matches, for a new subscription. Both agree with [`subscribes_to`], and return
+//! their values in ascending order. The caller keeps the result, so that a publish looks nothing
+//! up.
 //!
 //! [`Keys`] serves exchanges, which look up the routing key of every message.
+//!
+//! Start reading at `bindings.rs`.
 #![no_std]
 
 extern crate alloc;
@@ -19,7 +23,8 @@ pub use names::Names;
 
 use packhorse_model::{Pattern, QueueName};
 
-/// Returns whether a subscription to `pattern` gets the messages of `topic`. No wildcard matches a temporary topic.
+/// Returns whether a subscription to `pattern` gets the messages of `topic`. No wildcard matches a
+/// temporary topic.
 pub fn subscribes_to(pattern: &Pattern, topic: &QueueName) -> bool {
     pattern.as_name() == topic || pattern.matches(topic.as_str()) && !topic.is_temporary()
 }
@@ -50,7 +55,8 @@ mod tests {
             .iter()
             .map(Pattern::of_topic)
             .collect();
-        let (mut bindings, mut names) = (Bindings::default(), Names::default());
+        let mut bindings = Bindings::default();
+        let mut names = Names::default();
         patterns
             .iter()
             .enumerate()

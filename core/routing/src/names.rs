@@ -12,7 +12,8 @@ use smallvec::SmallVec;
 #[derive(Debug)]
 pub struct Names<V> {
     values: BTreeMap<QueueName, SmallVec<[V; 1]>>,
-    /// Each name under the hash of each of its segments. `None` only serves as the lower bound of a range.
+    /// Each name under the hash of each of its segments. `None` only serves as the lower bound of a
+    /// range.
     by_segment: BTreeSet<(u64, Option<QueueName>)>,
 }
 
@@ -45,6 +46,7 @@ impl<V: Copy + Ord> Names<V> {
         let Ok(at) = values.binary_search(&value) else {
             return false;
         };
+
         values.remove(at);
         if values.is_empty() {
             self.values.remove(name);
@@ -85,8 +87,9 @@ impl<V: Copy + Ord> Names<V> {
             .filter(|name| subscribes_to(pattern, name))
     }
 
-    /// Returns the shortest list that contains every match: the names with the pattern's literal prefix, or those with
-    /// one of its other literal segments. A trie alone would visit every name for a pattern such as `*.eu`.
+    /// Returns the shortest list that contains every match: the names with the pattern's literal
+    /// prefix, or those with one of its other literal segments. A trie alone would visit every name
+    /// for a pattern such as `*.eu`.
     fn candidates<'a>(
         &'a self,
         pattern: &'a Pattern,
@@ -100,6 +103,7 @@ impl<V: Copy + Ord> Names<V> {
                     .into_iter(),
             );
         }
+
         let is_literal = |segment: &&str| !matches!(*segment, "*" | "#");
         let length: usize = text
             .split('.')
@@ -108,6 +112,8 @@ impl<V: Copy + Ord> Names<V> {
             .sum();
         // Without the final dot, because `a.#` matches `a`.
         let prefix = &text[..length.saturating_sub(1)];
+
+        // Each choice is a literal segment after the prefix, or `None` for the prefix itself.
         let list = move |segment: Option<&str>| match segment {
             Some(segment) => {
                 Box::new(self.with_segment(segment)) as Box<dyn Iterator<Item = &QueueName>>
@@ -121,6 +127,7 @@ impl<V: Copy + Ord> Names<V> {
             .chain([None])
             .collect();
         let mut lists: Vec<_> = choices.iter().copied().map(list).collect();
+
         // Advancing all lists together finds the shortest without walking the others to their ends.
         loop {
             if let Some(shortest) = lists.iter_mut().position(|list| list.next().is_none()) {
@@ -129,7 +136,8 @@ impl<V: Copy + Ord> Names<V> {
         }
     }
 
-    /// Returns the names that are `prefix`, or continue it with a dot. An empty prefix stands for all names.
+    /// Returns the names that are `prefix`, or continue it with a dot. An empty prefix stands for
+    /// all names.
     fn with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a QueueName> {
         let start = if prefix.is_empty() {
             prefix.into()
@@ -140,6 +148,7 @@ impl<V: Copy + Ord> Names<V> {
             .values
             .range::<str, _>((Bound::Included(start.as_str()), Bound::Unbounded));
         let longer = longer.take_while(move |(name, _)| name.as_str().starts_with(&start));
+
         self.values
             .get_key_value(prefix)
             .into_iter()

@@ -1,4 +1,5 @@
-//! The fields of a [`Policy`] by name. The configuration file, the HTTP API and the command line follow this table.
+//! The fields of a [`Policy`] by name. The configuration file, the HTTP API and the command line
+//! follow this table.
 
 use super::Policy;
 use crate::{MAX_DURATION_MS, OnFull, QueueName};

@@ -5,19 +5,22 @@ use core::borrow::Borrow;
 use core::ops::{Bound, Index, RangeBounds};
 use core::{fmt, iter, mem};
 
-/// The index of a chunk, and an index within it. Only in the last chunk may the second equal the chunk's length.
+/// The index of a chunk, and an index within it. Only in the last chunk may the second equal the
+/// chunk's length.
 type Position = (usize, usize);
 
 /// A map that is ordered by its keys.
 #[derive(Clone)]
 pub struct SortedMap<K, V> {
-    /// Two adjacent chunks hold more than `CHUNK / 2` entries. Only a sole chunk may be empty: it keeps its allocation.
+    /// Two adjacent chunks hold more than `CHUNK / 2` entries. Only a sole chunk may be empty: it
+    /// keeps its allocation.
     chunks: Vec<Vec<(K, V)>>,
     len: usize,
 }
 
 impl<K, V> SortedMap<K, V> {
-    /// Maximum entries per chunk, about 4 KiB. It is a power of two, so that a growing `Vec` reaches it exactly.
+    /// Maximum entries per chunk, about 4 KiB. It is a power of two, so that a growing `Vec`
+    /// reaches it exactly.
     const CHUNK: usize = (2048 / size_of::<(K, V)>() + 9).next_power_of_two();
 
     /// Creates an empty map without allocating.
@@ -122,10 +125,11 @@ impl<K, V> SortedMap<K, V> {
         if self.chunks.is_empty() {
             self.chunks.reserve_exact(1);
             // Many maps never get a second entry, and a `Vec` would begin with four.
-            self.chunks
-                .insert(0, Vec::with_capacity((16 / size_of::<(K, V)>() + 1).min(2)));
+            let capacity = (16 / size_of::<(K, V)>() + 1).min(2);
+            self.chunks.insert(0, Vec::with_capacity(capacity));
         } else if self.chunks[chunk].len() == Self::CHUNK {
-            // Ascending keys leave chunks nearly full. Some entries move, so that one removal does not undo the split.
+            // Ascending keys leave chunks nearly full. Some entries move, so that one removal does
+            // not undo the split.
             let kept = if index == Self::CHUNK {
                 Self::CHUNK / 8 * 7
             } else {
@@ -135,9 +139,11 @@ impl<K, V> SortedMap<K, V> {
             rest.reserve_exact(kept);
             self.chunks.insert(chunk + 1, rest);
             if index > kept {
-                (chunk, index) = (chunk + 1, index - kept);
+                chunk += 1;
+                index -= kept;
             }
         }
+
         self.len += 1;
         &mut self.chunks[chunk].insert_mut(index, (key, value)).1
     }
@@ -145,29 +151,33 @@ impl<K, V> SortedMap<K, V> {
     /// Removes the entry at `position`, and changes `position` to that of the following entry.
     #[inline(never)]
     fn remove_at(&mut self, position: &mut Position) -> (K, V) {
+        let (chunk, index) = *position;
         self.len -= 1;
-        let entry = self.chunks[position.0].remove(position.1);
+        let entry = self.chunks[chunk].remove(index);
+
         if self.chunks.len() > 1 {
-            self.merge_with_next(position.0);
-            if let Some(moved_by) = position
-                .0
-                .checked_sub(1)
-                .and_then(|previous| self.merge_with_next(previous))
+            self.merge_with_next(chunk);
+            if chunk > 0
+                && let Some(moved_by) = self.merge_with_next(chunk - 1)
             {
-                *position = (position.0 - 1, position.1 + moved_by);
+                *position = (chunk - 1, index + moved_by);
             }
+
             *position = normalize(&self.chunks, *position);
         }
         entry
     }
 
-    /// Appends the next chunk to `chunk` if the two are too small to stay apart, and then returns its former length.
+    /// Appends the next chunk to `chunk` if the two are too small to stay apart, and then returns
+    /// its former length.
     #[inline(never)]
     fn merge_with_next(&mut self, chunk: usize) -> Option<usize> {
-        let (first, next) = (self.chunks[chunk].len(), self.chunks.get(chunk + 1)?.len());
+        let first = self.chunks[chunk].len();
+        let next = self.chunks.get(chunk + 1)?.len();
         if first > 0 && next > 0 && first + next > Self::CHUNK / 2 {
             return None;
         }
+
         let mut next = self.chunks.remove(chunk + 1);
         self.chunks[chunk].append(&mut next);
         Some(first)
@@ -175,7 +185,8 @@ impl<K, V> SortedMap<K, V> {
 }
 
 impl<K: Ord, V> SortedMap<K, V> {
-    /// Returns the position of the first key that is not less than `key`, and whether the two are equal.
+    /// Returns the position of the first key that is not less than `key`, and whether the two are
+    /// equal.
     #[inline(never)]
     fn search<Q: Ord + ?Sized>(&self, key: &Q) -> (Position, bool)
     where
@@ -184,6 +195,7 @@ impl<K: Ord, V> SortedMap<K, V> {
         let [others @ .., _] = self.chunks.as_slice() else {
             return ((0, 0), false);
         };
+
         let chunk =
             others.partition_point(|chunk| chunk[chunk.len() - 1].0.borrow().cmp(key).is_lt());
         match self.chunks[chunk].binary_search_by(|entry| entry.0.borrow().cmp(key)) {
@@ -192,7 +204,8 @@ impl<K: Ord, V> SortedMap<K, V> {
         }
     }
 
-    /// Returns the position of `key`. Many maps on the message path are empty, which must cost no call.
+    /// Returns the position of `key`. Many maps on the message path are empty, which must cost no
+    /// call.
     fn find<Q: Ord + ?Sized>(&self, key: &Q) -> Option<Position>
     where
         K: Borrow<Q>,
@@ -235,7 +248,9 @@ impl<K: Ord, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        Some(self.remove_at(&mut self.find(key)?).1)
+        let mut position = self.find(key)?;
+        let (_, value) = self.remove_at(&mut position);
+        Some(value)
     }
 
     /// Sets the value of `key`, and returns the previous one.
@@ -253,7 +268,8 @@ impl<K: Ord, V> SortedMap<K, V> {
         Entry { map: self, key }
     }
 
-    /// Returns the entries whose keys are in `range`, in ascending order. An inverted range is empty.
+    /// Returns the entries whose keys are in `range`, in ascending order. An inverted range is
+    /// empty.
     pub fn range<Q: Ord + ?Sized>(&self, range: impl RangeBounds<Q>) -> Iter<'_, K, V>
     where
         K: Borrow<Q>,
@@ -262,6 +278,7 @@ impl<K: Ord, V> SortedMap<K, V> {
             let ((chunk, index), found) = self.search(key);
             normalize(&self.chunks, (chunk, index + usize::from(found)))
         };
+
         let front = match range.start_bound() {
             Bound::Included(key) => self.search(key).0,
             Bound::Excluded(key) => after(key),
@@ -272,6 +289,7 @@ impl<K: Ord, V> SortedMap<K, V> {
             Bound::Excluded(key) => self.search(key).0,
             Bound::Unbounded => self.end(),
         };
+
         Iter {
             chunks: &self.chunks,
             front,
@@ -279,7 +297,8 @@ impl<K: Ord, V> SortedMap<K, V> {
         }
     }
 
-    /// Returns an iterator that removes and yields the entries in `range` that match. Those that it does not reach stay.
+    /// Returns an iterator that removes and yields the entries in `range` that match. Those that it
+    /// does not reach stay.
     pub fn extract_if(
         &mut self,
         range: impl RangeBounds<K>,
@@ -305,7 +324,8 @@ impl<K: Ord, V> SortedMap<K, V> {
         for _ in self.extract_if(.., |key, value| !keep(key, value)) {}
     }
 
-    /// Returns the entries whose keys are not less than `start`, in ascending order, with mutable values.
+    /// Returns the entries whose keys are not less than `start`, in ascending order, with mutable
+    /// values.
     pub fn iter_mut_from(&mut self, start: K) -> impl Iterator<Item = (&K, &mut V)> {
         let ((chunk, index), _) = self.search(&start);
         self.chunks[chunk..]
@@ -334,7 +354,9 @@ pub struct Entry<'a, K, V> {
 impl<'a, K: Ord, V> Entry<'a, K, V> {
     /// Calls `modify` on the key's value if there is one.
     pub fn and_modify(self, modify: impl FnOnce(&mut V)) -> Self {
-        self.map.get_mut(&self.key).map(modify);
+        if let Some(value) = self.map.get_mut(&self.key) {
+            modify(value);
+        }
         self
     }
 

@@ -85,7 +85,8 @@ impl<T: Ord> SortedSet<T> {
         self.iter().filter(|item| !other.contains(*item))
     }
 
-    /// Returns whether the sets have no item in common. It visits only the items of the smaller set.
+    /// Returns whether the sets have no item in common. It visits only the items of the smaller
+    /// set.
     pub fn is_disjoint(&self, other: &Self) -> bool {
         let (small, large) = if self.len() < other.len() {
             (self, other)

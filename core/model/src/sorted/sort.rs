@@ -5,10 +5,8 @@ use core::cmp::Ordering;
 
 /// Sorts stably. Allocates unless the items are in order already.
 pub fn sort_by<T>(items: &mut [T], compare: impl Fn(&T, &T) -> Ordering) {
-    for (to, from) in sorting_swaps(items.len(), &|a, b| compare(&items[a], &items[b]))
-        .into_iter()
-        .enumerate()
-    {
+    let swaps = sorting_swaps(items.len(), &|a, b| compare(&items[a], &items[b]));
+    for (to, from) in swaps.into_iter().enumerate() {
         items.swap(to, from);
     }
 }
@@ -24,6 +22,7 @@ fn sorting_swaps(len: usize, compare: &dyn Fn(usize, usize) -> Ordering) -> Vec<
     if (1..len).all(|at| compare(at - 1, at).is_le()) {
         return Vec::new();
     }
+
     let mut swaps = Vec::from_iter(0..len);
     swaps.sort_by(|a, b| compare(*a, *b));
     for to in 0..len {
