@@ -28,21 +28,21 @@ impl BacklogView<'_> {
         body_length: impl FnOnce() -> u64,
         is_transacted: bool,
     ) -> Option<Limit> {
-        if !self.entries.rejects_by_backlog() {
-            return self.entries.refuses(length);
+        if !self.entries.base.capacity.rejects_by_backlog() {
+            return self.entries.base.capacity.refuses(length);
         }
 
         if head.due_ms().is_some() {
             return None;
         }
 
-        let length = if self.entries.limits_bodies() {
+        let length = if self.entries.base.capacity.limits_bodies() {
             body_length()
         } else {
             length
         };
-        let load = self.entries.ready_and_staged();
-        self.entries.backlog_refuses(load, length)?;
+        let load = self.entries.base.capacity.ready_and_staged();
+        self.entries.base.capacity.backlog_refuses(load, length)?;
 
         // A transaction has no effect on other producers before its commit.
         let uncommitted = if is_transacted {
@@ -52,6 +52,8 @@ impl BacklogView<'_> {
         };
         let backlog = load.without(uncommitted + self.entries.counts().unflushed_delayed);
         self.entries
+            .base
+            .capacity
             .backlog_refuses(backlog.without(self.demand_for_new_message()), length)
     }
 
@@ -59,9 +61,11 @@ impl BacklogView<'_> {
     pub(crate) fn free_for_backlog(&self, mean_bytes: u64) -> Option<u64> {
         let below_limits = self
             .entries
+            .base
+            .capacity
             .rejects_by_backlog()
-            .then(|| self.entries.backlog_capacity(mean_bytes))?;
-        let waiting = self.entries.ready_and_staged().messages;
+            .then(|| self.entries.base.capacity.backlog_capacity(mean_bytes))?;
+        let waiting = self.entries.base.capacity.ready_and_staged().messages;
         Some(
             below_limits
                 .saturating_add(self.local_demand())
@@ -72,7 +76,7 @@ impl BacklogView<'_> {
     /// Returns how many messages the consumers would take, whatever is in them.
     fn demand_for_new_message(&self) -> u64 {
         self.local_demand()
-            .saturating_add(self.entries.peer_credit().into())
+            .saturating_add(self.entries.base.peer_credit().into())
     }
 
     fn local_demand(&self) -> u64 {
@@ -88,7 +92,7 @@ impl BacklogView<'_> {
     /// Returns whether a consumer, here or on another node, may be about to take a ready entry.
     pub(crate) fn may_have_demand(&self) -> bool {
         !self.paused
-            && (self.entries.consumers().max_demand() > 0 || self.entries.peer_credit() > 0)
+            && (self.entries.consumers().max_demand() > 0 || self.entries.base.peer_credit() > 0)
     }
 
     /// Returns the demand for the entries that are still ready after a round of deliveries.
@@ -101,7 +105,7 @@ impl BacklogView<'_> {
             .entries
             .consumers()
             .demand(|id, index| !self.entries.has_nothing_for(id, index));
-        if self.entries.peer_credit() > 0 {
+        if self.entries.base.peer_credit() > 0 {
             // A lane renews its credit as its messages are confirmed, unless the other node stalls.
             demand.blocked += MAX_BLOCKED_CREDIT;
         }

@@ -164,7 +164,7 @@ impl Browsing<'_, '_> {
         // What a transaction adds is seen in its place, as soon as it is there.
         let below = self.first_drawn.unwrap_or(Sequence::MAX);
         for level in (0..10u8).rev() {
-            let Some(list) = self.cx.entries.reader().list(level) else {
+            let Some(list) = self.cx.entries.base.reader().list(level) else {
                 continue;
             };
             let from = &mut browser.from[usize::from(level)];
@@ -219,11 +219,12 @@ impl Browsing<'_, '_> {
             let deliveries = planted::hide_redelivery(
                 self.cx
                     .entries
+                    .base
                     .history_of(&slot)
                     .map_or(0, |history| history.deliveries),
             );
             // A number of its own, so that no word on it can be taken for one on a delivery.
-            let (epoch, packed) = (self.cx.entries.next_epoch(), slot.packed);
+            let (epoch, packed) = (self.cx.entries.base.next_epoch(), slot.packed);
             self.cx.out.push(Effect::Deliver(Deliver {
                 consumer: id,
                 sequence,

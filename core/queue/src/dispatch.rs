@@ -93,18 +93,18 @@ impl Dispatcher<'_, '_> {
 
     #[inline(always)]
     fn offer(&mut self, index: u32) -> Offer {
-        if let Some((level, place)) = self.cx.entries.first_returned()
+        if let Some((level, place)) = self.cx.entries.base.first_returned()
             && !self.cx.entries.has_exclusions()
         {
             return self.offer_returned(index, level, place);
         }
 
-        let mut rest = self.cx.entries.level_bits();
+        let mut rest = self.cx.entries.base.level_bits();
         while rest != 0 {
             let level = rest.ilog2() as u8;
             rest &= !(1 << level);
             let Some((sequence, place)) = self.cx.entries.candidate(index, level) else {
-                let Some(barrier) = self.cx.entries.list(level).pages.barrier() else {
+                let Some(barrier) = self.cx.entries.base.list(level).pages.barrier() else {
                     continue;
                 };
                 self.cx.entries.want_page(level, barrier);
@@ -149,7 +149,7 @@ impl Dispatcher<'_, '_> {
         );
         let suspect = self
             .suspects
-            .is_suspect(self.cx.entries, sequence, packed.history);
+            .is_suspect(&self.cx.entries.base, sequence, packed.history);
         if self.suspects.wait()
             && self
                 .suspects
@@ -158,7 +158,7 @@ impl Dispatcher<'_, '_> {
             return Offer::Nothing;
         }
         if packed.has(Flag::Held) {
-            if self.cx.entries.last_hold() == Some(self.cx.turn.ticket) {
+            if self.cx.entries.base.last_hold() == Some(self.cx.turn.ticket) {
                 self.cx.turn.batch.require_flush();
             }
             return Offer::Nothing;
@@ -210,7 +210,7 @@ fn give(cx: &mut Context<'_, '_>, index: u32, level: u8, place: Place) -> bool {
     } = cx.entries.consumers().get(index);
     cx.entries.consumers_mut().took(index);
     cx.transition(level, place, Event::Dispatch);
-    let epoch = cx.entries.next_epoch();
+    let epoch = cx.entries.base.next_epoch();
     let Slot { sequence, packed } = *cx.entries.slot(level, place);
     let deliver = |deliveries| {
         Effect::Deliver(Deliver {
@@ -227,7 +227,7 @@ fn give(cx: &mut Context<'_, '_>, index: u32, level: u8, place: Place) -> bool {
     if pre_settled && !packed.has(Flag::Large) && packed.head().format == ContentFormat::default() {
         let mut deliveries = 0;
         if history != NONE {
-            let past = cx.entries.histories_mut().get_mut(history);
+            let past = cx.entries.base.histories_mut().get_mut(history);
             deliveries = past.deliveries;
             cx.out.extend(past.overlay.take().map(Effect::Overlay));
         }
@@ -236,10 +236,10 @@ fn give(cx: &mut Context<'_, '_>, index: u32, level: u8, place: Place) -> bool {
         return false;
     }
     if history == NONE {
-        history = cx.entries.histories_mut().add(level, sequence);
+        history = cx.entries.base.histories_mut().add(level, sequence);
         cx.entries.slot_mut(level, place).packed.history = history;
     }
-    let past = cx.entries.histories_mut().get_mut(history);
+    let past = cx.entries.base.histories_mut().get_mut(history);
     (past.epoch, past.acquired_ms) = (epoch, cx.turn.broker_ms);
     cx.out
         .push(deliver(planted::hide_redelivery(past.deliveries)));

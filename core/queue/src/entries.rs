@@ -2,6 +2,7 @@
 //!
 //! Must not know: consumers, selectors, transactions, or why an entry changes.
 
+use crate::counts::PackedCounts;
 use crate::discard::{DiscardReason, Discards};
 use crate::entry::{Event, Record, State, Transition};
 use crate::footprint::{Empty, Lazy};
@@ -18,7 +19,6 @@ use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use bytes::Bytes;
 use core::num::NonZeroU64;
-use core::ops::{Deref, DerefMut};
 use packhorse_model::{
     Content, EntryKey, Head, HeadFlags, Origin, Overlay, Planted, Policy, QueueId, QueueKind,
     QueueName, QueueSettings, QueueType, Sequence, SortedSet, planted,
@@ -119,8 +119,6 @@ impl<'a> Reader<'a> {
 }
 
 /// The entries of a queue, with the identity and the settings under which they are stored.
-///
-/// A [`crate::Queue`] dereferences to this layer, and this layer to its [`Capacity`].
 #[derive(Debug)]
 pub struct Entries {
     id: QueueId,
@@ -134,7 +132,7 @@ pub struct Entries {
     feeds_quorum_queue: bool,
     /// See [`Entries::set_peer_credit`].
     peer_credit: u32,
-    capacity: Capacity,
+    pub(crate) capacity: Capacity,
     levels: Lazy<Levels>,
     /// One bit for each level that exists.
     used: u16,
@@ -152,22 +150,6 @@ pub struct Entries {
     /// The last ticket that stored a body for memory's sake.
     volatile: Ticket,
     durable: Ticket,
-}
-
-impl Deref for Entries {
-    type Target = Capacity;
-
-    #[inline(always)]
-    fn deref(&self) -> &Capacity {
-        &self.capacity
-    }
-}
-
-impl DerefMut for Entries {
-    #[inline(always)]
-    fn deref_mut(&mut self) -> &mut Capacity {
-        &mut self.capacity
-    }
 }
 
 impl Entries {
@@ -476,6 +458,16 @@ impl Entries {
     }
 
     // Lookups.
+
+    #[inline(always)]
+    pub(crate) fn counts(&self) -> &PackedCounts {
+        self.capacity.counts()
+    }
+
+    #[inline(always)]
+    pub(crate) fn counts_mut(&mut self) -> &mut PackedCounts {
+        self.capacity.counts_mut()
+    }
 
     /// The levels that there are, from the lowest.
     #[inline]

@@ -5,6 +5,7 @@
 //! only calls them in the right order.
 
 use crate::consumers::{ConsumerId, Consumers, Leaving};
+use crate::counts::PackedCounts;
 use crate::discard::DiscardReason;
 use crate::entries::{Change, Entries};
 use crate::entry::{Event, State};
@@ -20,8 +21,7 @@ use crate::paging::{Pager, Paging};
 use crate::slot::{Flag, Slot};
 use crate::timers::{Backoff, Commit, Timer, TimerKind, Timers};
 use alloc::vec::Vec;
-use core::ops::{Deref, DerefMut};
-use packhorse_model::{Content, Head, Sequence};
+use packhorse_model::{Content, Head, Policy, QueueId, Sequence};
 use packhorse_store::{Load, Loaded, Meta, RecoveredEntry, RecoveredPage, Ticket};
 
 /// Most entries of one load.
@@ -35,11 +35,10 @@ const TIMER_BYTES: u64 = 48;
 const MATCHER_BYTES: u64 = 96;
 
 /// The [`Entries`] of a queue with everything that finds them: by consumer, by time, by selector and by page.
-///
-/// A [`crate::Queue`] dereferences to this layer, and this layer to its [`Entries`].
 #[derive(Debug)]
 pub struct IndexedEntries {
-    entries: Entries,
+    /// Change the state of an entry only through [`IndexedEntries::transition_or_panic`], so that the indexes follow.
+    pub(crate) base: Entries,
     consumers: Lazy<Consumers>,
     exclusions: Lazy<Exclusions>,
     timers: Lazy<Timers>,
@@ -47,27 +46,11 @@ pub struct IndexedEntries {
     pager: Lazy<Pager>,
 }
 
-impl Deref for IndexedEntries {
-    type Target = Entries;
-
-    #[inline(always)]
-    fn deref(&self) -> &Entries {
-        &self.entries
-    }
-}
-
-impl DerefMut for IndexedEntries {
-    #[inline(always)]
-    fn deref_mut(&mut self) -> &mut Entries {
-        &mut self.entries
-    }
-}
-
 impl IndexedEntries {
     pub(crate) fn new(entries: Entries) -> IndexedEntries {
         let (consumers, exclusions, timers, matching, pager) = Default::default();
         IndexedEntries {
-            entries,
+            base: entries,
             consumers,
             exclusions,
             timers,
@@ -78,12 +61,12 @@ impl IndexedEntries {
 
     /// Returns the broker time at which the next delay or back-off ends. Visits every page.
     pub fn next_due_ms(&self) -> Option<u64> {
-        self.timers.next_due_ms(&self.entries)
+        self.timers.next_due_ms(&self.base)
     }
 
     /// Returns the broker time at which an entry's delay or back-off ends, or `None` if it waits for neither.
     pub fn due_ms(&self, level: u8, sequence: Sequence) -> Option<u64> {
-        self.timers.due_ms(&self.entries, level, sequence)
+        self.timers.due_ms(&self.base, level, sequence)
     }
 
     /// Restores a redelivery delay, after all entries, branches and lanes.
@@ -91,7 +74,7 @@ impl IndexedEntries {
         self.end_delay(backoff.entry.sequence, turn);
         if let Some((timer, place)) =
             self.timers
-                .recover_backoff(&self.entries, &mut self.pager, backoff, turn)
+                .recover_backoff(&self.base, &mut self.pager, backoff, turn)
         {
             self.schedule(timer, place, turn);
         }
@@ -105,7 +88,7 @@ impl IndexedEntries {
     /// Returns the number of ready and scheduled entries in memory, which is what a [`crate::Window`] limits.
     #[inline]
     pub fn resident(&self) -> u64 {
-        self.pager.resident(&self.entries)
+        self.pager.resident(&self.base)
     }
 
     /// Returns the first paged entry at or above `from`. Methods that list or name entries see only resident ones.
@@ -139,7 +122,7 @@ impl IndexedEntries {
 
     /// Returns the number of entries in memory, in any state, and the bytes of their bodies.
     pub fn unpaged(&self) -> (u64, u64) {
-        let (live, paged) = (self.entries.counts().live(), self.paged());
+        let (live, paged) = (self.base.counts().live(), self.paged());
         (live.0 - paged.0, live.1 - paged.1)
     }
 
@@ -168,7 +151,7 @@ impl IndexedEntries {
     pub fn entries(&self, from: Sequence) -> impl Iterator<Item = EntryView<'_>> {
         let is_live = |slot: &&Slot| slot.packed.state() != State::Gone;
         let mut levels: Vec<_> = self
-            .entries
+            .base
             .lists()
             .map(|list| list.from(from).filter(is_live).peekable())
             .collect();
@@ -177,17 +160,17 @@ impl IndexedEntries {
                 .iter_mut()
                 .filter_map(|slots| Some((slots.peek()?.sequence, slots)));
             let slot = fronts.min_by_key(|(sequence, _)| *sequence)?.1.next()?;
-            Some(EntryView::new(&self.entries, &self.consumers, slot))
+            Some(EntryView::new(&self.base, &self.consumers, slot))
         })
     }
 
     /// Returns the entry with this sequence number, unless it is gone or paged.
     pub fn entry(&self, sequence: Sequence) -> Option<EntryView<'_>> {
-        let (level, place, _) = self.entries.find_live(sequence)?;
+        let (level, place, _) = self.base.find_live(sequence)?;
         Some(EntryView::new(
-            &self.entries,
+            &self.base,
             &self.consumers,
-            self.entries.slot(level, place),
+            self.base.slot(level, place),
         ))
     }
 
@@ -201,7 +184,7 @@ impl IndexedEntries {
     /// Returns when the oldest unsettled delivery began, in milliseconds of broker time. Visits every consumer.
     pub fn oldest_acquired_ms(&self) -> Option<u64> {
         self.consumers
-            .oldest_delivery(self.entries.histories())
+            .oldest_delivery(self.base.histories())
             .map(|history| history.acquired_ms)
     }
 
@@ -209,7 +192,7 @@ impl IndexedEntries {
     pub fn longest_held(&self) -> Option<EntryView<'_>> {
         self.entry(
             self.consumers
-                .oldest_delivery(self.entries.histories())?
+                .oldest_delivery(self.base.histories())?
                 .sequence,
         )
     }
@@ -235,7 +218,7 @@ impl IndexedEntries {
         if self.matching.is_selective(&self.exclusions)
             || self.consumers.credit() > 0 && !self.has_deliverable()
         {
-            self.entries.counts().of(State::Available)
+            self.base.counts().of(State::Available)
         } else {
             0
         }
@@ -255,7 +238,7 @@ impl IndexedEntries {
         out: &mut Vec<Effect>,
     ) -> Option<(Sequence, Head, Content)> {
         let (level, sequence, place) = self.oldest_ready()?;
-        let packed = self.entries.slot(level, place).packed;
+        let packed = self.base.slot(level, place).packed;
         if !packed.resident(turn.oldest_resident) {
             self.load(level, sequence, out);
             return None;
@@ -267,12 +250,12 @@ impl IndexedEntries {
     /// Removes the entry that [`IndexedEntries::next_to_pass_on`] returned. Its copies must be in the turn's batch already.
     pub fn remove_passed_on(&mut self, level: u8, sequence: Sequence, turn: &mut Turn<'_>) {
         let place = self
-            .entries
+            .base
             .find(level, sequence)
             .expect("a ready entry is in its list");
         self.transition_or_panic(level, place, Event::Purge, turn);
         // The message lives on in its copies. The caller reports one that has none.
-        self.entries.counts_mut().unreported -= 1;
+        self.base.counts_mut().unreported -= 1;
     }
 
     /// Estimates the memory of the entries and their indexes, without bodies.
@@ -285,11 +268,53 @@ impl IndexedEntries {
                 0
             };
         let paged = self.paged().0;
-        (self.entries.counts().live().0 - paged) * each
+        (self.base.counts().live().0 - paged) * each
             + paged / 2
             + self.matching.paged_key_bytes()
-            + self.entries.histories().len() as u64 * HISTORY_BYTES
+            + self.base.histories().len() as u64 * HISTORY_BYTES
             + self.timers.len() as u64 * TIMER_BYTES
+    }
+
+    // Shorthands for the lookups that every owner needs.
+
+    #[inline(always)]
+    pub(crate) fn id(&self) -> QueueId {
+        self.base.id()
+    }
+
+    #[inline(always)]
+    pub(crate) fn policy(&self) -> &Policy {
+        self.base.policy()
+    }
+
+    #[inline(always)]
+    pub(crate) fn counts(&self) -> &PackedCounts {
+        self.base.counts()
+    }
+
+    #[inline(always)]
+    pub(crate) fn counts_mut(&mut self) -> &mut PackedCounts {
+        self.base.counts_mut()
+    }
+
+    #[inline(always)]
+    pub(crate) fn slot(&self, level: u8, place: Place) -> &Slot {
+        self.base.slot(level, place)
+    }
+
+    #[inline(always)]
+    pub(crate) fn slot_mut(&mut self, level: u8, place: Place) -> &mut Slot {
+        self.base.slot_mut(level, place)
+    }
+
+    #[inline(always)]
+    pub(crate) fn find(&self, level: u8, sequence: Sequence) -> Option<Place> {
+        self.base.find(level, sequence)
+    }
+
+    #[inline(always)]
+    pub(crate) fn find_live(&self, sequence: Sequence) -> Option<(u8, Place, State)> {
+        self.base.find_live(sequence)
     }
 
     // Transitions.
@@ -302,9 +327,7 @@ impl IndexedEntries {
         event: Event,
         turn: &mut Turn<'_>,
     ) {
-        let change = self
-            .entries
-            .apply(level, place, event, &mut self.timers, turn);
+        let change = self.base.apply(level, place, event, &mut self.timers, turn);
         let Change {
             sequence, flags, ..
         } = change;
@@ -319,7 +342,7 @@ impl IndexedEntries {
         match change.to {
             State::Available => {
                 self.matching
-                    .on_ready(&self.entries, &self.consumers, level, sequence, flags);
+                    .on_ready(&self.base, &self.consumers, level, sequence, flags);
                 if change.is_restricted {
                     self.consumers.look_again(level, sequence, |id| {
                         self.exclusions.contains(id, level, sequence)
@@ -349,7 +372,7 @@ impl IndexedEntries {
         turn: &mut Turn<'_>,
     ) {
         self.matching.on_ready(
-            &self.entries,
+            &self.base,
             &self.consumers,
             packed.level(),
             sequence,
@@ -363,11 +386,11 @@ impl IndexedEntries {
     /// Makes the entries ready that wait for a ticket which `is_due`.
     #[inline(always)]
     pub(crate) fn show_staged(&mut self, is_due: impl Fn(Ticket) -> bool, turn: &mut Turn<'_>) {
-        let mut rest = self.entries.level_bits();
+        let mut rest = self.base.level_bits();
         while rest != 0 {
             let level = rest.trailing_zeros() as u8;
             rest &= rest - 1;
-            while let Some(place) = self.entries.pop_staged(level, &is_due) {
+            while let Some(place) = self.base.pop_staged(level, &is_due) {
                 self.transition_or_panic(level, place, Event::Durable, turn);
             }
         }
@@ -386,9 +409,9 @@ impl IndexedEntries {
         } else {
             Event::Purge
         };
-        let sequence = self.entries.slot(level, place).sequence;
+        let sequence = self.base.slot(level, place).sequence;
         self.transition_or_panic(level, place, event, turn);
-        self.entries.on_discarded(level, sequence, reason);
+        self.base.on_discarded(level, sequence, reason);
     }
 
     pub(crate) fn set_aside(
@@ -398,17 +421,17 @@ impl IndexedEntries {
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) {
-        let sequence = self.entries.slot(level, place).sequence;
+        let sequence = self.base.slot(level, place).sequence;
         self.transition_or_panic(level, place, Event::Damage, turn);
-        self.entries.on_damaged(level, sequence);
+        self.base.on_damaged(level, sequence);
         out.push(Effect::Damaged { level, sequence });
     }
 
     /// Adds an entry from before this start. The caller starts its timers, or sends it on its way.
     pub(crate) fn recover_entry(&mut self, entry: RecoveredEntry) -> Slot {
-        let slot @ Slot { sequence, packed } = self.entries.recover(entry);
+        let slot @ Slot { sequence, packed } = self.base.recover(entry);
         self.matching.on_ready(
-            &self.entries,
+            &self.base,
             &self.consumers,
             packed.level(),
             sequence,
@@ -426,8 +449,8 @@ impl IndexedEntries {
         turn: &mut Turn<'_>,
     ) {
         // Only a reservation may be ended so: what waits for a flush of its own has a ticket.
-        if let Some(place) = self.entries.find(level, sequence)
-            && self.entries.slot(level, place).packed.state() == State::Staged
+        if let Some(place) = self.base.find(level, sequence)
+            && self.base.slot(level, place).packed.state() == State::Staged
         {
             self.transition_or_panic(level, place, event, turn);
         }
@@ -440,7 +463,7 @@ impl IndexedEntries {
         let mut oldest: Option<(u8, Sequence, Place)> = None;
         for level in 0..10u8 {
             let first = self
-                .entries
+                .base
                 .try_list_mut(level)
                 .and_then(|list| list.first_ready(&mut 0, |_| true));
             if let Some((sequence, place)) = first
@@ -461,15 +484,15 @@ impl IndexedEntries {
     /// Returns the priority level and the place of the entry that a full queue drops. That is the oldest, but in a queue of
     /// AMQP 0-9-1 the next to be delivered, as in RabbitMQ. If it may be paged, asks for the page and returns `None`.
     pub(crate) fn next_to_drop(&mut self) -> Option<(u8, Place)> {
-        if self.entries.policy().queue_type.is_none() {
+        if self.base.policy().queue_type.is_none() {
             return self.oldest_ready().map(|(level, _, place)| (level, place));
         }
-        if let Some(returned) = self.entries.first_returned() {
+        if let Some(returned) = self.base.first_returned() {
             return Some(returned);
         }
 
         for level in (0..10u8).rev() {
-            let Some(list) = self.entries.try_list_mut(level) else {
+            let Some(list) = self.base.try_list_mut(level) else {
                 continue;
             };
             if let Some((_, place)) = list.first_ready(&mut 0, |_| true) {
@@ -487,22 +510,22 @@ impl IndexedEntries {
     pub(crate) fn first_barrier(&self) -> Option<(Sequence, u8)> {
         self.pager.if_allocated()?;
         (0..10)
-            .filter_map(|level| Some((self.entries.reader().list(level)?.pages.barrier()?, level)))
+            .filter_map(|level| Some((self.base.reader().list(level)?.pages.barrier()?, level)))
             .min()
     }
 
     /// Returns whether an entry is ready that some consumer with credit is not known to have refused.
     #[inline]
     pub(crate) fn has_deliverable(&self) -> bool {
-        self.entries.counts().of(State::Available) > 0
-            && (!self.consumers.all_refuse() || self.entries.lists().any(List::unrestricted_ready))
+        self.base.counts().of(State::Available) > 0
+            && (!self.consumers.all_refuse() || self.base.lists().any(List::unrestricted_ready))
     }
 
     /// Returns the first ready entry of a level that a consumer may get.
     #[inline]
     pub(crate) fn candidate(&mut self, index: u32, level: u8) -> Option<(Sequence, Place)> {
         let list = self
-            .entries
+            .base
             .try_list_mut(level)
             .filter(|list| list.ready() > 0)?;
         self.consumers
@@ -518,7 +541,7 @@ impl IndexedEntries {
             return false;
         };
         (0..10).zip(**below).all(|(level, below)| {
-            let Some(list) = self.entries.reader().list(level) else {
+            let Some(list) = self.base.reader().list(level) else {
                 return true;
             };
             !list.unrestricted_ready()
@@ -542,25 +565,24 @@ impl IndexedEntries {
 
     #[inline]
     pub(crate) fn split_consumers(&mut self) -> (&mut Consumers, &mut Histories) {
-        (&mut self.consumers, self.entries.histories_mut())
+        (&mut self.consumers, self.base.histories_mut())
     }
 
     pub(crate) fn subscribe(&mut self, id: ConsumerId, pre_settled: bool) {
         let index = self.consumers.add(id, pre_settled);
         self.matching
-            .add_member(&self.entries, id, index, ConsumerOptions::default());
+            .add_member(&self.base, id, index, ConsumerOptions::default());
     }
 
     pub(crate) fn set_options(&mut self, id: ConsumerId, index: u32, options: ConsumerOptions) {
-        self.matching
-            .require_matcher(&self.entries, &self.consumers);
-        self.matching.remove_member(&self.entries, id);
-        self.matching.add_member(&self.entries, id, index, options);
+        self.matching.require_matcher(&self.base, &self.consumers);
+        self.matching.remove_member(&self.base, id);
+        self.matching.add_member(&self.base, id, index, options);
     }
 
     pub(crate) fn unsubscribe(&mut self, id: ConsumerId, leaving: Leaving) {
         self.consumers.leave(id, leaving);
-        self.matching.remove_member(&self.entries, id);
+        self.matching.remove_member(&self.base, id);
     }
 
     pub(crate) fn has_exclusions(&self) -> bool {
@@ -569,7 +591,7 @@ impl IndexedEntries {
 
     /// Keeps an entry that is about to return from a consumer.
     pub(crate) fn exclude(&mut self, consumer: u32, level: u8, place: Place) {
-        let slot = self.entries.slot_mut(level, place);
+        let slot = self.base.slot_mut(level, place);
         slot.packed.set(Flag::Restricted, true);
         self.exclusions
             .add(self.consumers.get(consumer).id, level, slot.sequence);
@@ -598,7 +620,7 @@ impl IndexedEntries {
         match kind {
             TimerKind::Delay => {
                 let place = self
-                    .entries
+                    .base
                     .find(level, sequence)
                     .expect("a scheduled entry is in its list");
                 self.transition_or_panic(level, place, Event::Due, turn);
@@ -612,19 +634,18 @@ impl IndexedEntries {
     /// Schedules an entry that has just become ready if it is not due yet, and otherwise watches its expiry time.
     #[inline(never)]
     pub(crate) fn start_timers(&mut self, level: u8, sequence: Sequence, turn: &mut Turn<'_>) {
-        if !self.entries.runs_timers() {
+        if !self.base.runs_timers() {
             return;
         }
         let place = self
-            .entries
+            .base
             .find(level, sequence)
             .expect("a ready entry is in its list");
-        let head = self.entries.slot(level, place).packed.head();
+        let head = self.base.slot(level, place).packed.head();
         if let Some(due_ms) = head.due_ms().filter(|due_ms| *due_ms > turn.broker_ms) {
             return self.schedule((due_ms, sequence, level), place, turn);
         }
-        self.timers
-            .watch_expiry(&mut self.entries, level, place, turn);
+        self.timers.watch_expiry(&mut self.base, level, place, turn);
     }
 
     /// As [`IndexedEntries::start_timers`], for a new entry. It does not expire while a consumer is waiting for it.
@@ -633,12 +654,12 @@ impl IndexedEntries {
         let demand = self
             .consumers
             .max_demand()
-            .saturating_add(self.entries.peer_credit().into());
-        let is_awaited = self.entries.counts().of(State::Available) <= demand
-            && self.entries.runs_timers()
-            && self.entries.slot_at(level, sequence).is_some_and(|slot| {
+            .saturating_add(self.base.peer_credit().into());
+        let is_awaited = self.base.counts().of(State::Available) <= demand
+            && self.base.runs_timers()
+            && self.base.slot_at(level, sequence).is_some_and(|slot| {
                 let head = slot.packed.head();
-                head.due_ms().is_none() && self.entries.ttl_starts_when_ready(&head)
+                head.due_ms().is_none() && self.base.ttl_starts_when_ready(&head)
             });
 
         if is_awaited {
@@ -658,7 +679,7 @@ impl IndexedEntries {
         !self.timers.has_deferred()
             || self
                 .timers
-                .start_deferred(&mut self.entries, awaited, work, turn)
+                .start_deferred(&mut self.base, awaited, work, turn)
     }
 
     /// Stores the time of a commit in this turn's batch. No running commit has drawn numbers below `first_drawn`.
@@ -669,31 +690,31 @@ impl IndexedEntries {
         turn: &mut Turn<'_>,
     ) {
         let floor = self
-            .entries
+            .base
             .lists()
             .filter_map(List::floor)
             .fold(first_drawn, Sequence::min);
         self.timers
             .commits
-            .store(self.entries.id(), commit, floor, turn.batch);
+            .store(self.base.id(), commit, floor, turn.batch);
     }
 
     /// Restores a keyed value of the kind `CommitTime`, after all entries.
     pub fn recover_commit_time(&mut self, meta: &Meta, turn: &Turn<'_>) {
         if let Some(commit) = Commit::decode(meta) {
-            self.timers.recover_commit(&mut self.entries, commit, turn);
+            self.timers.recover_commit(&mut self.base, commit, turn);
         }
     }
 
     fn schedule(&mut self, timer @ (.., level): Timer, place: Place, turn: &mut Turn<'_>) {
-        self.entries.slot_mut(level, place).packed.set_delayed(true);
+        self.base.slot_mut(level, place).packed.set_delayed(true);
         self.transition_or_panic(level, place, Event::Delay, turn);
         self.timers.add_delay(timer, turn);
     }
 
     /// Ends the delay of a recovered entry that a branch or lane holds. It was due before, whatever the clock says now.
     pub(crate) fn end_delay(&mut self, sequence: Sequence, turn: &mut Turn<'_>) {
-        if let Some((level, place, _)) = self.entries.find_live(sequence)
+        if let Some((level, place, _)) = self.base.find_live(sequence)
             && self.due_ms(level, sequence).is_some()
         {
             self.transition_or_panic(level, place, Event::Due, turn);
@@ -703,8 +724,8 @@ impl IndexedEntries {
     /// Starts the timers of an entry that is ready again after a failed delivery.
     #[cold]
     fn back_off(&mut self, level: u8, place: Place, turn: &mut Turn<'_>) {
-        let slot = *self.entries.slot(level, place);
-        match self.timers.begin_backoff(&self.entries, &slot, turn) {
+        let slot = *self.base.slot(level, place);
+        match self.timers.begin_backoff(&self.base, &slot, turn) {
             Some(due_ms) => self.schedule((due_ms, slot.sequence, level), place, turn),
             None => self.start_timers(level, slot.sequence, turn),
         }
@@ -723,7 +744,7 @@ impl IndexedEntries {
     }
 
     pub(crate) fn split_matching(&mut self) -> (&mut Matching, &Entries, &Consumers) {
-        (&mut self.matching, &self.entries, &self.consumers)
+        (&mut self.matching, &self.base, &self.consumers)
     }
 
     pub(crate) fn scan<'a>(
@@ -733,7 +754,7 @@ impl IndexedEntries {
         steps: &'a mut u32,
     ) -> (Option<&'a mut Matcher>, Scan<'a>) {
         let IndexedEntries {
-            entries,
+            base: entries,
             exclusions,
             matching,
             pager,
@@ -768,7 +789,7 @@ impl IndexedEntries {
 
     pub(crate) fn paging(&mut self) -> Paging<'_> {
         let IndexedEntries {
-            entries,
+            base: entries,
             consumers,
             timers,
             matching,
@@ -795,7 +816,7 @@ impl IndexedEntries {
             return false;
         };
         let firsts = self
-            .entries
+            .base
             .lists()
             .filter_map(|list| list.pages.summaries().next());
         let first = firsts
@@ -814,20 +835,20 @@ impl IndexedEntries {
 
     /// Asks for the bodies from a ready or acquired entry on, or first for its page.
     pub(crate) fn load(&mut self, level: u8, from: Sequence, out: &mut Vec<Effect>) {
-        if !self.entries.is_loading(level)
+        if !self.base.is_loading(level)
             && let Some(count) = self.pager.allocated().map_or(Some(LOAD_COUNT), |pager| {
-                pager.resident_run(&mut self.entries, level, from, LOAD_COUNT)
+                pager.resident_run(&mut self.base, level, from, LOAD_COUNT)
             })
         {
-            let count = self.timers.useful_load(&self.entries, level, from, count);
+            let count = self.timers.useful_load(&self.base, level, from, count);
             let load = Load {
-                queue: self.entries.id(),
+                queue: self.base.id(),
                 level,
                 from,
                 count,
                 bytes: LOAD_BYTES,
             };
-            self.entries.begin_load(load);
+            self.base.begin_load(load);
             out.push(Effect::Load(load));
         }
     }
@@ -841,7 +862,7 @@ impl IndexedEntries {
         oldest_resident: u64,
         out: &mut Vec<Effect>,
     ) {
-        if let Some(from) = self.entries.take_read_ahead(level, given, oldest_resident) {
+        if let Some(from) = self.base.take_read_ahead(level, given, oldest_resident) {
             self.load(level, from, out);
         }
     }
@@ -856,12 +877,12 @@ impl IndexedEntries {
         out: &mut Vec<Effect>,
     ) {
         let (level, from) = (loaded.load.level, loaded.load.from);
-        self.entries.end_load(loaded);
+        self.base.end_load(loaded);
         if let Some(matcher) = self.matching.matcher_mut() {
             matcher.on_loaded(Some(loaded.load));
         }
         if let Some(pager) = self.pager.allocated() {
-            pager.read_ahead(&mut self.entries, level, from);
+            pager.read_ahead(&mut self.base, level, from);
         }
         // An unreadable entry is set aside. One that a consumer holds has been read before, and stays with it.
         let oldest_resident = turn.oldest_resident;
@@ -882,12 +903,12 @@ impl IndexedEntries {
         };
         for body in &loaded.bodies {
             // Some have gone meanwhile.
-            let Some(place) = self.entries.find(level, body.sequence) else {
+            let Some(place) = self.base.find(level, body.sequence) else {
                 continue;
             };
             match body.range {
                 Some((offset, length)) => {
-                    let packed = &mut self.entries.slot_mut(level, place).packed;
+                    let packed = &mut self.base.slot_mut(level, place).packed;
                     if !packed.resident(oldest_resident) {
                         packed.place(buffer, offset, length);
                     }
@@ -896,8 +917,8 @@ impl IndexedEntries {
             }
         }
         if loaded.bodies.first().is_none_or(|b| b.sequence != from)
-            && let Some(place) = self.entries.find(level, from)
-            && !self.entries.volatile_pending()
+            && let Some(place) = self.base.find(level, from)
+            && !self.base.volatile_pending()
         {
             // The store knows nothing of an entry that is here.
             on_unreadable(self, place);
@@ -908,8 +929,8 @@ impl IndexedEntries {
 
     /// Frees the memory that is kept for reuse. Returns whether the queue has no entries and no pager.
     pub(crate) fn release_memory(&mut self) -> bool {
-        let is_empty = self.entries.counts().live().0 == 0 && !self.has_pager();
-        self.entries.release_memory(is_empty);
+        let is_empty = self.base.counts().live().0 == 0 && !self.has_pager();
+        self.base.release_memory(is_empty);
         self.consumers
             .release_if(|consumers| consumers.len() == 0 && consumers.leaving().is_none());
         self.exclusions
@@ -928,16 +949,16 @@ impl IndexedEntries {
     /// Checks the entries and every index. Transactions have `staged` entries that are in no list yet, and `relocating`
     /// entries are scheduled without a timer.
     pub(crate) fn audit_indexes(&self, staged: u64, relocating: usize) -> Result<(), &'static str> {
-        self.pager.audit(&self.entries)?;
-        let ((paged, bytes), delayed) = (self.paged(), Pager::delayed(&self.entries));
+        self.pager.audit(&self.base)?;
+        let ((paged, bytes), delayed) = (self.paged(), Pager::delayed(&self.base));
         let mut counted = [0; State::ALL.len()];
         counted[State::Staged as usize] = staged;
         (
             counted[State::Available as usize],
             counted[State::Scheduled as usize],
         ) = (paged - delayed, delayed);
-        self.entries.audit_counts(counted, bytes)?;
-        self.timers.audit(&self.entries, &self.pager, relocating)?;
+        self.base.audit_counts(counted, bytes)?;
+        self.timers.audit(&self.base, &self.pager, relocating)?;
         self.consumers.audit()
     }
 }

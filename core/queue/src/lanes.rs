@@ -123,6 +123,7 @@ impl Lanes {
             return Err("moving entries and handovers differ in number");
         }
         if entries
+            .base
             .origins()
             .iter_from(0)
             .flat_map(OriginRun::keys)

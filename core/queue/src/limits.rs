@@ -114,8 +114,6 @@ impl Limits {
 }
 
 /// How much a queue holds, and how much it may hold. Knows no single entry.
-///
-/// This is the innermost layer of a [`crate::Queue`], which dereferences to it.
 #[derive(Debug, Default)]
 pub struct Capacity {
     counts: PackedCounts,

@@ -285,7 +285,7 @@ impl Marks {
         if self.ranges.passes_middle(sequence)
             && let (next, soon) =
                 self.ranges
-                    .look_ahead(sequence, entries.next_sequence(), turn.now.mono_us)
+                    .look_ahead(sequence, entries.base.next_sequence(), turn.now.mono_us)
             && entries.counts().of(State::Available) > 0
             && !self.cover(next)
             && self.mark_many(entries, next, soon.max(entries.consumers().credit()), turn)
@@ -315,6 +315,7 @@ impl Marks {
         turn: &mut Turn<'_>,
     ) -> bool {
         let floor = entries
+            .base
             .lists()
             .filter_map(List::floor)
             .min()
@@ -334,6 +335,7 @@ impl Marks {
         turn: &mut Turn<'_>,
     ) -> bool {
         let was_delivered = entries
+            .base
             .history_of(slot)
             .is_some_and(|history| history.deliveries > 0);
         if was_delivered || !slot.packed.persistent() || self.ranges.cover(slot.sequence) {

@@ -29,7 +29,7 @@ pub(crate) fn swap_messages(
 ) -> Place {
     if planted(Planted::SwapMessages)
         && entries.consumers().credit() > 1
-        && let Some(next) = entries.list(level).after(sequence)
+        && let Some(next) = entries.base.list(level).after(sequence)
         && next.packed.state() == State::Available
         && !next.packed.has(Flag::Restricted)
         && let Some(place) = entries.find(level, next.sequence)

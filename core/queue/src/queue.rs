@@ -7,7 +7,7 @@ use crate::browse::{Browsers, Browsing};
 use crate::consumers::{ConsumerId, Leaving};
 use crate::context::Context;
 use crate::counts::Stats;
-use crate::discard::DiscardReason;
+use crate::discard::{DiscardReason, Discards};
 use crate::dispatch::{Dispatcher, Progress};
 use crate::duplicates::{Duplicates, IdBounds, Known};
 use crate::entries::{Entries, Setting};
@@ -21,41 +21,46 @@ use crate::lanes::{
     Arrival, Arrivals, Arrived, Backlog, Departed, Departure, Departures, LaneCursor, Lanes,
     Reclaim, Resolved,
 };
+use crate::latency::Latency;
 use crate::limits::{Limit, OpenWork};
 use crate::list::List;
 use crate::marks::Marks;
-use crate::matching::{Contents, Merge, NoContents, supersede};
+use crate::matching::{Contents, MatchingStats, Merge, NoContents, supersede};
 use crate::operator::{Commands, MoveKind};
-use crate::options::ConsumerOptions;
+use crate::options::{ConsumerOptions, Passive};
 use crate::paging::Window;
 use crate::relocate::{Cause, Relocations};
-use crate::settle::Settlement;
+use crate::settle::{Past, Settlement};
 use crate::slot::{Flag, Slot};
 use crate::suspects::Suspects;
+use crate::timers::Backoff;
 use crate::transactions::{PartItem, Parts, Transactions};
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::ops::{ControlFlow, Deref, DerefMut, Range};
+use core::ops::{ControlFlow, Range};
 use packhorse_model::{
-    BrokerId, Head, LaneId, Origin, Planted, Policy, QueueId, QueueName, QueueSettings, Reason,
-    Resident, Sequence, TxnId, planted,
+    BrokerId, Content, Head, LaneId, OnFull, Origin, Overlay, Planted, Policy, QueueId, QueueName,
+    QueueSettings, Reason, Resident, Seed, Sequence, TxnId, planted,
 };
 use packhorse_store::{
-    HandoverRun, LoadEntries, LoadedEntries, Op, RecoveredEntry, RecoveredLane, Ticket,
+    Batch, HandoverRun, LoadEntries, LoadedEntries, Meta, Op, OriginRun, RecoveredEntry,
+    RecoveredLane, RecoveredPage, Ticket,
 };
 
 /// A queue: a state machine without I/O, owned by one shard.
 ///
 /// # Layers
 ///
-/// A `Queue` dereferences to three layers, so their methods can be called on it. None knows the ones before it.
+/// A queue keeps its entries in three layers. Each contains the next, and none knows the ones before it.
 ///
-/// | layer | holds | examples |
-/// |---|---|---|
-/// | [`IndexedEntries`] | consumers, timers, matcher and pager, which follow each change of an entry | `entry`, `paged`, `group_owner` |
-/// | [`Entries`] | lists, sequence numbers, histories, identity and settings | `policy`, `overlay`, `next_sequence` |
-/// | [`Capacity`](crate::Capacity) | counts and limits | `full`, `occupancy`, `latency` |
+/// | layer | holds |
+/// |---|---|
+/// | [`IndexedEntries`] | consumers, timers, matcher and pager, which follow each state change |
+/// | [`Entries`] | lists, sequence numbers, histories, identity and settings |
+/// | [`Capacity`](crate::Capacity) | counts and limits |
 ///
 /// The queue itself adds the owners that act on the entries: marks, suspects, transactions, duplicates, relocations,
 /// operators' commands, browsers and lanes. Each has private state, and borrows only what it needs for one call.
@@ -75,7 +80,7 @@ use packhorse_store::{
 ///
 /// # Calling order
 ///
-/// After a start, pass the entries ([`Input::Recovered`], [`IndexedEntries::recover_page`]), then the branches in doubt
+/// After a start, pass the entries ([`Input::Recovered`], [`Queue::recover_page`]), then the branches in doubt
 /// and the lanes, and last the back-offs. Then, in each turn that concerns the queue:
 ///
 /// 1. Pass the inputs (B).
@@ -103,25 +108,9 @@ pub struct Queue {
 
 const _: () = assert!(size_of::<Queue>() <= 312, "an empty queue must stay small");
 
-impl Deref for Queue {
-    type Target = IndexedEntries;
-
-    #[inline(always)]
-    fn deref(&self) -> &IndexedEntries {
-        &self.entries
-    }
-}
-
 impl<'a> From<&'a mut Queue> for crate::KnownIds<'a> {
     fn from(queue: &'a mut Queue) -> Self {
         Self(queue.entries.id(), &mut queue.duplicates)
-    }
-}
-
-impl DerefMut for Queue {
-    #[inline(always)]
-    fn deref_mut(&mut self) -> &mut IndexedEntries {
-        &mut self.entries
     }
 }
 
@@ -155,7 +144,7 @@ impl Queue {
         queue
     }
 
-    /// Returns the queue's id. Unlike [`Entries::id`], it can be named as the path `Queue::id`.
+    /// Returns the queue's id.
     #[inline]
     pub fn id(&self) -> QueueId {
         self.entries.id()
@@ -164,7 +153,25 @@ impl Queue {
     /// Returns the queue's name.
     #[inline]
     pub fn name(&self) -> &QueueName {
-        self.entries.name()
+        self.entries.base.name()
+    }
+
+    /// Returns the queue's own settings.
+    #[inline]
+    pub fn settings(&self) -> &QueueSettings {
+        self.entries.base.settings()
+    }
+
+    /// Returns the settings in force.
+    #[inline]
+    pub fn policy(&self) -> &Policy {
+        self.entries.base.policy()
+    }
+
+    /// Returns whether this is a dead-letter queue.
+    #[inline]
+    pub fn dead_letters(&self) -> bool {
+        self.entries.base.dead_letters()
     }
 
     /// Replaces the settings in force, without writing a record. Messages keep the times that they have.
@@ -210,9 +217,39 @@ impl Queue {
         self.entries.set_options(id, index, options);
     }
 
+    /// Makes a consumer passive for good, so that no other waits for it. Dispatch afterwards.
+    #[inline]
+    pub fn set_passive(&mut self, id: ConsumerId, passive: Passive) {
+        self.entries.set_passive(id, passive);
+    }
+
+    /// Sets the seed under which group ids and property values are hashed. Call it before the first dispatch.
+    #[inline]
+    pub fn set_seed(&mut self, seed: Seed) {
+        self.entries.set_seed(seed);
+    }
+
+    /// Says whether the queue fans out to a quorum queue, and so must persist all of its messages too.
+    #[inline]
+    pub fn set_feeds_quorum_queue(&mut self, feeds_quorum_queue: bool) {
+        self.entries.base.set_feeds_quorum_queue(feeds_quorum_queue);
+    }
+
+    /// Makes an arriving message persistent if the queue persists all of its messages.
+    #[inline]
+    pub fn apply_durability(&self, head: &mut Head) {
+        self.entries.base.apply_durability(head);
+    }
+
+    /// Gives a newly published message the queue's delay and time to live, where it has none of its own.
+    #[inline]
+    pub fn apply_default_times(&self, head: &mut Head) {
+        self.entries.base.apply_default_times(head);
+    }
+
     fn configure(&mut self, setting: Setting) {
         let affects_matching = matches!(setting, Setting::Policy(_) | Setting::DeadLetters(_));
-        self.entries.configure(setting);
+        self.entries.base.configure(setting);
         if affects_matching {
             let (matching, entries, consumers) = self.entries.split_matching();
             matching.configure(entries, consumers);
@@ -225,6 +262,50 @@ impl Queue {
     /// Restores the handovers of a lane of this queue, after all entries.
     pub fn recover_lane(&mut self, lane: &RecoveredLane, turn: &mut Turn<'_>) {
         self.lanes.recover_lane(&mut self.entries, lane, turn);
+    }
+
+    /// Restores entries that stay in the store.
+    #[inline]
+    pub fn recover_page(&mut self, page: RecoveredPage, turn: &Turn<'_>) {
+        self.entries.recover_page(page, turn);
+    }
+
+    /// As [`Self::recover_page`], but joins pages without timers that have at most `joined` entries together.
+    #[inline]
+    pub fn recover_joined_page(&mut self, page: RecoveredPage, joined: u64, turn: &Turn<'_>) {
+        self.entries.recover_joined_page(page, joined, turn);
+    }
+
+    /// Restores the origins of recovered entries.
+    #[inline]
+    pub fn recover_origins(&mut self, run: OriginRun) {
+        self.entries.base.recover_origins(run);
+    }
+
+    /// Restores a keyed value of the kind `CommitTime`, after all entries.
+    #[inline]
+    pub fn recover_commit_time(&mut self, meta: &Meta, turn: &Turn<'_>) {
+        self.entries.recover_commit_time(meta, turn);
+    }
+
+    /// Restores a redelivery delay, after all entries, branches and lanes.
+    #[inline]
+    pub fn recover_backoff(&mut self, backoff: Backoff, turn: &mut Turn<'_>) {
+        self.entries.recover_backoff(backoff, turn);
+    }
+
+    /// Sets the delivery count and the overlay of an entry that was enqueued in this turn.
+    #[inline]
+    pub fn restore_history(
+        &mut self,
+        sequence: Sequence,
+        deliveries: u32,
+        overlay: Option<Box<Overlay>>,
+        turn: &mut Turn<'_>,
+    ) {
+        self.entries
+            .base
+            .restore_history(sequence, deliveries, overlay, turn);
     }
 
     fn on_recovered(
@@ -241,7 +322,7 @@ impl Queue {
         let blame = entry.suspect;
         let slot = self.entries.recover_entry(entry);
         if let Some(blame) = blame {
-            self.suspects.recover(&mut self.entries, &slot, blame);
+            self.suspects.recover(&mut self.entries.base, &slot, blame);
         }
         if let Some(letter) = letter {
             self.relocations.resume_dead_letter(
@@ -333,7 +414,7 @@ impl Queue {
                 deliveries,
                 overlay,
             } => {
-                return Answer::Entered(self.entries.reserve(
+                return Answer::Entered(self.entries.base.reserve(
                     head,
                     content,
                     stored,
@@ -350,6 +431,7 @@ impl Queue {
             } => {
                 let sequence = self
                     .entries
+                    .base
                     .reserve(head, content, stored, 0, overlay, turn);
                 if head.persistent() && head.due_ms().is_none() {
                     self.marks.on_stored(&self.entries, sequence, turn);
@@ -385,7 +467,7 @@ impl Queue {
                 }
             }
             Input::Purge { token } => {
-                self.commands.begin_purge(&self.entries, token);
+                self.commands.begin_purge(&self.entries.base, token);
                 self.has_pending_work = true;
             }
             Input::Move {
@@ -393,7 +475,7 @@ impl Queue {
                 limit,
                 strip_ttl,
             } => {
-                let (below, count) = (self.entries.next_sequence(), limit.min(self.ready()));
+                let (below, count) = (self.entries.base.next_sequence(), limit.min(self.ready()));
                 self.commands
                     .begin_move(token, below, count, MoveKind::Plain { strip_ttl });
                 self.has_pending_work = true;
@@ -474,12 +556,14 @@ impl Queue {
             Input::RecoveredOp(op) => self.parts(turn, out).recovered_op(*op),
             Input::Delete => {
                 self.transactions.discard_files(out);
-                self.entries.timers().delete_backoffs(&self.entries, turn);
+                self.entries
+                    .timers()
+                    .delete_backoffs(&self.entries.base, turn);
                 self.entries
                     .timers()
                     .commits
                     .delete_all(self.entries.id(), turn.batch);
-                if self.entries.is_registered() {
+                if self.entries.base.is_registered() {
                     turn.batch.push(Op::QueueDelete {
                         id: self.entries.id(),
                     });
@@ -531,7 +615,7 @@ impl Queue {
     }
 
     fn enqueue(&mut self, message: Enqueue, turn: &mut Turn<'_>) -> Sequence {
-        let slot = self.entries.append(message, turn);
+        let slot = self.entries.base.append(message, turn);
         if slot.packed.state() == State::Available {
             self.entries.index_new(&slot, turn);
         }
@@ -542,10 +626,10 @@ impl Queue {
     }
 
     fn on_durable(&mut self, up_to: Ticket, turn: &mut Turn<'_>) {
-        self.entries.set_durable(up_to);
+        self.entries.base.set_durable(up_to);
         self.marks.on_durable(up_to);
         self.entries.show_staged(|ticket| ticket <= up_to, turn);
-        while let Some((level, place)) = self.entries.pop_held() {
+        while let Some((level, place)) = self.entries.base.pop_held() {
             // It came home over a lane.
             if self.entries.slot(level, place).packed.state() == State::Staged {
                 self.entries
@@ -697,7 +781,7 @@ impl Queue {
         });
         if progress == Progress::OutOfBudget
             || !trims_last
-                && relocations.may_drop(cx.entries, 0)
+                && relocations.may_drop(&cx.entries.base, 0)
                 && !relocations.drop_overflow(cx, marks, 0, work)
         {
             return ControlFlow::Break(true);
@@ -726,7 +810,7 @@ impl Queue {
     /// Returns whether a dispatch has work other than deliveries and timers.
     fn compute_pending_work(&self) -> bool {
         self.transactions.has_decided()
-            || self.entries.drops()
+            || self.entries.base.capacity.drops()
             || !self.commands.is_empty()
             || self.browsers.len() > 0
             || self.entries.matching().keeps_last_values()
@@ -737,7 +821,7 @@ impl Queue {
     /// Returns the lowest ticket that the queue waits for.
     pub fn awaits(&self) -> Option<Ticket> {
         [
-            self.entries.awaited_ticket(),
+            self.entries.base.awaited_ticket(),
             self.marks.awaits(),
             self.transactions.awaits(),
         ]
@@ -749,7 +833,7 @@ impl Queue {
     /// Returns whether [`Queue::awaits`] has a ticket. It is cheaper, because it is called after each message.
     #[inline]
     pub fn waits(&self) -> bool {
-        self.entries.awaits_any_ticket()
+        self.entries.base.awaits_any_ticket()
             || self.marks.awaits().is_some()
             || self.transactions.awaits().is_some()
     }
@@ -769,6 +853,68 @@ impl Queue {
         .into_iter()
         .flatten()
         .min()
+    }
+
+    /// Returns whether [`Queue::take_discards`] has anything to report.
+    #[inline]
+    pub fn has_discards(&self) -> bool {
+        self.entries.base.capacity.has_discards()
+    }
+
+    /// Returns what was discarded since the last call.
+    #[inline]
+    pub fn take_discards(&mut self) -> Discards {
+        self.entries.base.take_discards()
+    }
+
+    // Paging.
+
+    /// Returns the number of entries that only the store has, and the length of their contents.
+    #[inline]
+    pub fn paged(&self) -> (u64, u64) {
+        self.entries.paged()
+    }
+
+    /// Returns the number of entries in memory, in any state, and the bytes of their bodies.
+    #[inline]
+    pub fn unpaged(&self) -> (u64, u64) {
+        self.entries.unpaged()
+    }
+
+    /// Returns the number of ready and scheduled entries in memory, which is what a [`crate::Window`] limits.
+    #[inline]
+    pub fn resident(&self) -> u64 {
+        self.entries.resident()
+    }
+
+    /// Returns the first paged entry at or above `from`. Methods that list or name entries see only resident ones.
+    #[inline]
+    pub fn first_paged(&self, from: Sequence) -> Option<Sequence> {
+        self.entries.first_paged(from)
+    }
+
+    /// Returns whether only the store has this entry.
+    #[inline]
+    pub fn is_paged(&self, sequence: Sequence) -> bool {
+        self.entries.is_paged(sequence)
+    }
+
+    /// Loads entries, and keeps them in memory until [`Queue::unpin`].
+    #[inline]
+    pub fn pin(&mut self, token: u64, sequences: impl IntoIterator<Item = Sequence>) {
+        self.entries.pin(token, sequences);
+    }
+
+    /// Releases the entries that were pinned with this token.
+    #[inline]
+    pub fn unpin(&mut self, token: u64) {
+        self.entries.unpin(token);
+    }
+
+    /// Returns whether a pinned entry may not be loaded yet.
+    #[inline]
+    pub fn is_loading_pins(&self) -> bool {
+        self.entries.is_loading_pins()
     }
 
     /// Returns the next load, which the caller passes to the store when the ticket is durable.
@@ -854,7 +1000,7 @@ impl Queue {
             .leave(departure, cursor, eligible, departed)
     }
 
-    /// As [`Queue::leave`], within the [demand](IndexedEntries::set_peer_demand) of the lane's peer. Returns the entries.
+    /// As [`Queue::leave`], within the [demand](Queue::set_peer_demand) of the lane's peer. Returns the entries.
     pub fn leave_matching(
         &mut self,
         departure: Departure,
@@ -991,6 +1137,111 @@ impl Queue {
         !self.paused && self.entries.matching().has_selector_demand()
     }
 
+    /// Returns where an entry comes from, if it has arrived from another broker.
+    #[inline]
+    pub fn origin_of(&self, sequence: Sequence) -> Option<Origin> {
+        self.entries.base.origin_of(sequence)
+    }
+
+    /// Says how many messages consumers on other nodes have asked for. Dispatch again after setting it to 0.
+    #[inline]
+    pub fn set_peer_credit(&mut self, credit: u32) {
+        self.entries.base.set_peer_credit(credit);
+    }
+
+    /// Returns what [`Queue::set_peer_credit`] has set.
+    #[inline]
+    pub fn peer_credit(&self) -> u32 {
+        self.entries.base.peer_credit()
+    }
+
+    /// Restricts what [`Queue::leave_matching`] gives a peer to these selectors, each up to its credit, and to groups that
+    /// nobody else owns. An empty list lifts that. `is_confirmed` says that nothing is on its way to the peer.
+    #[inline]
+    pub fn set_peer_demand(
+        &mut self,
+        id: BrokerId,
+        demand: &[(String, u64)],
+        is_confirmed: bool,
+        now_ms: u64,
+    ) {
+        self.entries
+            .set_peer_demand(id, demand, is_confirmed, now_ms);
+    }
+
+    /// Returns the peers that were given to [`Queue::set_peer_demand`] and not yet removed.
+    #[inline]
+    pub fn peers(&self) -> impl Iterator<Item = BrokerId> {
+        self.entries.peers()
+    }
+
+    /// Notes whether a peer only borrows the messages of its groups.
+    #[inline]
+    pub fn set_peer_borrows(&mut self, id: BrokerId, borrows: bool) {
+        self.entries.set_peer_borrows(id, borrows);
+    }
+
+    /// Returns the broker that a group has moved to.
+    #[inline]
+    pub fn group_peer(&self, group: &str) -> Option<BrokerId> {
+        self.entries.group_peer(group)
+    }
+
+    /// Returns since when a peer has owned groups whose consumers have left, in monotonic milliseconds.
+    #[inline]
+    pub fn orphaned_groups_ms(&self, id: BrokerId) -> Option<u64> {
+        self.entries.orphaned_groups_ms(id)
+    }
+
+    /// Releases the groups whose consumers have left, and removes the peer if it has no demand.
+    #[inline]
+    pub fn release_orphaned_groups(&mut self, id: BrokerId) {
+        self.entries.release_orphaned_groups(id);
+    }
+
+    /// Returns true once after a call for a peer has left work for [`Queue::dispatch_with`].
+    #[inline]
+    pub fn take_dispatch_request(&mut self) -> bool {
+        self.entries.take_dispatch_request()
+    }
+
+    // Fan-out to subscriptions.
+
+    /// Makes the entries of earlier batches ready without waiting for their flush. That is safe because their
+    /// persistent copies wait for a later one, and it lets a busy topic catch up with its publishers.
+    #[inline]
+    pub fn release_submitted(&mut self, turn: &mut Turn<'_>) {
+        self.entries.release_submitted(turn);
+    }
+
+    /// Returns the oldest ready entry. If its body is not resident, requests that and returns `None`.
+    #[inline]
+    pub fn next_to_pass_on(
+        &mut self,
+        turn: &Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) -> Option<(Sequence, Head, Content)> {
+        self.entries.next_to_pass_on(turn, out)
+    }
+
+    /// Removes the entry that [`Queue::next_to_pass_on`] returned. Its copies must be in the turn's batch already.
+    #[inline]
+    pub fn remove_passed_on(&mut self, level: u8, sequence: Sequence, turn: &mut Turn<'_>) {
+        self.entries.remove_passed_on(level, sequence, turn);
+    }
+
+    /// Sets the messages and bytes of the fullest target, which count against this queue's limits.
+    #[inline]
+    pub fn set_downstream(&mut self, occupancy: (u64, u64)) {
+        self.entries.base.capacity.set_downstream(occupancy);
+    }
+
+    /// Returns whether this queue is full and a target with these messages and bytes is its fullest.
+    #[inline]
+    pub fn is_filled_by(&self, occupancy: (u64, u64)) -> bool {
+        self.entries.base.capacity.is_filled_by(occupancy)
+    }
+
     // Operators' commands and shutdown.
 
     /// Returns whether these entries may be deleted or moved now. If not, ask again when the turn's batch is durable.
@@ -1066,7 +1317,100 @@ impl Queue {
     /// Ends the marks of this run, so that the start after a graceful shutdown flags only entries whose delivery has no
     /// recorded outcome. Any later dispatch writes a new mark first.
     pub fn clear_marks(&mut self, turn: &mut Turn<'_>) {
-        self.marks.clear(&self.entries, &self.relocations, turn);
+        self.marks
+            .clear(&self.entries.base, &self.relocations, turn);
+    }
+
+    // Limits.
+
+    /// Returns whether the queue has limits, so that producers must ask for their credit.
+    #[inline]
+    pub fn limited(&self) -> bool {
+        self.entries.base.capacity.limited()
+    }
+
+    /// Returns the limit that is reached, if any.
+    #[inline]
+    pub fn full(&self) -> Option<Limit> {
+        self.entries.base.capacity.full()
+    }
+
+    /// The policy in force, which differs from the settings in a dead-letter queue.
+    #[inline]
+    pub fn on_full(&self) -> OnFull {
+        self.entries.base.capacity.on_full()
+    }
+
+    /// Returns the limit that a message of `length` bytes would exceed by more than a factor of two.
+    #[inline]
+    pub fn exceeds_ceiling(&self, length: u64) -> Option<Limit> {
+        self.entries.base.capacity.exceeds_ceiling(length)
+    }
+
+    /// Returns whether a message of `length` bytes is by itself larger than twice the byte limit.
+    #[inline]
+    pub fn never_fits(&self, length: u64) -> bool {
+        self.entries.base.capacity.never_fits(length)
+    }
+
+    /// Returns how many more messages, and how many more bytes, fit within twice the limits. `None` means no limit.
+    #[inline]
+    pub fn free_below_ceiling(&self) -> (Option<u64>, Option<u64>) {
+        self.entries.base.capacity.free_below_ceiling()
+    }
+
+    /// Returns how many more messages, and how many more bytes, fit within the limits. `None` means no limit.
+    #[inline]
+    pub fn free_capacity(&self) -> (Option<u64>, Option<u64>) {
+        self.entries.base.capacity.free_capacity()
+    }
+
+    /// Returns whether the queue holds strictly more than a limit allows.
+    #[inline]
+    pub fn is_over_limit(&self) -> bool {
+        self.entries.base.capacity.is_over_limit()
+    }
+
+    /// Returns the messages and the bytes that the queue holds above its limits.
+    #[inline]
+    pub fn excess(&self) -> (u64, u64) {
+        self.entries.base.capacity.excess()
+    }
+
+    /// Returns whether the queue would still be full with so many fewer messages and bytes.
+    #[inline]
+    pub fn is_full_without(&self, messages: u64, bytes: u64) -> bool {
+        self.entries.base.capacity.is_full_without(messages, bytes)
+    }
+
+    /// Returns the limit for which a message of `length` bytes must be rejected, if any.
+    #[inline]
+    pub fn refuses(&self, length: u64) -> Option<Limit> {
+        self.entries.base.capacity.refuses(length)
+    }
+
+    /// Returns whether the queue needs [`Queue::measure_header`] for each arriving message.
+    #[inline]
+    pub fn limits_bodies(&self) -> bool {
+        self.entries.base.capacity.limits_bodies()
+    }
+
+    /// Takes in how many bytes a message of `length` bytes has besides its body.
+    #[inline]
+    pub fn measure_header(&mut self, bytes: u64, length: u64) {
+        self.entries.base.capacity.measure_header(bytes, length);
+    }
+
+    /// Whether an entry of this length may come from another queue.
+    #[inline]
+    pub fn takes(&self, length: u64) -> bool {
+        self.entries.base.capacity.takes(length)
+    }
+
+    /// Returns the messages and bytes that count against the limits.
+    #[inline]
+    pub fn occupancy(&self) -> (u64, u64) {
+        self.entries.base.capacity.occupancy()
     }
 
     // Memory.
@@ -1119,6 +1463,18 @@ impl Queue {
         true
     }
 
+    /// Makes sure that the store knows the queue. Call it before handing the store a spilled body.
+    #[inline]
+    pub fn register(&mut self, batch: &mut Batch) {
+        self.entries.base.register(batch);
+    }
+
+    /// Estimates the memory of the entries and their indexes, without bodies.
+    #[inline]
+    pub fn index_bytes(&self) -> u64 {
+        self.entries.index_bytes()
+    }
+
     /// Forgets the older half of the duplicate ids.
     pub fn forget_half_of_ids(&mut self) {
         self.duplicates
@@ -1152,7 +1508,7 @@ impl Queue {
 
     /// Returns the queue's statistics.
     pub fn stats(&self) -> Stats {
-        let lists = || self.entries.lists();
+        let lists = || self.entries.base.lists();
         // A delayed entry has no age yet, and may stand before older ones.
         let ready = lists()
             .filter(|_| self.entries.timers().has_delayed())
@@ -1172,6 +1528,36 @@ impl Queue {
         }
     }
 
+    /// Returns the queue's latency histograms.
+    #[inline]
+    pub fn latency(&self) -> Latency {
+        self.entries.base.capacity.latency()
+    }
+
+    /// Returns the statistics of selectors, groups and last values.
+    #[inline]
+    pub fn matching_stats(&self) -> MatchingStats {
+        self.entries.matching_stats()
+    }
+
+    /// Returns the totals of enqueued and acknowledged messages, unless consumers have nothing to do.
+    #[inline]
+    pub fn totals_during_backlog(&self) -> Option<(u64, u64)> {
+        self.entries.base.capacity.totals_during_backlog()
+    }
+
+    /// Returns the sequence number that the next entry gets.
+    #[inline]
+    pub fn next_sequence(&self) -> Sequence {
+        self.entries.base.next_sequence()
+    }
+
+    /// Returns whether an entry waits for a flush.
+    #[inline]
+    pub fn has_unflushed(&self) -> bool {
+        self.entries.base.has_unflushed()
+    }
+
     /// The number of ready entries.
     pub fn ready(&self) -> u64 {
         self.entries.counts().of(State::Available)
@@ -1180,25 +1566,28 @@ impl Queue {
     /// Returns the credit of each of `producers`, whose messages average `mean_bytes`. It is at least one, or `None`
     /// until the queue has capacity.
     pub fn share(&self, producers: u64, mean_bytes: u64) -> Option<u64> {
-        self.entries
-            .credit_share(producers, mean_bytes, self.relocations.is_target_full())
+        self.entries.base.capacity.credit_share(
+            producers,
+            mean_bytes,
+            self.relocations.is_target_full(),
+        )
     }
 
     /// Returns whether a message that bypassed the queue would overtake one in it.
     #[inline]
     pub fn has_backlog(&self) -> bool {
-        self.ready() > 0 || self.entries.has_unflushed() || self.transactions.has_decided()
+        self.ready() > 0 || self.entries.base.has_unflushed() || self.transactions.has_decided()
     }
 
     /// Returns the lowest sequence number that may still be passed on.
     pub fn backlog_floor(&mut self) -> Sequence {
         let ready = self.entries.first_ready();
         let drawn = self.transactions.first_drawn();
-        [ready, drawn, self.entries.first_staged()]
+        [ready, drawn, self.entries.base.first_staged()]
             .into_iter()
             .flatten()
             .min()
-            .unwrap_or(self.entries.next_sequence())
+            .unwrap_or(self.entries.base.next_sequence())
     }
 
     /// Returns whether the queue has no messages, consumers, browsers, transactions or running operations.
@@ -1227,8 +1616,9 @@ impl Queue {
     /// Checks the invariants by visiting every entry, and describes a violation. For tests and simulations.
     pub fn audit(&self) -> Result<(), &'static str> {
         let (staged, relocating) = (
-            self.transactions.audit(&self.entries, &self.duplicates)?,
-            self.relocations.audit(&self.entries)?,
+            self.transactions
+                .audit(&self.entries.base, &self.duplicates)?,
+            self.relocations.audit(&self.entries.base)?,
         );
         self.entries.audit_indexes(staged, relocating)?;
         if self.waits() != self.awaits().is_some() {
@@ -1276,6 +1666,116 @@ impl Queue {
             .or_else(|| self.entries.matching().options(id))
     }
 
+    /// Returns the attached consumers, without browsers.
+    #[inline]
+    pub fn consumer_ids(&self) -> impl Iterator<Item = ConsumerId> {
+        self.entries.consumer_ids()
+    }
+
+    /// The number of consumers and the sum of their credit, without browsers.
+    #[inline]
+    pub fn consumer_demand(&self) -> (u64, u64) {
+        self.entries.consumer_demand()
+    }
+
+    /// Returns the consumer that all others wait for.
+    #[inline]
+    pub fn exclusive_consumer(&self) -> Option<ConsumerId> {
+        self.entries.exclusive_consumer()
+    }
+
+    /// Returns the consumer that gets the messages of a group.
+    #[inline]
+    pub fn group_owner(&self, group: &str) -> Option<ConsumerId> {
+        self.entries.group_owner(group)
+    }
+
+    /// Returns whether a group has an owner or a ready message.
+    #[inline]
+    pub fn has_groups(&self) -> bool {
+        self.entries.has_groups()
+    }
+
+    /// Returns whether consumers are matched with messages, rather than taking turns for the first one.
+    #[inline]
+    pub fn is_matching(&self) -> bool {
+        self.entries.is_matching()
+    }
+
+    /// Returns whether a consumer has asked not to get an entry again.
+    #[inline]
+    pub fn has_refused(&self, consumer: ConsumerId, entry: &EntryView<'_>) -> bool {
+        self.entries.has_refused(consumer, entry)
+    }
+
+    /// Returns the number of ready entries if consumers have refused them all or take only some, and otherwise 0.
+    #[inline]
+    pub fn unwanted(&self) -> u64 {
+        self.entries.unwanted()
+    }
+
+    // Queries: single entries.
+
+    /// Returns the entry with this sequence number, unless it is gone or paged.
+    #[inline]
+    pub fn entry(&self, sequence: Sequence) -> Option<EntryView<'_>> {
+        self.entries.entry(sequence)
+    }
+
+    /// Returns the resident entries of all priorities in sequence order, beginning at `from`.
+    #[inline]
+    pub fn entries(&self, from: Sequence) -> impl Iterator<Item = EntryView<'_>> {
+        self.entries.entries(from)
+    }
+
+    /// Returns the lowest sequence number among the ready entries, or a lower bound if that entry may be paged.
+    #[inline]
+    pub fn first_ready(&mut self) -> Option<Sequence> {
+        self.entries.first_ready()
+    }
+
+    /// What was added to an entry since it was stored.
+    #[inline]
+    pub fn overlay(&self, level: u8, sequence: Sequence) -> Option<&Overlay> {
+        self.entries.base.overlay(level, sequence)
+    }
+
+    /// Returns the past of a delivery, or the default if the entry has left the queue.
+    #[inline]
+    pub fn past(&self, key: DeliveryKey) -> Past {
+        self.entries.base.past(key)
+    }
+
+    /// Returns the broker time at which an entry's delay or back-off ends, or `None` if it waits for neither.
+    #[inline]
+    pub fn due_ms(&self, level: u8, sequence: Sequence) -> Option<u64> {
+        self.entries.due_ms(level, sequence)
+    }
+
+    /// Returns the broker time at which the next delay or back-off ends. Visits every page.
+    #[inline]
+    pub fn next_due_ms(&self) -> Option<u64> {
+        self.entries.next_due_ms()
+    }
+
+    /// Returns when the oldest unsettled delivery began, in milliseconds of broker time. Visits every consumer.
+    #[inline]
+    pub fn oldest_acquired_ms(&self) -> Option<u64> {
+        self.entries.oldest_acquired_ms()
+    }
+
+    /// Returns the entry that has been unsettled for the longest time. Visits every consumer.
+    #[inline]
+    pub fn longest_held(&self) -> Option<EntryView<'_>> {
+        self.entries.longest_held()
+    }
+
+    /// Returns one of the entries that are set aside as unreadable.
+    #[inline]
+    pub fn any_damaged(&self) -> Option<Sequence> {
+        self.entries.base.any_damaged()
+    }
+
     // Queries: entries on their way to other queues.
 
     /// Returns whether the dead-letter queue refused the last entry that it was offered.
@@ -1297,7 +1797,7 @@ impl Queue {
     /// that wait for a full target do not count.
     pub fn has_dead_letters_below(&self, below: Sequence) -> bool {
         // A committed transaction may have rejected entries.
-        self.transactions.is_ending_part(&self.entries)
+        self.transactions.is_ending_part(&self.entries.base)
             || self.relocations.has_dead_letters_below(below)
     }
 
@@ -1354,7 +1854,7 @@ impl Queue {
 
     /// Lists what an undecided transaction adds here, then what it removes: up to `max` items from index `from`.
     pub fn part(&self, txn: TxnId, from: usize, max: usize) -> Vec<PartItem> {
-        self.transactions.part(&self.entries, txn, from, max)
+        self.transactions.part(&self.entries.base, txn, from, max)
     }
 
     /// Returns the undecided transaction in which an entry was settled. Visits all such entries.
@@ -1364,7 +1864,8 @@ impl Queue {
 
     /// Sums up the open transactions, as seen by a message of `length` bytes. Visits every undecided transaction.
     pub fn open_work(&self, length: u64) -> OpenWork {
-        self.transactions.open_work(&self.entries, length)
+        self.transactions
+            .open_work(&self.entries.base.capacity, length)
     }
 
     /// Returns the number of staged messages that are rolled back but still counted.
@@ -1373,6 +1874,16 @@ impl Queue {
     }
 
     // Borrowed views.
+
+    #[inline]
+    pub(crate) fn indexed(&self) -> &IndexedEntries {
+        &self.entries
+    }
+
+    #[inline]
+    pub(crate) fn indexed_mut(&mut self) -> &mut IndexedEntries {
+        &mut self.entries
+    }
 
     #[inline]
     fn dispatcher<'a, 't>(
@@ -1443,7 +1954,7 @@ impl Queue {
         // Entries that are about to become ready again must not be overtaken, and expired ones must stay.
         let is_blocked = self.paused
             || self.entries.consumers().leaving().is_some()
-            || self.transactions.is_ending_part(&self.entries)
+            || self.transactions.is_ending_part(&self.entries.base)
             || self.commands.move_is_open()
             || self.awaits_superseding()
             || self.entries.timers().is_due(turn);
@@ -1518,7 +2029,7 @@ impl Queue {
 
     /// Returns whether consumers on other nodes were waiting before the ready values arrived, and so get all of them.
     fn passes_values_to_peers(&self) -> bool {
-        self.entries.peer_credit() > 0 && self.entries.matching().passes_values()
+        self.entries.base.peer_credit() > 0 && self.entries.matching().passes_values()
     }
 
     /// Returns whether superseded messages must be removed before any message leaves.
@@ -1561,7 +2072,8 @@ impl Queue {
         let cx = &mut Context::new(entries, turn, out);
         if !keeps_values {
             let progress = supersede(cx, contents);
-            let has_credit = cx.entries.consumers().credit() > 0 || cx.entries.peer_credit() > 0;
+            let has_credit =
+                cx.entries.consumers().credit() > 0 || cx.entries.base.peer_credit() > 0;
             cx.entries
                 .matching_mut()
                 .set_passes_values(progress == Progress::Done && has_credit);
@@ -1570,7 +2082,7 @@ impl Queue {
             }
         }
 
-        if relocations.may_drop(cx.entries, demand.blocked)
+        if relocations.may_drop(&cx.entries.base, demand.blocked)
             && !relocations.drop_overflow(cx, marks, demand.blocked, &mut work)
         {
             return true;

@@ -85,7 +85,7 @@ impl Relocations {
         cx.transition(level, place, Event::Divert);
         let key = DeliveryKey {
             sequence: cx.entries.slot(level, place).sequence,
-            epoch: cx.entries.next_epoch(),
+            epoch: cx.entries.base.next_epoch(),
             level,
         };
         self.begin_relocation(cx, key, place, cause);
@@ -124,7 +124,7 @@ impl Relocations {
         let Slot { sequence, packed } = *cx.entries.slot(level, place);
         self.bytes += packed.length();
         let pending = PendingRelocation {
-            epoch: cx.entries.next_epoch(),
+            epoch: cx.entries.base.next_epoch(),
             cause,
             annotations: None,
         };
@@ -139,7 +139,7 @@ impl Relocations {
         place: Place,
         cause: Cause,
     ) {
-        let relocation = relocation(cx.entries, key, place, &cause);
+        let relocation = relocation(&cx.entries.base, key, place, &cause);
         self.pending.insert(
             (key.level, key.sequence),
             PendingRelocation {
@@ -190,13 +190,13 @@ impl Relocations {
         to: EntryKey,
         stored: bool,
     ) -> Option<Cause> {
-        let place = self.pending_place(cx.entries, key)?;
+        let place = self.pending_place(&cx.entries.base, key)?;
         let PendingRelocation {
             cause, annotations, ..
         } = self
-            .end_relocation(cx.entries, key.level, key.sequence, place)
+            .end_relocation(&cx.entries.base, key.level, key.sequence, place)
             .expect("it was just found");
-        let mut relocation = relocation(cx.entries, key, place, &cause);
+        let mut relocation = relocation(&cx.entries.base, key, place, &cause);
         if let Some(annotations) = annotations {
             relocation.overlay.annotations = annotations;
         }
@@ -242,9 +242,9 @@ impl Relocations {
 
     /// Handles [`crate::Input::RelocateFailed`]. Returns the token of the move that fails with it, if there is one.
     pub(crate) fn postpone(&mut self, cx: &mut Context<'_, '_>, key: DeliveryKey) -> Option<u64> {
-        let place = self.pending_place(cx.entries, key)?;
+        let place = self.pending_place(&cx.entries.base, key)?;
         if let Cause::Move { token, .. } = self.pending[&(key.level, key.sequence)].cause {
-            self.end_relocation(cx.entries, key.level, key.sequence, place);
+            self.end_relocation(&cx.entries.base, key.level, key.sequence, place);
             cx.transition(key.level, place, Event::Stay);
             return Some(token);
         }
@@ -281,7 +281,7 @@ impl Relocations {
             .find(level, sequence)
             .expect("a postponed entry is in its list");
         cx.out.push(Effect::Relocate(Box::new(relocation(
-            cx.entries,
+            &cx.entries.base,
             key,
             place,
             &pending.cause,
@@ -335,7 +335,9 @@ impl Relocations {
 
     /// Returns whether the queue must drop an entry, and can. Consumers have credit for `awaited` entries.
     pub(crate) fn may_drop(&self, entries: &Entries, awaited: u64) -> bool {
-        entries.overflows((self.pending.len() as u64, self.bytes), awaited)
+        entries
+            .capacity
+            .overflows((self.pending.len() as u64, self.bytes), awaited)
             && !self.is_target_full()
     }
 
@@ -376,7 +378,12 @@ impl Relocations {
         reason: DiscardReason,
         turn: &mut Turn<'_>,
     ) {
-        self.end_relocation(entries, level, entries.slot(level, place).sequence, place);
+        self.end_relocation(
+            &entries.base,
+            level,
+            entries.slot(level, place).sequence,
+            place,
+        );
         entries.discard(level, place, reason, turn);
     }
 
@@ -388,7 +395,7 @@ impl Relocations {
         awaited: u64,
         work: &mut u32,
     ) -> bool {
-        while self.may_drop(cx.entries, awaited) {
+        while self.may_drop(&cx.entries.base, awaited) {
             let Some((level, place)) = cx.entries.next_to_drop() else {
                 break;
             };

@@ -113,7 +113,7 @@ impl Settlement<'_, '_> {
             }
             Outcome::Fail { detail, is_charged }
                 if self.cx.entries.policy().redelivery_delay_ms > 0
-                    && !self.cx.entries.dead_letters() =>
+                    && !self.cx.entries.base.dead_letters() =>
             {
                 Return {
                     detail,
@@ -126,7 +126,9 @@ impl Settlement<'_, '_> {
             }
             // There is nowhere further to go. It stays, and this consumer does not get it again, or it would be given to it
             // and rejected for ever.
-            Outcome::Reject { .. } | Outcome::Fail { .. } if self.cx.entries.dead_letters() => {
+            Outcome::Reject { .. } | Outcome::Fail { .. }
+                if self.cx.entries.base.dead_letters() =>
+            {
                 Return {
                     undeliverable_here: true,
                     ..Return::plain(Event::ReturnSeen)
@@ -146,7 +148,7 @@ impl Settlement<'_, '_> {
         outcome: Outcome,
     ) -> Option<Box<OnCommit>> {
         let index = self.cx.entries.slot(key.level, place).packed.history;
-        let history = self.cx.entries.histories().get(index);
+        let history = self.cx.entries.base.histories().get(index);
         let letter = |reason, detail, overlay| OnCommit {
             destination: Destination::Letter { reason, detail },
             overlay,
@@ -195,7 +197,7 @@ impl Settlement<'_, '_> {
         } = on_commit;
         let index = self.cx.entries.slot(level, place).packed.history;
         if overlay.is_some() {
-            self.cx.entries.histories_mut().get_mut(index).overlay = overlay;
+            self.cx.entries.base.histories_mut().get_mut(index).overlay = overlay;
             self.cx
                 .entries
                 .slot_mut(level, place)
@@ -219,10 +221,10 @@ impl Settlement<'_, '_> {
             self.cx.entries.exclude(consumer, level, place);
         }
         self.cx.transition(level, place, event);
-        if !self.cx.entries.histories().get(index).matters() {
-            self.cx.entries.drop_history(level, place);
+        if !self.cx.entries.base.histories().get(index).matters() {
+            self.cx.entries.base.drop_history(level, place);
         }
-        self.cx.entries.record_return(level, place);
+        self.cx.entries.base.record_return(level, place);
     }
 
     /// Sets an entry aside whose consumer could not be sent all of it.
@@ -245,7 +247,7 @@ impl Settlement<'_, '_> {
         if slot.packed.state() != State::Acquired {
             return None;
         }
-        let history = self.cx.entries.histories().get(slot.packed.history);
+        let history = self.cx.entries.base.histories().get(slot.packed.history);
         (history.epoch == key.epoch && history.consumer != NOBODY).then_some(place)
     }
 
@@ -264,13 +266,14 @@ impl Settlement<'_, '_> {
     fn return_delivery(&mut self, key: DeliveryKey, place: Place, back: Return) {
         let level = key.level;
         let index = self.cx.entries.slot(level, place).packed.history;
-        let consumer = self.cx.entries.histories().get(index).consumer;
+        let consumer = self.cx.entries.base.histories().get(index).consumer;
         self.release_delivery(level, place);
         let changed = !back.annotations.is_empty();
         if changed {
             let overlay = self
                 .cx
                 .entries
+                .base
                 .histories_mut()
                 .get_mut(index)
                 .overlay
@@ -291,14 +294,14 @@ impl Settlement<'_, '_> {
         if back.undeliverable_here {
             self.cx.entries.exclude(consumer, level, place);
         }
-        let matters =
-            back.event != Event::ReturnUnseen || self.cx.entries.histories().get(index).matters();
+        let matters = back.event != Event::ReturnUnseen
+            || self.cx.entries.base.histories().get(index).matters();
         // That a suspect came back must be known after a crash, or it would be blamed.
         let event = match back.event {
             Event::ReturnUnseen
                 if self
                     .suspects
-                    .is_suspect(self.cx.entries, key.sequence, index) =>
+                    .is_suspect(&self.cx.entries.base, key.sequence, index) =>
             {
                 Event::ReturnModified
             }
@@ -312,25 +315,26 @@ impl Settlement<'_, '_> {
                 .set(Flag::Overlay, true);
         }
         if !matters {
-            self.cx.entries.drop_history(level, place);
+            self.cx.entries.base.drop_history(level, place);
         }
         self.cx.transition(level, place, event);
-        self.cx.entries.record_return(level, place);
+        self.cx.entries.base.record_return(level, place);
     }
 
     /// Whether one more attempt is one too many.
     pub(crate) fn is_exhausted(&self, history: u32) -> bool {
-        let limit = self.cx.entries.settings().delivery_limit;
+        let limit = self.cx.entries.base.settings().delivery_limit;
         limit > 0
             && self
                 .cx
                 .entries
+                .base
                 .histories()
                 .get(history)
                 .attempts
                 .saturating_add(1)
                 >= limit
-            && !self.cx.entries.dead_letters()
+            && !self.cx.entries.base.dead_letters()
     }
 
     /// Takes back what consumers that left still hold, oldest first, as far as `work` goes; true when nothing is left. The
@@ -351,7 +355,7 @@ impl Settlement<'_, '_> {
                     continue;
                 }
                 *work -= 1;
-                let history = self.cx.entries.histories().get(consumer.chain.first);
+                let history = self.cx.entries.base.histories().get(consumer.chain.first);
                 let key = DeliveryKey {
                     sequence: history.sequence,
                     epoch: history.epoch,

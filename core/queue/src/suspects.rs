@@ -149,7 +149,7 @@ impl Suspects {
             let Some(place) = cx.entries.find(level, sequence) else {
                 continue;
             };
-            if cx.entries.dead_letters()
+            if cx.entries.base.dead_letters()
                 || cx.entries.slot(level, place).packed.state() != State::Available
             {
                 continue;
@@ -189,7 +189,7 @@ impl Suspects {
                 .find(*level, *sequence)
                 .expect("what a consumer holds is in its list");
             let history = entries.slot(*level, place).packed.history;
-            u32::from(entries.histories().get(history).passed) < PASSES
+            u32::from(entries.base.histories().get(history).passed) < PASSES
         });
         let passed = Vec::from_iter(
             out.into_iter()
@@ -201,7 +201,7 @@ impl Suspects {
     /// Whether a suspect that is next may go now. If not, it and all suspects that present credit could take are being marked.
     #[cold]
     pub(crate) fn try_release_suspect(&mut self, cx: &mut Context<'_, '_>, slot: &Slot) -> bool {
-        let h = cx.entries.histories().get(slot.packed.history);
+        let h = cx.entries.base.histories().get(slot.packed.history);
         let fresh =
             h.doubt == Doubt::Marked && seconds(cx.turn).wrapping_sub(h.marked_s) <= FRESH_S;
         if fresh && (h.crashes == 0 || self.belongs(slot)) {
@@ -222,7 +222,7 @@ impl Suspects {
         let mut slots = self
             .group
             .iter()
-            .filter_map(|&(level, sequence)| entries.slot_at(level, sequence));
+            .filter_map(|&(level, sequence)| entries.base.slot_at(level, sequence));
         slots.any(|slot| slot.packed.has(Flag::Held) && slot.packed.state() != State::Gone)
     }
 
@@ -239,16 +239,17 @@ impl Suspects {
         let mut chosen = Vec::new();
         let mut alike = None;
         let ready = entries
+            .base
             .list(level)
             .from(from)
             .filter(|s| s.packed.state() == State::Available);
         for slot in ready.take(window) {
             if slot.packed.has(Flag::Held)
-                || !self.is_suspect(entries, slot.sequence, slot.packed.history)
+                || !self.is_suspect(&entries.base, slot.sequence, slot.packed.history)
             {
                 continue;
             }
-            let h = entries.histories().get(slot.packed.history);
+            let h = entries.base.histories().get(slot.packed.history);
             let kind = (h.crashes, if h.crashes > 0 { h.passed } else { 0 });
             let most = match h.crashes {
                 0 => window,
@@ -267,12 +268,13 @@ impl Suspects {
         }
         for &(sequence, _) in &chosen {
             let history = entries
+                .base
                 .slot_at(level, sequence)
                 .expect("a ready entry is in its list")
                 .packed
                 .history;
-            entries.histories_mut().get_mut(history).doubt = Doubt::Marked;
-            entries.hold(level, sequence, turn);
+            entries.base.histories_mut().get_mut(history).doubt = Doubt::Marked;
+            entries.base.hold(level, sequence, turn);
         }
         push_marks(entries.id(), &chosen, 0, turn);
     }
@@ -291,14 +293,14 @@ impl Suspects {
             packed: Packed { history, .. },
         } = *entries.slot(level, place);
         if sequence < self.below && history != NONE {
-            entries.histories_mut().get_mut(history).marked_s = seconds(turn);
+            entries.base.histories_mut().get_mut(history).marked_s = seconds(turn);
         }
     }
 
     /// A suspect was given to a consumer that has to settle it.
     #[cold]
     pub(crate) fn begin_probation(&mut self, cx: &mut Context<'_, '_>, slot: &Slot) {
-        let h = cx.entries.histories().get(slot.packed.history);
+        let h = cx.entries.base.histories().get(slot.packed.history);
         if h.crashes > 0 {
             let probation_us = if h.passed == 1 {
                 LONG_PROBATION_US

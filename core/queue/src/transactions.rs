@@ -417,6 +417,7 @@ impl<'t> Parts<'_, 't> {
         let history = self
             .cx
             .entries
+            .base
             .histories()
             .get(self.cx.entries.slot(key.level, place).packed.history);
         if !self.cx.entries.consumers().get(history.consumer).retains {
@@ -438,19 +439,22 @@ impl<'t> Parts<'_, 't> {
         } = key;
         let packed = self.cx.entries.slot(level, place).packed;
         let on_commit = self.settlement().on_commit(key, place, outcome);
-        let consumer = self
-            .cx
-            .entries
-            .consumers()
-            .get(self.cx.entries.histories().get(packed.history).consumer);
+        let consumer = self.cx.entries.consumers().get(
+            self.cx
+                .entries
+                .base
+                .histories()
+                .get(packed.history)
+                .consumer,
+        );
         let holder = consumer.retains.then_some(consumer.id);
         self.settlement().release_delivery(level, place);
         self.cx.transition(level, place, Event::Remove);
-        let history = self.cx.entries.histories().get(packed.history);
+        let history = self.cx.entries.base.histories().get(packed.history);
         // The transaction's record may be in another shard's batch, and must not overtake the last `Redeliver`.
         if holder.is_some()
             && history.deliveries > 0
-            && let Some(ticket) = self.cx.entries.last_hold()
+            && let Some(ticket) = self.cx.entries.base.last_hold()
         {
             self.transactions.wait(txn, ticket);
         }
@@ -460,7 +464,7 @@ impl<'t> Parts<'_, 't> {
             attempts: history.attempts.saturating_add(1),
             redelivery: on_commit
                 .as_ref()
-                .map(|it| Arc::new(it.to_record(self.cx.entries.name(), history))),
+                .map(|it| Arc::new(it.to_record(self.cx.entries.base.name(), history))),
         });
         let part = self
             .transactions
@@ -507,7 +511,7 @@ impl<'t> Parts<'_, 't> {
         part.duplicates.bytes += bytes;
         // Its record is in another shard's batch, and says that the message is there.
         let safe = self.duplicates.safe_after(identity);
-        if safe > self.cx.entries.durable() {
+        if safe > self.cx.entries.base.durable() {
             self.transactions.wait(txn, safe);
         }
         self.advance_part(txn);
@@ -566,7 +570,7 @@ impl<'t> Parts<'_, 't> {
         part.closed = true;
         let count = part.numbers_needed();
         if purpose != Purpose::Prepare && part.numbers.is_none() && count > 0 {
-            let (first, reservation) = self.cx.entries.draw(u64::from(count), self.cx.turn);
+            let (first, reservation) = self.cx.entries.base.draw(u64::from(count), self.cx.turn);
             part.numbers = Some(Numbers { first, count });
             self.transactions.drawn.insert(first);
             // Its record is in another shard's batch, and must not be durable before the numbers are.
@@ -598,9 +602,9 @@ impl<'t> Parts<'_, 't> {
     fn restart_ttls(&mut self, txn: TxnId, numbers: Numbers) {
         let at_ms = self.cx.turn.broker_ms;
         let part = self.transactions.part_of(txn);
-        let Some(until_ms) =
-            part.restart_ttls(at_ms, |head| self.cx.entries.ttl_starts_when_ready(head))
-        else {
+        let Some(until_ms) = part.restart_ttls(at_ms, |head| {
+            self.cx.entries.base.ttl_starts_when_ready(head)
+        }) else {
             return;
         };
 
@@ -771,7 +775,7 @@ impl<'t> Parts<'_, 't> {
                     holder: None,
                 });
                 // They rise again when it comes back.
-                let history = self.cx.entries.ensure_history(level, place);
+                let history = self.cx.entries.base.ensure_history(level, place);
                 (history.deliveries, history.attempts) = (before, attempts.saturating_sub(1));
                 self.cx.transition(level, place, Event::Remove);
             }

@@ -111,7 +111,7 @@ impl Arrivals<'_, '_> {
             if persistent {
                 run.clone().append_to(origins);
             }
-            self.entries.recover_origins(run);
+            self.entries.base.recover_origins(run);
             Arrived::Stored(sequence)
         });
         self.turn.batch.push(op);
@@ -141,7 +141,7 @@ impl Arrivals<'_, '_> {
         });
         if is_other_message
             || self.entries.is_paged(sequence)
-            || sequence >= self.entries.next_sequence()
+            || sequence >= self.entries.base.next_sequence()
             || self.first_drawn.is_some_and(|first| first <= sequence)
         {
             return Some(Position::Tail);
@@ -188,7 +188,7 @@ impl Arrivals<'_, '_> {
             "a persistent message is in the batch"
         );
         let sequence = match position {
-            Position::Tail => self.entries.draw(1, self.turn).0,
+            Position::Tail => self.entries.base.draw(1, self.turn).0,
             Position::Home(sequence) => sequence,
         };
         let (level, entry) = (
@@ -213,7 +213,7 @@ impl Arrivals<'_, '_> {
                 self.marks
                     .on_reinserted(self.entries.id(), sequence, self.turn);
             }
-            Some(content) => self.entries.store(sequence, head, content, self.turn),
+            Some(content) => self.entries.base.store(sequence, head, content, self.turn),
             None => {}
         }
         if let Some(letter) = overlay
@@ -231,6 +231,7 @@ impl Arrivals<'_, '_> {
             });
         }
         self.entries
+            .base
             .init_history(&mut slot, deliveries, attempts, overlay);
         self.entries
             .counts_mut()
@@ -239,17 +240,17 @@ impl Arrivals<'_, '_> {
             matcher.on_arrival(level, sequence, head.flags);
         }
         match position {
-            Position::Tail => self.entries.ensure_list(level).push(slot),
-            Position::Home(_) => self.entries.ensure_list(level).reinsert(slot),
+            Position::Tail => self.entries.base.ensure_list(level).push(slot),
+            Position::Home(_) => self.entries.base.ensure_list(level).reinsert(slot),
         };
         if self.entries.id().is_transient() {
             // There is no record to wait for.
             self.entries
                 .end_reservation(level, sequence, Event::Durable, self.turn);
         } else if position == Position::Tail {
-            self.entries.stage(level, sequence, self.turn);
+            self.entries.base.stage(level, sequence, self.turn);
         } else {
-            self.entries.hold(level, sequence, self.turn);
+            self.entries.base.hold(level, sequence, self.turn);
         }
         if head.persistent() {
             self.marks.on_stored(self.entries, sequence, self.turn);

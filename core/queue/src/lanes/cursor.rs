@@ -121,14 +121,18 @@ impl LaneCursor {
         level: u8,
         eligible: &dyn Fn(Option<&Origin>) -> bool,
     ) -> Result<Place, Backlog> {
-        let (cursor, reader, list) = (self.level(level), entries.reader(), entries.list(level));
+        let (cursor, reader, list) = (
+            self.level(level),
+            entries.base.reader(),
+            entries.base.list(level),
+        );
         let (mut found, mut wanted) = (Err(Backlog::Searching), None);
         cursor.catch_up(list);
         for _ in 0..SKIP_BUDGET / JUMP_BUDGET {
-            let run = entries.origins().iter_from(cursor.from).next();
+            let run = entries.base.origins().iter_from(cursor.from).next();
             cursor.from = cursor
                 .from
-                .max(run.map_or(entries.next_sequence(), |run| run.first));
+                .max(run.map_or(entries.base.next_sequence(), |run| run.first));
             let (mut budget, is_eligible) = (JUMP_BUDGET, |slot: &Slot| {
                 eligible(reader.origin(slot.sequence).as_ref())
             });
@@ -142,7 +146,7 @@ impl LaneCursor {
         if let Some(sequence) = wanted {
             entries.want_page(level, sequence);
         }
-        let horizon = &mut entries.list_mut(level).returns.horizon;
+        let horizon = &mut entries.base.list_mut(level).returns.horizon;
         *horizon = (*horizon).max(cursor.from + u64::from(found.is_ok()));
         found
     }
@@ -155,7 +159,7 @@ impl LaneCursor {
         eligible: &mut impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
     ) -> Result<(u8, Place), Backlog> {
         for level in (0..10).rev() {
-            let reader = entries.reader();
+            let reader = entries.base.reader();
             let Some(list) = reader.list(level).filter(|list| list.may_have_ready()) else {
                 continue;
             };
@@ -175,7 +179,7 @@ impl LaneCursor {
                 entries.want_page(level, sequence);
             }
             // The caller may advance past the entry that was found.
-            let horizon = &mut entries.list_mut(level).returns.horizon;
+            let horizon = &mut entries.base.list_mut(level).returns.horizon;
             *horizon = (*horizon).max(cursor.from + u64::from(found.is_ok()));
             if found != Err(Backlog::Empty) {
                 return found.map(|place| (level, place));

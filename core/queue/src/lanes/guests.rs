@@ -4,6 +4,7 @@
 use super::{Backlog, LaneCursor};
 use crate::indexed::IndexedEntries;
 use crate::list::Place;
+use crate::queue::Queue;
 use crate::slot::Flag;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -53,16 +54,17 @@ impl Guests {
     pub(crate) fn would_wait(entries: &mut IndexedEntries, broker: BrokerId) -> bool {
         entries
             .first_ready()
-            .is_some_and(|first| !is_from(entries.reader().origin(first).as_ref(), &[broker]))
+            .is_some_and(|first| !is_from(entries.base.reader().origin(first).as_ref(), &[broker]))
     }
 
     /// Returns whether an earlier entry has come by another route than the guest `sequence`. A loan changes the route,
     /// so that entry may be of the guest's group.
     pub(crate) fn follows_other_route(entries: &IndexedEntries, sequence: Sequence) -> bool {
-        let Some(guest) = entries.reader().origin(sequence) else {
+        let Some(guest) = entries.base.reader().origin(sequence) else {
             return false;
         };
         let mut earlier = entries
+            .base
             .origins()
             .iter_from(0)
             .take_while(|run| run.first < sequence)
@@ -163,13 +165,14 @@ impl Guests {
 
 /// Lets the messages of other brokers take turns with a queue's backlog.
 #[derive(Debug)]
-pub struct Interleaving<'a>(pub &'a mut IndexedEntries);
+pub struct Interleaving<'a>(pub &'a mut Queue);
 
 impl Interleaving<'_> {
     /// Begins to interleave the messages that were published at `broker`, if a backlog would delay them.
     pub fn invite(&mut self, broker: BrokerId) {
-        if self.0.is_matching() || Guests::would_wait(self.0, broker) {
+        if self.0.is_matching() || Guests::would_wait(self.0.indexed_mut(), broker) {
             self.0
+                .indexed_mut()
                 .consumers_mut()
                 .guests
                 .get_or_insert_default()
@@ -179,14 +182,15 @@ impl Interleaving<'_> {
 
     /// Returns to plain queue order.
     pub fn end(&mut self) {
-        if self.0.consumers().guests.is_some() {
-            self.0.consumers_mut().guests = None;
+        if self.0.indexed().consumers().guests.is_some() {
+            self.0.indexed_mut().consumers_mut().guests = None;
         }
     }
 
     /// Returns how many such messages the consumers with this selector would take beyond their credit.
-    pub fn appetite(entries: &IndexedEntries, selector: &str) -> u64 {
-        entries
+    pub fn appetite(queue: &Queue, selector: &str) -> u64 {
+        queue
+            .indexed()
             .consumers()
             .guests
             .as_ref()
@@ -196,6 +200,7 @@ impl Interleaving<'_> {
     /// Notes that messages are arriving, which uses up that appetite.
     pub fn on_arrival(&mut self) {
         self.0
+            .indexed_mut()
             .consumers_mut()
             .guests
             .iter_mut()

@@ -161,6 +161,7 @@ impl Departures<'_, '_> {
         let mut arrived: Vec<Sequence> = self
             .cx
             .entries
+            .base
             .origins()
             .iter_from(0)
             .flat_map(|run| run.keys())
@@ -174,7 +175,7 @@ impl Departures<'_, '_> {
                 let (level, place, state) = found.ok_or(Backlog::Ready)?;
                 let (length, origin) = (
                     entries.slot(level, place).packed.length(),
-                    entries.reader().origin(sequence),
+                    entries.base.reader().origin(sequence),
                 );
                 if state == State::Available && eligible(sequence, length, origin.as_ref()) {
                     return Ok((level, place));
@@ -215,7 +216,7 @@ impl Departures<'_, '_> {
             if !eligible(
                 sequence,
                 packed.length(),
-                self.cx.entries.reader().origin(sequence).as_ref(),
+                self.cx.entries.base.reader().origin(sequence).as_ref(),
             ) {
                 continue;
             }
@@ -240,7 +241,7 @@ impl Departures<'_, '_> {
     }
 
     fn load_delayed(&mut self, level: u8, from: Sequence) {
-        if !self.cx.entries.is_loading(level) {
+        if !self.cx.entries.base.is_loading(level) {
             let load = Load {
                 queue: self.cx.entries.id(),
                 level,
@@ -248,13 +249,13 @@ impl Departures<'_, '_> {
                 count: DELAYED_LOAD_COUNT,
                 bytes: LOAD_BYTES,
             };
-            self.cx.entries.begin_load(load);
+            self.cx.entries.base.begin_load(load);
             self.cx.out.push(Effect::Load(load));
         }
     }
 
     fn departed(&self, number: u64, slot: &Slot) -> Departed {
-        let history = self.cx.entries.history_of(slot);
+        let history = self.cx.entries.base.history_of(slot);
         Departed {
             number,
             sequence: slot.sequence,
@@ -263,7 +264,7 @@ impl Departures<'_, '_> {
             deliveries: history.map_or(0, |history| history.deliveries),
             attempts: history.map_or(0, |history| history.attempts),
             overlay: history.and_then(|history| history.overlay.clone()),
-            origin: self.cx.entries.reader().origin(slot.sequence),
+            origin: self.cx.entries.base.reader().origin(slot.sequence),
         }
     }
 }

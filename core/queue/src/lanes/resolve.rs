@@ -60,7 +60,7 @@ impl Lanes {
                     entries.end_delay(sequence, turn);
                 }
                 let (level, place) = match (run.tag, entries.find_live(sequence)) {
-                    (Handover::Moving, _) => find_moving(entries, sequence),
+                    (Handover::Moving, _) => find_moving(&entries.base, sequence),
                     (Handover::InDoubt, Some((level, place, State::Available))) => {
                         entries.transition_or_panic(level, place, Event::Leave, turn);
                         (level, place)
@@ -93,12 +93,12 @@ impl Lanes {
                 continue;
             }
             for (number, sequence) in run.keys().map(|number| (number, run.value_of(number))) {
-                let (level, place) = find_moving(cx.entries, sequence);
+                let (level, place) = find_moving(&cx.entries.base, sequence);
                 if cx.entries.slot(level, place).packed.persistent() {
                     Run::single(number, sequence, Handover::InDoubt).append_to(&mut in_doubt);
                 }
                 if how == Reclaim::InDoubt {
-                    cx.entries.ensure_history(level, place);
+                    cx.entries.base.ensure_history(level, place);
                 }
                 let event = if how == Reclaim::InDoubt {
                     Event::ReclaimInDoubt
@@ -111,7 +111,7 @@ impl Lanes {
                 }
                 match how {
                     Reclaim::InDoubt => {}
-                    Reclaim::Refused(detail) if !cx.entries.dead_letters() => {
+                    Reclaim::Refused(detail) if !cx.entries.base.dead_letters() => {
                         let cause = Cause::Letter {
                             reason: Reason::Refused,
                             detail: detail.into(),
@@ -121,7 +121,7 @@ impl Lanes {
                     Reclaim::Unreadable => cx.entries.set_aside(level, place, cx.turn, cx.out),
                     _ if cx.entries.id().is_transient() => {}
                     // Until the release is durable, a crash would restore the entry as moving, without a redelivered flag.
-                    _ => cx.entries.hold(level, sequence, cx.turn),
+                    _ => cx.entries.base.hold(level, sequence, cx.turn),
                 }
                 reclaimed.push(sequence);
             }

@@ -59,7 +59,7 @@ impl Marks {
             count: 1,
         });
         cx.turn.batch.require_flush();
-        cx.entries.hold(slot.packed.level(), sequence, cx.turn);
+        cx.entries.base.hold(slot.packed.level(), sequence, cx.turn);
         Some(false)
     }
 }

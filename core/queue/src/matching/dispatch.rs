@@ -377,7 +377,7 @@ impl Dispatcher<'_, '_> {
     /// Returns the entry that a quorum queue redelivers next, if nothing can keep it from a consumer with this search.
     fn first_returned(&mut self, search: SearchId) -> Option<Found> {
         let entries = &mut *self.cx.entries;
-        let (level, place) = entries.first_returned()?;
+        let (level, place) = entries.base.first_returned()?;
         let Slot { sequence, packed } = *entries.slot(level, place);
         if entries.has_exclusions() || packed.head().flags.has(HeadFlags::GROUPED) {
             return None;
@@ -451,7 +451,7 @@ impl Dispatcher<'_, '_> {
         if self.offer_entry(
             index,
             found.position.level(),
-            found.position.place_in(self.cx.entries),
+            found.position.place_in(&self.cx.entries.base),
         ) == Offer::Nothing
         {
             return Served::Blocked;

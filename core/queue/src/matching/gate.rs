@@ -2,7 +2,7 @@
 
 use super::groups::Owner;
 use crate::entry::State;
-use crate::indexed::IndexedEntries;
+use crate::queue::Queue;
 use alloc::vec::Vec;
 use packhorse_model::{BrokerId, HeadFlags, Origin, QueueKind, Sequence};
 
@@ -61,24 +61,24 @@ impl Gate {
     }
 
     /// Returns whether the settings or an exclusive consumer call for a home.
-    pub fn wants_home(queue: &IndexedEntries) -> bool {
+    pub fn wants_home(queue: &Queue) -> bool {
         let policy = queue.policy();
         (policy.home.is_some()
             || policy.exclusive
-            || queue.matching().keeps_last_values()
+            || queue.indexed().matching().keeps_last_values()
             || queue.exclusive_consumer().is_some())
             && queue.id().kind() == QueueKind::Queue
             && !queue.id().is_transient()
     }
 
     /// Returns a queue's gate, unless that is the default.
-    pub fn of(queue: &IndexedEntries) -> Option<&Gate> {
-        queue.matching().matcher.as_ref()?.gate.as_deref()
+    pub fn of(queue: &Queue) -> Option<&Gate> {
+        queue.indexed().matching().matcher.as_ref()?.gate.as_deref()
     }
 
     /// Puts the gate in force from the next dispatch on.
-    pub fn install(self, queue: &mut IndexedEntries) {
-        let (matching, entries, consumers) = queue.split_matching();
+    pub fn install(self, queue: &mut Queue) {
+        let (matching, entries, consumers) = queue.indexed_mut().split_matching();
         let matcher = matching.require_matcher(entries, consumers);
         if self.serving == Serving::Standby {
             matcher
@@ -92,10 +92,10 @@ impl Gate {
     }
 
     /// Returns whether a queue's gate keeps an entry from all of its consumers.
-    pub fn blocks(queue: &IndexedEntries, sequence: Sequence) -> bool {
+    pub fn blocks(queue: &Queue, sequence: Sequence) -> bool {
         Gate::of(queue).is_some_and(|gate| {
             matches!(gate.serving, Serving::Paused | Serving::Standby)
-                || !gate.admits(queue.reader().origin(sequence))
+                || !gate.admits(queue.origin_of(sequence))
         })
     }
 
@@ -132,16 +132,22 @@ impl Gate {
 
 /// The entries that other nodes have lent to a queue.
 #[derive(Clone, Copy, Debug)]
-pub struct Borrowed<'a>(pub &'a IndexedEntries);
+pub struct Borrowed<'a>(pub &'a Queue);
 
 impl Borrowed<'_> {
     /// Returns the lender of each run of such entries. Damaged ones never leave, so no lender may wait for them.
     pub fn lenders(self) -> impl Iterator<Item = BrokerId> {
         let has_damage = self.0.any_damaged().is_some();
         let is_damaged = move |sequence| {
-            has_damage && matches!(self.0.find_live(sequence), Some((.., State::Damaged)))
+            has_damage
+                && matches!(
+                    self.0.indexed().find_live(sequence),
+                    Some((.., State::Damaged))
+                )
         };
         self.0
+            .indexed()
+            .base
             .origins()
             .iter_from(0)
             .filter_map(move |run| Origin::lender(&run.tag).filter(|_| !run.keys().all(is_damaged)))
@@ -155,11 +161,13 @@ impl Borrowed<'_> {
     ) -> Option<(Sequence, bool)> {
         let runs = self
             .0
+            .indexed()
+            .base
             .origins()
             .iter_from(0)
             .filter(|run| Origin::lender(&run.tag) == Some(lender));
         runs.flat_map(|run| run.keys()).find_map(|sequence| {
-            let Some((level, place, state)) = self.0.find_live(sequence) else {
+            let Some((level, place, state)) = self.0.indexed().find_live(sequence) else {
                 return Some((sequence, false));
             };
             let waits = matches!(state, State::Staged | State::Available | State::Moving)
@@ -168,6 +176,7 @@ impl Borrowed<'_> {
                 (
                     sequence,
                     self.0
+                        .indexed()
                         .slot(level, place)
                         .packed
                         .head()

@@ -171,7 +171,7 @@ pub(crate) fn supersede(cx: &mut Context<'_, '_>, contents: &mut dyn Contents) -
         }
         cx.entries.discard(
             older.level(),
-            older.place_in(cx.entries),
+            older.place_in(&cx.entries.base),
             DiscardReason::Superseded,
             cx.turn,
         );

@@ -133,7 +133,7 @@ impl<'a, F: FnMut(Sequence, u64, Option<&Origin>) -> bool> Merge<'a, F> {
         matcher.wants_dispatch |=
             matcher.groups.is_releasing() || matcher.members.any_awake() && matcher.grouped > 0;
         match result {
-            Ok(Some(position)) => Ok((position.level(), position.place_in(entries))),
+            Ok(Some(position)) => Ok((position.level(), position.place_in(&entries.base))),
             Ok(None) if !matcher.searches.is_indexing() => Err(Backlog::Empty),
             Err(Pause::Yield) => Err(Backlog::Searching),
             Err(Pause::Body(position)) => {

@@ -47,7 +47,7 @@ impl Purge {
         let scheduled = delayed.or_else(|| relocations.waiting_below(self.below));
         scheduled
             .map(|(sequence, level)| (level, sequence))
-            .or_else(|| entries.damaged_below(self.below))
+            .or_else(|| entries.base.damaged_below(self.below))
     }
 }
 

@@ -15,7 +15,7 @@ impl Relocations {
             .entries
             .find(level, sequence)
             .expect("a ready entry is in its list");
-        if cx.entries.dead_letters() || cx.entries.name().as_str() == DELAY_QUEUE {
+        if cx.entries.base.dead_letters() || cx.entries.base.name().as_str() == DELAY_QUEUE {
             // The entry arrived before the queue got this role, or its time to live is meant for a later queue.
             cx.entries.slot_mut(level, place).packed.clear_ttl();
         } else if cx.entries.policy().discard_expired {

@@ -31,9 +31,9 @@ impl Settlement<'_, '_> {
     /// Returns whether a delivery has used up its attempts while its consumer retained it.
     pub(crate) fn is_spent(&self, consumer: u32, history: u32) -> bool {
         self.cx.entries.consumers().get(consumer).retains
-            && (1..=self.cx.entries.histories().get(history).attempts)
-                .contains(&self.cx.entries.settings().delivery_limit)
-            && !self.cx.entries.dead_letters()
+            && (1..=self.cx.entries.base.histories().get(history).attempts)
+                .contains(&self.cx.entries.base.settings().delivery_limit)
+            && !self.cx.entries.base.dead_letters()
     }
 
     /// Expires a delivery whatever the broker's clock says, because its client would only discard it again.
@@ -42,7 +42,7 @@ impl Settlement<'_, '_> {
         let Some(place) = self.delivery(key) else {
             return;
         };
-        if self.cx.entries.dead_letters() || self.cx.entries.policy().expiry.is_none() {
+        if self.cx.entries.base.dead_letters() || self.cx.entries.policy().expiry.is_none() {
             self.settle(
                 key,
                 Outcome::Reject {
@@ -54,6 +54,7 @@ impl Settlement<'_, '_> {
         let history = self.cx.entries.slot(key.level, place).packed.history;
         self.cx
             .entries
+            .base
             .histories_mut()
             .get_mut(history)
             .owes_backoff = false;

@@ -121,7 +121,7 @@ impl Parts<'_, '_> {
     /// Goes on with the ends of transactions as far as `work` goes; false: there is more to be done at once.
     pub(crate) fn end_parts(&mut self, work: &mut u32) -> bool {
         while let Some(mut ending) = self.transactions.ending.pop_front() {
-            if ending.must_wait(self.cx.entries) {
+            if ending.must_wait(&self.cx.entries.base) {
                 self.transactions.ending.push_front(ending);
                 return true;
             }
@@ -184,7 +184,7 @@ impl Parts<'_, '_> {
             // The record has those that are persistent. A file must be somebody's, to be dropped with its entry or after a crash.
             Content::Large { id, length } if !packed.persistent() => {
                 packed.set(Flag::Stored, true);
-                self.cx.entries.store(
+                self.cx.entries.base.store(
                     sequence,
                     packed.head(),
                     Stored::Large { id, length },
@@ -200,7 +200,11 @@ impl Parts<'_, '_> {
             .entries
             .counts_mut()
             .changed(&come, packed.length(), 0);
-        self.cx.entries.ensure_list(packed.level()).insert(slot);
+        self.cx
+            .entries
+            .base
+            .ensure_list(packed.level())
+            .insert(slot);
         self.cx.entries.index_new(&slot, self.cx.turn);
     }
 
