@@ -224,7 +224,8 @@ impl Browsing<'_, '_> {
                     .map_or(0, |history| history.deliveries),
             );
             // A number of its own, so that no word on it can be taken for one on a delivery.
-            let (epoch, packed) = (self.cx.entries.base.next_epoch(), slot.packed);
+            let epoch = self.cx.entries.base.next_epoch();
+            let packed = slot.packed;
             self.cx.out.push(Effect::Deliver(Deliver {
                 consumer: id,
                 sequence,

@@ -53,7 +53,8 @@ impl Dispatcher<'_, '_> {
     /// Lets the consumers with credit take turns. Returns whether `work` ran out.
     #[inline(always)]
     pub(crate) fn take_turns(&mut self, mut work: u32) -> bool {
-        let (mut idle, mut delivered) = (0, false);
+        let mut idle = 0;
+        let mut delivered = false;
         while idle < self.cx.entries.consumers().waiting() && self.cx.entries.has_deliverable() {
             let Some(index) = self.cx.entries.consumers_mut().turn() else {
                 break;
@@ -143,10 +144,8 @@ impl Dispatcher<'_, '_> {
     #[inline(always)]
     pub(crate) fn offer_entry(&mut self, index: u32, level: u8, place: Place) -> Offer {
         let slot @ Slot { sequence, packed } = *self.cx.entries.slot(level, place);
-        let (persistent, resident) = (
-            packed.persistent(),
-            packed.resident(self.cx.turn.oldest_resident),
-        );
+        let persistent = packed.persistent();
+        let resident = packed.resident(self.cx.turn.oldest_resident);
         let suspect = self
             .suspects
             .is_suspect(&self.cx.entries.base, sequence, packed.history);
@@ -240,7 +239,8 @@ fn give(cx: &mut Context<'_, '_>, index: u32, level: u8, place: Place) -> bool {
         cx.entries.slot_mut(level, place).packed.history = history;
     }
     let past = cx.entries.base.histories_mut().get_mut(history);
-    (past.epoch, past.acquired_ms) = (epoch, cx.turn.broker_ms);
+    past.epoch = epoch;
+    past.acquired_ms = cx.turn.broker_ms;
     cx.out
         .push(deliver(planted::hide_redelivery(past.deliveries)));
     let (consumers, histories) = cx.entries.split_consumers();

@@ -428,7 +428,8 @@ impl Entries {
             });
         }
         let history = self.ensure_history(level, place);
-        (history.deliveries, history.overlay) = (deliveries, overlay);
+        history.deliveries = deliveries;
+        history.overlay = overlay;
     }
 
     // Settings and roles.
@@ -637,8 +638,9 @@ impl Entries {
             slot.packed.set(Flag::Overlay, overlay.is_some());
             slot.packed.history = self.histories.add(slot.packed.level(), slot.sequence);
             let history = self.histories.get_mut(slot.packed.history);
-            (history.deliveries, history.attempts, history.overlay) =
-                (deliveries, attempts, overlay);
+            history.deliveries = deliveries;
+            history.attempts = attempts;
+            history.overlay = overlay;
         }
     }
 
@@ -1008,14 +1010,18 @@ impl Entries {
             Ok(transition) => transition,
             Err(illegal) => panic!("queue {}: {illegal}", self.name),
         };
-        let (Transition { from, to, .. }, is_timed) = (transition, slot.packed.is_timed());
+        let Transition { from, to, .. } = transition;
+        let is_timed = slot.packed.is_timed();
         if is_timed {
             timers.stop(self.id, slot, from, turn);
         }
-        let (is_restricted, flags) = (slot.packed.has(Flag::Restricted), slot.packed.head().flags);
-        let (stored, persistent) = (slot.packed.has(Flag::Stored), slot.packed.persistent());
-        let (sequence, length, history) =
-            (slot.sequence, slot.packed.length(), slot.packed.history);
+        let is_restricted = slot.packed.has(Flag::Restricted);
+        let flags = slot.packed.head().flags;
+        let stored = slot.packed.has(Flag::Stored);
+        let persistent = slot.packed.persistent();
+        let sequence = slot.sequence;
+        let length = slot.packed.length();
+        let history = slot.packed.history;
         let deliveries = if history == NONE {
             0
         } else {
@@ -1029,7 +1035,8 @@ impl Entries {
             slot.packed.arrived_ms,
             turn.broker_ms,
         );
-        let (mut is_held, mut owes_backoff) = (false, false);
+        let mut is_held = false;
+        let mut owes_backoff = false;
         match transition.record {
             Record::Acknowledge if stored && !planted(Planted::ForgetAcknowledgement) => {
                 turn.batch.acknowledge(self.id, sequence)

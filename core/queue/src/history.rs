@@ -55,7 +55,9 @@ impl History {
             (added, _) => self.deliveries.saturating_add(added),
         };
         self.attempts = self.attempts.saturating_add(transition.attempts);
-        (self.doubt, self.crashes, self.passed) = (Doubt::No, 0, 0);
+        self.doubt = Doubt::No;
+        self.crashes = 0;
+        self.passed = 0;
         self.owes_backoff |= transition.attempts > 0;
         self.is_recovered = false;
     }
@@ -179,8 +181,10 @@ impl Histories {
     #[inline]
     pub(crate) fn unlink(&mut self, chain: &mut Chain, index: u32) {
         let history = self.get_mut(index);
-        let (previous, next) = (history.previous, history.next);
-        (history.previous, history.next) = (NONE, NONE);
+        let previous = history.previous;
+        let next = history.next;
+        history.previous = NONE;
+        history.next = NONE;
         if previous == NONE {
             chain.first = next;
         } else {

@@ -122,7 +122,8 @@ impl IndexedEntries {
 
     /// Returns the number of entries in memory, in any state, and the bytes of their bodies.
     pub fn unpaged(&self) -> (u64, u64) {
-        let (live, paged) = (self.base.counts().live(), self.paged());
+        let live = self.base.counts().live();
+        let paged = self.paged();
         (live.0 - paged.0, live.1 - paged.1)
     }
 
@@ -760,8 +761,9 @@ impl IndexedEntries {
             pager,
             ..
         } = self;
-        let (queue, seed, (entries, examined)) =
-            (entries.id(), matching.seed(), entries.counting_reader());
+        let queue = entries.id();
+        let seed = matching.seed();
+        let (entries, examined) = entries.counting_reader();
         let scan = Scan {
             queue,
             seed,
@@ -876,7 +878,8 @@ impl IndexedEntries {
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) {
-        let (level, from) = (loaded.load.level, loaded.load.from);
+        let level = loaded.load.level;
+        let from = loaded.load.from;
         self.base.end_load(loaded);
         if let Some(matcher) = self.matching.matcher_mut() {
             matcher.on_loaded(Some(loaded.load));
@@ -950,13 +953,12 @@ impl IndexedEntries {
     /// entries are scheduled without a timer.
     pub(crate) fn audit_indexes(&self, staged: u64, relocating: usize) -> Result<(), &'static str> {
         self.pager.audit(&self.base)?;
-        let ((paged, bytes), delayed) = (self.paged(), Pager::delayed(&self.base));
+        let (paged, bytes) = self.paged();
+        let delayed = Pager::delayed(&self.base);
         let mut counted = [0; State::ALL.len()];
         counted[State::Staged as usize] = staged;
-        (
-            counted[State::Available as usize],
-            counted[State::Scheduled as usize],
-        ) = (paged - delayed, delayed);
+        counted[State::Available as usize] = paged - delayed;
+        counted[State::Scheduled as usize] = delayed;
         self.base.audit_counts(counted, bytes)?;
         self.timers.audit(&self.base, &self.pager, relocating)?;
         self.consumers.audit()

@@ -327,7 +327,8 @@ impl Capacity {
         let mut configured = policy.queue.limits;
         let drops = configured.on_full == OnFull::DropOldest;
         if fans_out && drops {
-            (configured.max_messages, configured.max_bytes) = (None, None);
+            configured.max_messages = None;
+            configured.max_bytes = None;
         }
         self.limits = Limits {
             messages: configured

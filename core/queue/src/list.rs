@@ -563,7 +563,8 @@ impl List {
         if sequence < first {
             return None;
         }
-        let (mut low, mut high) = (0, self.chunks.len() - 1);
+        let mut low = 0;
+        let mut high = self.chunks.len() - 1;
         let last = self.chunks[high].first();
         if sequence >= last {
             return Some(high);
@@ -880,7 +881,8 @@ mod tests {
             list.slot_mut(place).apply(Event::ReturnUnseen).unwrap();
             list.add_ready(sequence, true);
         }
-        let (mut from, mut asked) = (0, Vec::new());
+        let mut from = 0;
+        let mut asked = Vec::new();
         let first = list.first_ready(&mut from, |s| {
             asked.push(s);
             s == 4

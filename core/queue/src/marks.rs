@@ -172,7 +172,8 @@ impl Ranges {
     /// `end` is the first number without an entry.
     #[cold]
     fn look_ahead(&mut self, sequence: Sequence, end: Sequence, now_us: u64) -> (Sequence, u64) {
-        let (next, lead) = (sequence / RANGE + 1, self.pace.observe(now_us));
+        let next = sequence / RANGE + 1;
+        let lead = self.pace.observe(now_us);
         let mut soon = next..=(next + lead).min(end / RANGE);
         let unmarked =
             soon.find(|range| !self.is_durable(*range) && self.pending_in(*range).is_none());
@@ -190,7 +191,8 @@ impl Ranges {
                 && other_end >= first
             {
                 self.durable.remove(&other);
-                (first, end) = (first.min(other), end.max(other_end));
+                first = first.min(other);
+                end = end.max(other_end);
             }
             self.durable.insert(first, end);
         }

@@ -233,10 +233,8 @@ impl Matching {
         position: Position,
         flags: HeadFlags,
     ) {
-        let (depth, matcher) = (
-            entries.counts().live().0,
-            self.require_matcher(entries, consumers),
-        );
+        let depth = entries.counts().live().0;
+        let matcher = self.require_matcher(entries, consumers);
         matcher.announce(position, depth);
         matcher.grouped += u64::from(flags.has(HeadFlags::GROUPED));
         if let Some(last_values) = &mut matcher.last_values {

@@ -257,7 +257,8 @@ impl Paging<'_> {
     }
 
     fn put_page(&mut self, page: Page, turn: &Turn<'_>) {
-        let (summary, pager) = (page.summary, &mut **self.pager);
+        let summary = page.summary;
+        let pager = &mut **self.pager;
         pager.count += summary.count;
         pager.bytes += summary.bytes;
         pager.overdue.extend(page.is_overdue.then_some((
@@ -287,7 +288,8 @@ impl Paging<'_> {
             .for_each(|range| self.pager.paged.insert(range));
         for mut summary in page.levels.into_iter().filter(|summary| summary.count > 0) {
             if !self.entries.runs_timers() || summary.last_due_ms <= turn.broker_ms {
-                (summary.delayed, summary.first_due_ms) = (0, u64::MAX);
+                summary.delayed = 0;
+                summary.first_due_ms = u64::MAX;
             }
             if !self.entries.runs_timers() || self.entries.policy().expiry.is_none() {
                 summary.expires_ms = u64::MAX;

@@ -475,7 +475,8 @@ impl Queue {
                 limit,
                 strip_ttl,
             } => {
-                let (below, count) = (self.entries.base.next_sequence(), limit.min(self.ready()));
+                let below = self.entries.base.next_sequence();
+                let count = limit.min(self.ready());
                 self.commands
                     .begin_move(token, below, count, MoveKind::Plain { strip_ttl });
                 self.has_pending_work = true;
@@ -787,10 +788,8 @@ impl Queue {
             return ControlFlow::Break(true);
         }
         self.has_pending_work = self.compute_pending_work();
-        let (cx, first_drawn) = (
-            Context::new(&mut self.entries, turn, out),
-            self.transactions.first_drawn(),
-        );
+        let cx = Context::new(&mut self.entries, turn, out);
+        let first_drawn = self.transactions.first_drawn();
         let mut browsing = Browsing {
             cx,
             contents,
@@ -840,10 +839,8 @@ impl Queue {
 
     /// Returns when [`Queue::dispatch`] has work even without an input, in monotonic microseconds.
     pub fn next_deadline(&self) -> Option<u64> {
-        let (dead_letters, expired) = (
-            self.relocations.dead_letter_queue(),
-            self.relocations.expiry_queue(),
-        );
+        let dead_letters = self.relocations.dead_letter_queue();
+        let expired = self.relocations.expiry_queue();
         [
             self.suspects.next_deadline(),
             dead_letters.next_deadline(),
@@ -1615,11 +1612,10 @@ impl Queue {
 
     /// Checks the invariants by visiting every entry, and describes a violation. For tests and simulations.
     pub fn audit(&self) -> Result<(), &'static str> {
-        let (staged, relocating) = (
-            self.transactions
-                .audit(&self.entries.base, &self.duplicates)?,
-            self.relocations.audit(&self.entries.base)?,
-        );
+        let staged = self
+            .transactions
+            .audit(&self.entries.base, &self.duplicates)?;
+        let relocating = self.relocations.audit(&self.entries.base)?;
         self.entries.audit_indexes(staged, relocating)?;
         if self.waits() != self.awaits().is_some() {
             return Err("whether it waits is not what it waits for");

@@ -99,7 +99,8 @@ impl Relocations {
         slot: &Slot,
         letter: DeadLetter,
     ) {
-        let (level, sequence) = (slot.packed.level(), slot.sequence);
+        let level = slot.packed.level();
+        let sequence = slot.sequence;
         let place = cx
             .entries
             .find(level, sequence)

@@ -255,7 +255,8 @@ impl Settlement<'_, '_> {
     #[inline]
     pub(crate) fn release_delivery(&mut self, level: u8, place: Place) {
         let slot = self.cx.entries.slot(level, place);
-        let (index, sequence) = (slot.packed.history, slot.sequence);
+        let index = slot.packed.history;
+        let sequence = slot.sequence;
         let (consumers, histories) = self.cx.entries.split_consumers();
         consumers.detach(histories, index);
         if self.suspects.wait() {
@@ -343,7 +344,8 @@ impl Settlement<'_, '_> {
         while let Some(index) = self.cx.entries.consumers().leaving() {
             loop {
                 let consumer = self.cx.entries.consumers().get(index);
-                let (id, leaving) = (consumer.id, consumer.leaving.expect("it is leaving"));
+                let id = consumer.id;
+                let leaving = consumer.leaving.expect("it is leaving");
                 if *work == 0 {
                     return false;
                 }

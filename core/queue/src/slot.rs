@@ -121,7 +121,9 @@ impl Packed {
             !self.has(Flag::Large),
             "a large message is not loaded into a buffer"
         );
-        (self.place, self.low, self.high) = (buffer, offset, length);
+        self.place = buffer;
+        self.low = offset;
+        self.high = length;
     }
 
     pub(crate) fn persistent(&self) -> bool {
@@ -194,7 +196,8 @@ pub(crate) struct Slot {
 impl Slot {
     /// Makes the slot a tombstone, because the entry lives on in a page.
     pub(crate) fn vacate(&mut self) {
-        (self.packed.status, self.packed.history) = (State::Gone as u8, 0);
+        self.packed.status = State::Gone as u8;
+        self.packed.history = 0;
     }
 
     /// Lets `event` happen. The only place that changes the state of an entry. Several times for each message, so there is no call.

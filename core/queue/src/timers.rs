@@ -120,10 +120,8 @@ impl Timers {
     }
 
     pub(crate) fn set_time(&mut self, turn: &Turn<'_>) {
-        (self.offset_ms, self.now_ms) = (
-            turn.now.mono_ms().wrapping_sub(turn.broker_ms) as i64,
-            turn.broker_ms,
-        );
+        self.offset_ms = turn.now.mono_ms().wrapping_sub(turn.broker_ms) as i64;
+        self.now_ms = turn.broker_ms;
     }
 
     fn delay_end(&self, slot: &Slot) -> Option<u64> {
@@ -145,7 +143,8 @@ impl Timers {
         from: State,
         turn: &mut Turn<'_>,
     ) {
-        let (sequence, level) = (slot.sequence, slot.packed.level());
+        let sequence = slot.sequence;
+        let level = slot.packed.level();
         if from == State::Available
             && let Some(at_ms) = slot.packed.head().expires_ms()
         {
@@ -313,7 +312,8 @@ impl Timers {
             .list(level)
             .from(from)
             .filter(|slot| slot.packed.state() != State::Gone);
-        let (mut needed, mut useful) = (0, 1);
+        let mut needed = 0;
+        let mut useful = 1;
         for (count, slot) in (1..=max).zip(live) {
             if self
                 .delay_end(slot)

@@ -216,7 +216,9 @@ impl Transactions {
     }
 
     pub(crate) fn open_work(&self, capacity: &Capacity, length: u64) -> OpenWork {
-        let (mut messages, mut bytes, mut consumes) = (0, 0, false);
+        let mut messages = 0;
+        let mut bytes = 0;
+        let mut consumes = false;
         for part in self.parts.values().filter(|part| !part.closed) {
             messages += part.adds.len() as u64;
             bytes += part.added_bytes;
@@ -289,7 +291,8 @@ impl Transactions {
         entries: &Entries,
         duplicates: &Duplicates,
     ) -> Result<u64, &'static str> {
-        let (mut staged, mut removing) = (0, 0);
+        let mut staged = 0;
+        let mut removing = 0;
         let undecided = self
             .parts
             .values()
@@ -588,7 +591,8 @@ impl<'t> Parts<'_, 't> {
             return;
         };
         part.question = None;
-        let (persistent, volatile) = (part.persistent, part.volatile);
+        let persistent = part.persistent;
+        let volatile = part.volatile;
         let part = part.take_record(purpose);
         self.cx.out.push(Effect::Gathered(Box::new(Gathered {
             txn,
@@ -776,7 +780,8 @@ impl<'t> Parts<'_, 't> {
                 });
                 // They rise again when it comes back.
                 let history = self.cx.entries.base.ensure_history(level, place);
-                (history.deliveries, history.attempts) = (before, attempts.saturating_sub(1));
+                history.deliveries = before;
+                history.attempts = attempts.saturating_sub(1);
                 self.cx.transition(level, place, Event::Remove);
             }
         }

@@ -192,7 +192,8 @@ fn rejected(fault: Option<Planted>) -> [usize; 4] {
         rig.flush();
         rig
     };
-    let (mut now, mut later) = (rejected(), rejected().crash(1));
+    let mut now = rejected();
+    let mut later = rejected().crash(1);
     [
         now.drain(Q, 2).len(),
         now.drain(DLQ, 3).len(),

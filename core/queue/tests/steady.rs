@@ -173,7 +173,8 @@ fn a_steady_flow_allocates_nothing_in_the_queue() {
             1 << 40,
             false,
         );
-        let (out, held) = (Vec::with_capacity(1_024), Vec::new());
+        let out = Vec::with_capacity(1_024);
+        let held = Vec::new();
         let mut flow = Flow {
             queue,
             ticket: 1,
@@ -196,7 +197,8 @@ fn a_steady_flow_allocates_nothing_in_the_queue() {
         for _ in 0..200 {
             flow.round(100, depth, persistent);
         }
-        let (before, given) = (flow.inside, flow.given);
+        let before = flow.inside;
+        let given = flow.given;
         for _ in 0..500 {
             flow.round(100, depth, persistent);
         }

@@ -101,7 +101,8 @@ impl HeaderSizes {
             .points
             .partition_point(|point| point.messages < messages)
             .max(1);
-        let (from, to) = (self.points[index - 1], self.points[index]);
+        let from = self.points[index - 1];
+        let to = self.points[index];
         let share = u128::from(to.bytes - from.bytes) * u128::from(messages - from.messages);
         from.bytes + (share / u128::from(to.messages - from.messages)) as u64
     }

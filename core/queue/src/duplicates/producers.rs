@@ -260,7 +260,8 @@ mod tests {
             );
             let mut taken = SortedSet::new();
             for _ in 0..100 {
-                let (number, lowest) = (below(60), below(30));
+                let number = below(60);
+                let lowest = below(30);
                 let message = numbered(number, lowest.min(number), below(2) == 0);
                 let expected = match number {
                     _ if number < floor => Known::Lost,

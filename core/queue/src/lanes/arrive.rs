@@ -191,13 +191,11 @@ impl Arrivals<'_, '_> {
             Position::Tail => self.entries.base.draw(1, self.turn).0,
             Position::Home(sequence) => sequence,
         };
-        let (level, entry) = (
-            head.level(),
-            EntryKey {
-                queue: self.entries.id(),
-                sequence,
-            },
-        );
+        let level = head.level();
+        let entry = EntryKey {
+            queue: self.entries.id(),
+            sequence,
+        };
         let mut slot = Slot {
             sequence,
             packed: Packed::new(head, content, State::Staged),

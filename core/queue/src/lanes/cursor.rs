@@ -121,21 +121,19 @@ impl LaneCursor {
         level: u8,
         eligible: &dyn Fn(Option<&Origin>) -> bool,
     ) -> Result<Place, Backlog> {
-        let (cursor, reader, list) = (
-            self.level(level),
-            entries.base.reader(),
-            entries.base.list(level),
-        );
-        let (mut found, mut wanted) = (Err(Backlog::Searching), None);
+        let cursor = self.level(level);
+        let reader = entries.base.reader();
+        let list = entries.base.list(level);
+        let mut found = Err(Backlog::Searching);
+        let mut wanted = None;
         cursor.catch_up(list);
         for _ in 0..SKIP_BUDGET / JUMP_BUDGET {
             let run = entries.base.origins().iter_from(cursor.from).next();
             cursor.from = cursor
                 .from
                 .max(run.map_or(entries.base.next_sequence(), |run| run.first));
-            let (mut budget, is_eligible) = (JUMP_BUDGET, |slot: &Slot| {
-                eligible(reader.origin(slot.sequence).as_ref())
-            });
+            let mut budget = JUMP_BUDGET;
+            let is_eligible = |slot: &Slot| eligible(reader.origin(slot.sequence).as_ref());
             found = cursor.seek(list, &mut budget, is_eligible, |sequence| {
                 wanted = Some(sequence)
             });
@@ -194,7 +192,8 @@ impl LevelCursor {
         let Returns { latest, total, .. } = &list.returns;
         let missed = (total - core::mem::replace(&mut self.returns_seen, *total)) as usize;
         if missed > latest.len() || self.revisit.len() > tracking_limit(list.ready()) {
-            (self.from, self.revisit) = (0, SortedSet::new());
+            self.from = 0;
+            self.revisit = SortedSet::new();
         } else if missed > 0 {
             self.revisit.extend(
                 latest

@@ -97,8 +97,11 @@ impl Departures<'_, '_> {
             max_count,
             max_bytes,
         } = departure;
-        let (mut number, mut bytes, mut previous) = (first_number, 0, None);
-        let (mut persistent, mut volatile) = (Vec::new(), Vec::new());
+        let mut number = first_number;
+        let mut bytes = 0;
+        let mut previous = None;
+        let mut persistent = Vec::new();
+        let mut volatile = Vec::new();
         let backlog = loop {
             let (level, place) = match next(self.cx.entries, previous, self.cx.out) {
                 Ok(_)
@@ -173,10 +176,8 @@ impl Departures<'_, '_> {
                     .find_live(sequence)
                     .filter(|(_, _, state)| *state != State::Staged);
                 let (level, place, state) = found.ok_or(Backlog::Ready)?;
-                let (length, origin) = (
-                    entries.slot(level, place).packed.length(),
-                    entries.base.reader().origin(sequence),
-                );
+                let length = entries.slot(level, place).packed.length();
+                let origin = entries.base.reader().origin(sequence);
                 if state == State::Available && eligible(sequence, length, origin.as_ref()) {
                     return Ok((level, place));
                 }
@@ -192,7 +193,9 @@ impl Departures<'_, '_> {
         departure: Departure,
         mut eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
     ) -> Vec<Departed> {
-        let (mut departed, mut bytes, mut cursor) = (Vec::new(), 0, (0, 0, 0));
+        let mut departed = Vec::new();
+        let mut bytes = 0;
+        let mut cursor = (0, 0, 0);
         while !self.is_blocked
             && (departed.len() as u64) < departure.max_count
             && bytes < departure.max_bytes
@@ -211,7 +214,8 @@ impl Departures<'_, '_> {
                 .entries
                 .find(level, sequence)
                 .expect("a scheduled entry is in its list");
-            let (packed, due_ms) = (self.cx.entries.slot(level, place).packed, cursor.0);
+            let packed = self.cx.entries.slot(level, place).packed;
+            let due_ms = cursor.0;
             cursor.1 += 1;
             if !eligible(
                 sequence,

@@ -85,7 +85,8 @@ impl Lanes {
         (lane, epoch, numbers): (LaneId, u64, Range<u64>),
         how: Reclaim<'_>,
     ) -> Vec<Sequence> {
-        let (mut reclaimed, mut in_doubt) = (Vec::new(), Vec::new());
+        let mut reclaimed = Vec::new();
+        let mut in_doubt = Vec::new();
         for run in self.release(lane, epoch, numbers, cx.turn) {
             cx.turn.batch.require_flush();
             if run.tag == Handover::InDoubt {

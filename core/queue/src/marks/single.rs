@@ -36,7 +36,8 @@ impl Marks {
         if !(consumer.retains || consumer.marks_exactly) || consumer.credit() != 1 {
             return None;
         }
-        let (marks, sequence) = (self.single.get_or_insert_default(), slot.sequence);
+        let marks = self.single.get_or_insert_default();
+        let sequence = slot.sequence;
         if marks.marked == Some(sequence) {
             return Some(
                 marks

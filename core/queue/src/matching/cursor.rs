@@ -170,7 +170,8 @@ impl Cursor {
             match found {
                 Probe::Candidate(next) if next >= start => break Some(next),
                 Probe::Skip(next) if next > start => {
-                    (from, self.from[usize::from(next.level())]) = (next, next.sequence());
+                    from = next;
+                    self.from[usize::from(next.level())] = next.sequence();
                     scan.spend(1)?;
                 }
                 _ => from = start,

@@ -123,7 +123,8 @@ impl Matcher {
         slot: &Slot,
         scan: &mut Scan<'_>,
     ) -> Result<Option<Found>, Pause> {
-        let (position, seed) = (Position::new(slot.packed.level(), slot.sequence), scan.seed);
+        let position = Position::new(slot.packed.level(), slot.sequence);
+        let seed = scan.seed;
         let selector = self.searches.get_mut(search).selector.as_deref();
         let is_grouped = slot.packed.head().flags.has(HeadFlags::GROUPED);
         if selector.is_none() && !is_grouped {
@@ -294,7 +295,8 @@ impl Dispatcher<'_, '_> {
         let is_matching = self.cx.entries.is_matching();
         let (matching, entries, _) = self.cx.entries.split_matching();
         matching.drop_unused_matcher(entries, is_matching, self.cx.turn.now.mono_ms());
-        let (mut steps, depth) = (SCAN_STEPS, self.cx.entries.counts().live().0);
+        let mut steps = SCAN_STEPS;
+        let depth = self.cx.entries.counts().live().0;
         let (Some(matcher), mut scan) =
             self.cx
                 .entries
@@ -409,9 +411,12 @@ impl Dispatcher<'_, '_> {
             .get_mut(search)
             .selector
             .clone();
-        let (selector, level, mut guest) = (text(selector.as_ref()), first.position.level(), None);
+        let selector = text(selector.as_ref());
+        let level = first.position.level();
+        let mut guest = None;
         Guests::choose(self.cx.entries, selector, level, &mut |entries, place| {
-            let (slot, mut steps) = (*entries.slot(level, place), SCAN_STEPS);
+            let slot = *entries.slot(level, place);
+            let mut steps = SCAN_STEPS;
             let (Some(matcher), mut scan) =
                 entries.scan(contents, self.cx.turn.oldest_resident, &mut steps)
             else {

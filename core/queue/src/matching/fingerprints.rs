@@ -28,7 +28,8 @@ fn lower_bound(keys: &[u32], key: u32) -> usize {
     let guess = ((u64::from(key) * keys.len() as u64) >> u32::BITS) as usize;
     let mut radius = 8;
     loop {
-        let (start, end) = (guess.saturating_sub(radius), keys.len().min(guess + radius));
+        let start = guess.saturating_sub(radius);
+        let end = keys.len().min(guess + radius);
         let at = start + keys[start..end].partition_point(|other| *other < key);
         if (at > start || start == 0) && (at < end || end == keys.len()) {
             return at;
@@ -140,9 +141,8 @@ mod tests {
 
     #[test]
     fn lookups_are_exact_within_the_budget_and_complete_beyond_it() {
-        let (mut index, at) = (Fingerprints::default(), |sequence| {
-            Position::new(4, sequence)
-        });
+        let mut index = Fingerprints::default();
+        let at = |sequence| Position::new(4, sequence);
         (0..2 * SPAN).for_each(|n| index.insert(at(n), (n % 500, 0), SPAN));
         index.remove(at(507));
         let probes = [0, 8, 1_008, SPAN].map(|from| index.probe((7, 0), at(from)).unwrap());

@@ -88,7 +88,8 @@ impl Gate {
         }
         matcher.members.set_serving(self.serving);
         matcher.searches.restart();
-        (matcher.gate, matcher.has_news) = ((self != Gate::default()).then(|| self.into()), true);
+        matcher.gate = (self != Gate::default()).then(|| self.into());
+        matcher.has_news = true;
     }
 
     /// Returns whether a queue's gate keeps an entry from all of its consumers.

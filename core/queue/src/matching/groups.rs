@@ -285,7 +285,8 @@ mod tests {
 
     #[test]
     fn the_table_is_bounded_and_keeps_groups_in_progress() {
-        let (mut groups, owner) = (Groups::default(), Owner::Consumer(ConsumerId(1)));
+        let mut groups = Groups::default();
+        let owner = Owner::Consumer(ConsumerId(1));
         groups.park(Position::new(5, 1), (1, 0), owner);
         for n in 0..MAX_GROUPS as u64 + 10 {
             let membership = Membership {

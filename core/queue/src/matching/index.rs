@@ -144,7 +144,8 @@ impl<V: ByValue> Index<V> {
                 }
             };
             if let (Err(Pause::Body(_)), None) = (value, self.loading) {
-                let (level, from) = (position.level(), position.sequence());
+                let level = position.level();
+                let from = position.sequence();
                 let load = Load {
                     queue: scan.queue,
                     level,
@@ -171,9 +172,8 @@ mod tests {
 
     #[test]
     fn values_with_the_same_prefix_stay_apart() {
-        let (mut index, at) = (Index::<Prefixes>::default(), |sequence: u64| {
-            Position::new(4, 1 << 40 | sequence)
-        });
+        let mut index = Index::<Prefixes>::default();
+        let at = |sequence: u64| Position::new(4, 1 << 40 | sequence);
         for (sequence, value) in (0..).zip([(7, 1), (7, 2), (1 << 32 | 7, 1), (7, 1)]) {
             index.by_entry.insert(at(sequence), value);
             index.by_value.insert(value, at(sequence));

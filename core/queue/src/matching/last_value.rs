@@ -114,7 +114,8 @@ impl Matching {
 ///
 /// The removal needs no flush: if a crash undoes it, the newer message is back as well and supersedes again.
 pub(crate) fn supersede(cx: &mut Context<'_, '_>, contents: &mut dyn Contents) -> Progress {
-    let (mut steps, seed) = (SCAN_STEPS, cx.entries.matching().seed());
+    let mut steps = SCAN_STEPS;
+    let seed = cx.entries.matching().seed();
     let mut depth = Some(cx.entries.counts().live().0);
     while let (
         Some(Matcher {

@@ -295,8 +295,10 @@ impl Members {
     pub(super) fn rotate(&mut self, index: u32, search: SearchId) {
         self.withdraw(index);
         self.turns += 1;
-        let (turn, member) = (self.turns, self.at_mut(index));
-        (member.rank.last_turn, member.search) = (turn, search);
+        let turn = self.turns;
+        let member = self.at_mut(index);
+        member.rank.last_turn = turn;
+        member.search = search;
         self.wake_at(index);
     }
 }

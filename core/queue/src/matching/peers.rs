@@ -79,10 +79,8 @@ impl<'a, F: FnMut(Sequence, u64, Option<&Origin>) -> bool> Merge<'a, F> {
         contents: &'a mut dyn Contents,
         turn: &Turn<'_>,
     ) -> Option<Self> {
-        let (is_serving, matcher) = (
-            entries.is_matching() && entries.counts().of(State::Available) > 0,
-            entries.matching_mut().matcher_mut()?,
-        );
+        let is_serving = entries.is_matching() && entries.counts().of(State::Available) > 0;
+        let matcher = entries.matching_mut().matcher_mut()?;
         if matcher.has_news
             || matcher.groups.is_releasing()
             || is_serving && matcher.members.any_awake()
@@ -359,7 +357,8 @@ impl IndexedEntries {
         now_ms: u64,
     ) {
         let (matching, entries, consumers) = self.split_matching();
-        let (seed, matcher) = (matching.seed, matching.require_matcher(entries, consumers));
+        let seed = matching.seed;
+        let matcher = matching.require_matcher(entries, consumers);
         let peer = matcher.peers.entry(id).or_default();
         if is_confirmed {
             peer.sent.clear();
@@ -379,7 +378,8 @@ impl IndexedEntries {
                     } else {
                         Some(Arc::new(Selector::parse(text).ok()?))
                     };
-                    (matcher.has_news, matcher.wants_dispatch) = (true, true);
+                    matcher.has_news = true;
+                    matcher.wants_dispatch = true;
                     Some(matcher.searches.begin(selector, Some(id), seed))
                         .inspect(|search| peer.wake(*search))
                 });

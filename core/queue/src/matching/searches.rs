@@ -138,7 +138,8 @@ impl Searches {
     }
 
     fn insert(&mut self, search: Search) -> SearchId {
-        let (lookup, id) = (search.lookup, self.all.insert(search));
+        let lookup = search.lookup;
+        let id = self.all.insert(search);
         if let Some((at, value)) = lookup {
             self.indexes[at].searches.insert(value, id);
         }
@@ -209,7 +210,8 @@ impl Searches {
         scan: &mut Scan<'_>,
         out: &mut Vec<Effect>,
     ) -> bool {
-        let (mut has_more, seed) = (false, scan.seed);
+        let mut has_more = false;
+        let seed = scan.seed;
         for FieldIndex {
             example,
             index,
@@ -278,7 +280,8 @@ impl Searches {
     /// Makes every search start over.
     pub(super) fn restart(&mut self) {
         for (id, search) in &mut self.all {
-            (search.cursor, search.is_exhausted) = (Cursor::default(), false);
+            search.cursor = Cursor::default();
+            search.is_exhausted = false;
             self.woken.push(id);
         }
     }

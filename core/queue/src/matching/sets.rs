@@ -116,24 +116,25 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        #[test]
-        fn sets_agree_with_one_ordered_set(steps in prop::collection::vec((any::<bool>(), 0..3u64, 0..6u8), 0..200)) {
-            let (mut sets, mut model) = (SetsByDigest::default(), SortedSet::new());
-            for (adds, key, value) in steps {
-                // All digests have the same hash.
-                let digest = (key, key);
-                if adds {
-                    sets.insert(digest, value);
-                    model.insert((key, value));
-                } else {
-                    sets.remove(digest, value);
-                    model.remove(&(key, value));
+            #[test]
+            fn sets_agree_with_one_ordered_set(steps in prop::collection::vec((any::<bool>(), 0..3u64, 0..6u8), 0..200)) {
+    let mut sets = SetsByDigest::default();
+    let mut model = SortedSet::new();
+                for (adds, key, value) in steps {
+                    // All digests have the same hash.
+                    let digest = (key, key);
+                    if adds {
+                        sets.insert(digest, value);
+                        model.insert((key, value));
+                    } else {
+                        sets.remove(digest, value);
+                        model.remove(&(key, value));
+                    }
+                    for from in 0..6 {
+                        prop_assert!(sets.get(digest, from).eq(model.range((key, from)..(key + 1, 0)).map(|entry| entry.1)));
+                    }
+                    prop_assert!(sets.0.values().all(|set| set.first().is_some()));
                 }
-                for from in 0..6 {
-                    prop_assert!(sets.get(digest, from).eq(model.range((key, from)..(key + 1, 0)).map(|entry| entry.1)));
-                }
-                prop_assert!(sets.0.values().all(|set| set.first().is_some()));
             }
         }
-    }
 }

@@ -124,7 +124,9 @@ impl Commands {
                 return Progress::OutOfBudget;
             }
             *work -= 1;
-            (mover.left, mover.window, mover.under_way) = (left - 1, window - 1, under_way + 1);
+            mover.left = left - 1;
+            mover.window = window - 1;
+            mover.under_way = under_way + 1;
             relocations.divert(cx, level, place, Cause::Move { token, kind });
         }
         Progress::Done

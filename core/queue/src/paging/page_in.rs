@@ -172,7 +172,8 @@ impl Paging<'_> {
             entry.head.restart_ttl(at_ms);
         }
 
-        let (sequence, head) = (entry.key.sequence, entry.head);
+        let sequence = entry.key.sequence;
+        let head = entry.head;
         let was_delayed = head
             .due_ms()
             .is_some_and(|due_ms| due_ms >= page.first_due_ms);

@@ -37,10 +37,12 @@ impl Paging<'_> {
         is_in_use: &impl Fn(&Entries, &Slot) -> bool,
         turn: &mut Turn<'_>,
     ) -> bool {
-        let (resident, kept) = (self.pager.resident(self.entries), self.kept(window));
+        let resident = self.pager.resident(self.entries);
+        let kept = self.kept(window);
         let pager = &mut **self.pager;
         pager.left = pager.left.min(resident);
-        (pager.window_entries, pager.load_entries) = (window.entries, window.load_entries());
+        pager.window_entries = window.entries;
+        pager.load_entries = window.load_entries();
         // The margin keeps the cost of sweeps proportional to new entries, however many must stay.
         let is_worthwhile =
             resident > pager.left + pager.left / 4 || window.entries < pager.swept_for;
@@ -96,12 +98,11 @@ impl Paging<'_> {
                 pages.limit_recent(ranges)
             }
         }
-        let (tail, horizon) = (
-            self.entries
-                .next_sequence()
-                .saturating_sub(self.kept(window).part()),
-            self.timers.horizon(window.part()),
-        );
+        let tail = self
+            .entries
+            .next_sequence()
+            .saturating_sub(self.kept(window).part());
+        let horizon = self.timers.horizon(window.part());
         Sweep {
             level: self.entries.level_bits().trailing_zeros() as u8,
             from: 0,
@@ -119,13 +120,14 @@ impl Paging<'_> {
         is_in_use: &impl Fn(&Entries, &Slot) -> bool,
         turn: &mut Turn<'_>,
     ) -> bool {
-        let (list, head) = (
-            self.entries.list(sweep.level),
-            self.kept(window)
-                .part()
-                .div_ceil(self.entries.level_bits().count_ones().into()),
-        );
-        let (mut victims, mut recent, start) = (Vec::new(), 0, sweep.from);
+        let list = self.entries.list(sweep.level);
+        let head = self
+            .kept(window)
+            .part()
+            .div_ceil(self.entries.level_bits().count_ones().into());
+        let mut victims = Vec::new();
+        let mut recent = 0;
+        let start = sweep.from;
         for slot in list
             .from(start)
             .take(SLICE)
@@ -195,7 +197,8 @@ impl Paging<'_> {
             .filter(|load| load.level == level)
             .map(|load| load.last);
         let is_busy = |page: &Page| page.is_overdue || Some(page.summary.last) == loading;
-        let (pages, first) = (&self.entries.list(level).pages, victims[0].sequence);
+        let pages = &self.entries.list(level).pages;
+        let first = victims[0].sequence;
         let below = |end| victims.partition_point(|slot| slot.sequence < end);
         let (page, count) = match pages.covering(first) {
             Some(page) if is_busy(page) => return below(page.summary.last + 1),
@@ -252,14 +255,12 @@ impl Paging<'_> {
     ) {
         if packed.history != NONE {
             let history = self.entries.histories().get(packed.history);
-            let (entry, deliveries, attempts) = (
-                EntryKey {
-                    queue: self.entries.id(),
-                    sequence,
-                },
-                history.deliveries,
-                history.attempts,
-            );
+            let entry = EntryKey {
+                queue: self.entries.id(),
+                sequence,
+            };
+            let deliveries = history.deliveries;
+            let attempts = history.attempts;
             let overlay = self.entries.histories_mut().remove(packed.history);
             // The history of a persistent entry is stored whenever it changes.
             if !packed.persistent() {

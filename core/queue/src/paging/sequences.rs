@@ -147,7 +147,8 @@ mod tests {
     }
 
     fn compare(ranges: &[Range<Sequence>]) {
-        let (mut set, mut plain) = (SequenceSet::default(), BTreeSet::new());
+        let mut set = SequenceSet::default();
+        let mut plain = BTreeSet::new();
         for range in ranges.iter().cloned() {
             set.insert(range.clone());
             plain.extend(range);

@@ -54,7 +54,8 @@ impl Timers {
 
     /// Removes an entry's timer. Returns its head with only the time that its page must watch.
     pub(crate) fn suspend(&mut self, slot: &Slot) -> Head {
-        let (mut packed, is_delayed) = (slot.packed, slot.packed.state() == State::Scheduled);
+        let mut packed = slot.packed;
+        let is_delayed = slot.packed.state() == State::Scheduled;
         let timers = if is_delayed {
             &mut self.delayed
         } else {

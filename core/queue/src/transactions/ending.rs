@@ -143,7 +143,8 @@ impl Parts<'_, '_> {
 
     fn end_one(&mut self, ending: &Ending) {
         let part = &ending.part;
-        let (adds, prepared) = (part.adds.len(), part.prepared);
+        let adds = part.adds.len();
+        let prepared = part.prepared;
         match part.adds.get(ending.done) {
             Some(add) if ending.commit && !(adds > 1 && planted(Planted::HalveCommit)) => {
                 self.commit_add(add, ending.number(add), part)
@@ -209,7 +210,8 @@ impl Parts<'_, '_> {
     }
 
     fn end_remove(&mut self, remove: &Remove, commit: bool, prepared: bool) {
-        let (level, sequence) = (remove.level, remove.sequence);
+        let level = remove.level;
+        let sequence = remove.sequence;
         let place = self
             .cx
             .entries

@@ -183,7 +183,8 @@ pub(super) struct Part {
 impl Part {
     /// An empty part, with room for so many operations, of few.
     pub(super) fn with_capacity(adds: usize, removes: usize) -> Part {
-        let (adds, removes) = (adds.min(PREALLOCATED_OPS), removes.min(PREALLOCATED_OPS));
+        let adds = adds.min(PREALLOCATED_OPS);
+        let removes = removes.min(PREALLOCATED_OPS);
         Part {
             adds: Vec::with_capacity(adds),
             removes: Vec::with_capacity(removes),
@@ -297,7 +298,9 @@ impl Part {
 
     /// From before this start: nothing comes any more.
     pub(super) fn set_recovered(&mut self) {
-        (self.closed, self.prepared, self.persistent) = (true, true, true);
+        self.closed = true;
+        self.prepared = true;
+        self.persistent = true;
     }
 
     /// Whether something may follow from the operation that has come: enough is there to go ahead, or somebody waits for the last one.
@@ -355,7 +358,8 @@ impl Part {
         commit_ms: u64,
         restarts: impl Fn(&Head) -> bool,
     ) -> Option<u64> {
-        let (mut last_expiry_ms, mut needs_record) = (None, false);
+        let mut last_expiry_ms = None;
+        let mut needs_record = false;
         for Add { index, packed } in &mut self.adds {
             if !restarts(&packed.head()) {
                 continue;
@@ -395,7 +399,9 @@ impl Part {
             },
             Purpose::Commit | Purpose::Prepare => {
                 let ops = core::mem::take(&mut self.ops);
-                let (ahead, numbers, duplicates) = (self.ahead, self.numbers, self.duplicates);
+                let ahead = self.ahead;
+                let numbers = self.numbers;
+                let duplicates = self.duplicates;
                 TxnPart {
                     ops,
                     pieces: Vec::new(),

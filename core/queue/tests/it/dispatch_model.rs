@@ -213,7 +213,8 @@ impl World {
         let rig = std::mem::replace(&mut self.rig, Rig::new(0));
         self.rig = rig.crash_with(seed, |entry| {
             if self.planted == Planted::StartForgetsMarks {
-                (entry.deliveries, entry.suspect) = (0, None);
+                entry.deliveries = 0;
+                entry.suspect = None;
             }
         });
         self.come(0);

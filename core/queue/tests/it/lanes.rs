@@ -72,7 +72,8 @@ fn origin(sequence: Sequence) -> Origin {
 impl Node {
     /// A queue with so many persistent messages, numbered from 0.
     fn with_messages(count: u64) -> Node {
-        let (name, settings) = (QueueName::new("q").unwrap(), QueueSettings::default());
+        let name = QueueName::new("q").unwrap();
+        let settings = QueueSettings::default();
         let queue = Queue::new(ID, name.clone(), settings.clone(), 0, RESERVE, false);
         let mut batch = Batch::default();
         batch.push(Op::QueueCreate {
@@ -90,7 +91,8 @@ impl Node {
                 },
             ));
         }
-        let (memory, cursor) = (Memory::new(1, true), LaneCursor::default());
+        let memory = Memory::new(1, true);
+        let cursor = LaneCursor::default();
         let mut node = Node {
             memory,
             queue,
@@ -106,10 +108,8 @@ impl Node {
     }
 
     fn turn<T>(&mut self, act: impl FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> T) -> T {
-        let (ticket, batch) = (
-            self.memory.handle(ShardId(0)).next_ticket(),
-            &mut self.batch,
-        );
+        let ticket = self.memory.handle(ShardId(0)).next_ticket();
+        let batch = &mut self.batch;
         let mut turn = Turn {
             now: Now::default(),
             broker_ms: 0,
@@ -127,7 +127,8 @@ impl Node {
 
     /// Makes the batch durable and answers the loads.
     fn flush(&mut self) {
-        let (mut store, mut events) = (self.memory.handle(ShardId(0)), Vec::new());
+        let mut store = self.memory.handle(ShardId(0));
+        let mut events = Vec::new();
         store.submit(std::mem::take(&mut self.batch));
         for effect in self.out.drain(..) {
             if let Effect::Load(load) = effect {
@@ -148,7 +149,8 @@ impl Node {
     }
 
     fn restart(&mut self) {
-        (self.memory, self.cursor) = (self.memory.restart(1), LaneCursor::default());
+        self.memory = self.memory.restart(1);
+        self.cursor = LaneCursor::default();
         let mut recovered = Vec::new();
         while self.memory.handle(ShardId(0)).recover(100, &mut recovered) {}
         for item in recovered {
@@ -185,7 +187,8 @@ impl Node {
 
     fn arrive(&mut self, from: Sequence, home: bool, priority: u8, persistent: bool) -> Arrived {
         self.turn(|queue, turn, _| {
-            let (message, origin) = (message(turn, priority, persistent), origin(from));
+            let message = message(turn, priority, persistent);
+            let origin = origin(from);
             queue.arrive(
                 Arrival {
                     lane: IN,
@@ -203,7 +206,8 @@ impl Node {
     }
 
     fn leave(&mut self, count: u64, mut eligible: impl FnMut(Sequence) -> bool) -> Vec<Departed> {
-        let (mut cursor, mut departed) = (std::mem::take(&mut self.cursor), Vec::new());
+        let mut cursor = std::mem::take(&mut self.cursor);
+        let mut departed = Vec::new();
         let mut backlog = Backlog::Searching;
         while backlog != Backlog::Empty && (departed.len() as u64) < count {
             let done = departed.len() as u64;
@@ -310,7 +314,8 @@ impl Model {
             .filter(|key| eligible(key.1))
             .take(count as usize)
             .collect();
-        let (first, departed) = (node.issued, node.leave(count, eligible));
+        let first = node.issued;
+        let departed = node.leave(count, eligible);
         assert_eq!(departed.len(), expected.len());
         for ((key, departed), number) in expected.into_iter().zip(departed).zip(first..) {
             let entry = self.entries.get_mut(&key).unwrap();
@@ -327,7 +332,8 @@ impl Model {
     }
 
     fn step(&mut self, node: &mut Node, [action, a, b]: [u8; 3]) {
-        let (priority, persistent) = (if a < 200 { 4 } else { 7 }, b < 200);
+        let priority = if a < 200 { 4 } else { 7 };
+        let persistent = b < 200;
         let first = node.issued.saturating_sub(u64::from(a % 12));
         let numbers = first..first + u64::from(b % 6);
         let is_named = |entry: &Entry| entry.number.is_some_and(|number| numbers.contains(&number));
@@ -383,7 +389,8 @@ impl Model {
                 }
             }
             13 | 14 => {
-                let (expected, acknowledge) = (self.ready().next(), a < 128);
+                let expected = self.ready().next();
+                let acknowledge = a < 128;
                 let delivery = node.receive(
                     3,
                     if acknowledge {
@@ -417,12 +424,14 @@ proptest! {
 
     #[test]
     fn a_queue_with_lanes_follows_the_model(steps in prop::collection::vec(any::<[u8; 3]>(), 1..300)) {
-        let (mut node, mut model) = (Node::with_messages(0), Model::default());
+let mut node = Node::with_messages(0);
+let mut model = Model::default();
         for step in steps {
             model.step(&mut node, step);
             node.flush();
             assert_eq!(node.queue.audit(), Ok(()));
-            let (stats, ready) = (node.queue.stats(), model.ready().count() as u64);
+let stats = node.queue.stats();
+let ready = model.ready().count() as u64;
             let moving = model.entries.len() as u64 - ready;
             assert_eq!((stats.ready, stats.moving, node.queue.moving_on(OUT)), (ready, moving, moving));
         }
@@ -524,7 +533,8 @@ fn moving_entries_survive_a_purge_and_can_be_refused_or_unreadable() {
 
 #[test]
 fn a_lane_looks_at_an_ineligible_backlog_once() {
-    let (mut node, mut looks) = (Node::with_messages(10_000), 0);
+    let mut node = Node::with_messages(10_000);
+    let mut looks = 0;
     for _ in 0..100 {
         let departed = node.leave(2, |sequence| {
             looks += 1;

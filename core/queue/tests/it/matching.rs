@@ -47,7 +47,8 @@ fn handle(queue: &mut Queue, input: Input<'_>) {
 }
 
 fn send(queue: &mut Queue, x: u64) {
-    let (flags, format) = (HeadFlags::default(), ContentFormat::Amqp10);
+    let flags = HeadFlags::default();
+    let format = ContentFormat::Amqp10;
     let head = Head {
         arrived_ms: 0,
         ttl_ms: 0,
@@ -86,7 +87,8 @@ fn backlog() -> Queue {
 }
 
 fn subscribe(queue: &mut Queue, id: u64, selector: &str) {
-    let (consumer, mut options) = (ConsumerId(id), ConsumerOptions::default());
+    let consumer = ConsumerId(id);
+    let mut options = ConsumerOptions::default();
     options.selector = Some(Selector::parse(selector).unwrap().into());
     handle(
         queue,
@@ -107,7 +109,8 @@ fn subscribe(queue: &mut Queue, id: u64, selector: &str) {
 
 /// Dispatches until the queue is idle, and returns who got a message.
 fn dispatch(queue: &mut Queue) -> Vec<u64> {
-    let (mut out, mut has_more) = (Vec::new(), true);
+    let mut out = Vec::new();
+    let mut has_more = true;
     while has_more {
         let before = queue.matching_stats().examined_total;
         has_more = queue.dispatch_with(
@@ -181,7 +184,8 @@ fn short_lived_consumers_do_not_examine_the_backlog_again() {
 
 #[test]
 fn a_long_search_does_not_hold_up_other_consumers() {
-    let (mut queue, mut out) = (backlog(), Vec::new());
+    let mut queue = backlog();
+    let mut out = Vec::new();
     subscribe(&mut queue, 1, "x > 0");
     subscribe(&mut queue, 2, "x = 0");
     while out.len() < 10 {

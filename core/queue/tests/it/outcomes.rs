@@ -6,8 +6,10 @@ use packhorse_queue::ConsumerId;
 
 /// One message and a consumer, on a queue that allows two attempts.
 fn with_redelivery_delay(delay_ms: u64) -> (Rig, ConsumerId) {
-    let (mut rig, mut policy) = (Rig::new(0), Policy::default());
-    (policy.queue.delivery_limit, policy.redelivery_delay_ms) = (2, delay_ms);
+    let mut rig = Rig::new(0);
+    let mut policy = Policy::default();
+    policy.queue.delivery_limit = 2;
+    policy.redelivery_delay_ms = delay_ms;
     rig.set_policy(policy);
     rig.send_all(1);
     let consumer = rig.subscribe(Q, 1);

@@ -367,7 +367,10 @@ fn a_quarantined_one_that_is_purged_or_deleted_meanwhile_is_gone() {
 /// poison does. Numbers in order, the virtual time it took, ms, and whether the broker died.
 fn hoard(rig: &mut Rig, window: u64, poison: Option<u64>) -> (Vec<u64>, u64, bool) {
     let consumer = rig.subscribe(Q, 1);
-    let (mut taken, mut held, mut idle, mut ms) = (Vec::new(), Vec::new(), 0, 0);
+    let mut taken = Vec::new();
+    let mut held = Vec::new();
+    let mut idle = 0;
+    let mut ms = 0;
     rig.credit(Q, consumer, window);
     while idle < 1000 {
         rig.pass(10);
@@ -456,7 +459,9 @@ fn longest_wait(consumers: u64, live: u64, blame: Blame, settles: bool) -> u64 {
     let all: Vec<_> = (0..consumers).map(|id| rig.subscribe(Q, id)).collect();
     all.iter()
         .for_each(|consumer| rig.credit(Q, *consumer, 1_000));
-    let (mut ms, mut since, mut longest) = (0, 0, 0);
+    let mut ms = 0;
+    let mut since = 0;
+    let mut longest = 0;
     while rig.queue(Q).stats().ready > 0 {
         // Nothing else happens in this queue.
         let next = rig

@@ -499,7 +499,8 @@ fn fs_61_late_and_unknown_words_are_ignored() {
 fn fs_96_a_cut_connection_flags_all_that_it_held_and_counts_the_oldest() {
     let mut rig = Rig::new(10);
     rig.send_all(20);
-    let (one, two) = (rig.subscribe(Q, 1), rig.subscribe(Q, 2));
+    let one = rig.subscribe(Q, 1);
+    let two = rig.subscribe(Q, 2);
     let first = rig.receive(Q, one, 10);
     let second = rig.receive(Q, two, 10);
     assert_eq!(
@@ -583,7 +584,8 @@ fn a_rejected_message_goes_to_the_dead_letter_queue_and_a_rejected_dead_letter_s
 fn a_message_undeliverable_to_one_consumer_hinders_nobody() {
     let mut rig = Rig::new(0);
     rig.send_all(6);
-    let (one, two) = (rig.subscribe(Q, 1), rig.subscribe(Q, 2));
+    let one = rig.subscribe(Q, 1);
+    let two = rig.subscribe(Q, 2);
     let got = rig.receive(Q, one, 2);
     let never = || Outcome::ReturnSeen {
         undeliverable_here: true,

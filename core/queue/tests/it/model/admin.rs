@@ -81,7 +81,8 @@ impl World {
         entry.state = Is::Ready;
         let token = entry.moved_by.take().expect("it was on its way");
         let mover = self.mover(token);
-        (mover.under_way, mover.left) = (mover.under_way - 1, 0);
+        mover.under_way = mover.under_way - 1;
+        mover.left = 0;
     }
 
     pub(crate) fn move_done(&mut self, token: u64, count: u64) {

@@ -79,7 +79,9 @@ impl World {
             // It was there before, and is in no buffer.
             self.totals.enqueued -= 1;
             let entry = self.entries.get_mut(&sequence).unwrap();
-            (entry.buffer, entry.suspect, entry.deliveries) = (0, suspect, deliveries);
+            entry.buffer = 0;
+            entry.suspect = suspect;
+            entry.deliveries = deliveries;
             let head = Head {
                 arrived_ms: 1_000 + sequence,
                 ..self.head(level, true)
@@ -155,7 +157,8 @@ impl World {
                 }
             }
             7 if self.consumers.len() < 4 => {
-                let (id, pre_settled) = (self.next_consumer, a.is_multiple_of(5));
+                let id = self.next_consumer;
+                let pre_settled = a.is_multiple_of(5);
                 self.next_consumer += 1;
                 let limit = u64::from(b % 6);
                 self.consumers.insert(
@@ -408,13 +411,16 @@ impl World {
         let staged: Vec<(u64, u8)> = staged.map(|(s, e)| (*s, e.level)).collect();
         let Some((sequence, level)) = nth(staged, a).filter(|_| !b.is_multiple_of(3)) else {
             let sequence = self.next;
-            let (level, persistent) = ([4, 9][a as usize % 2], !a.is_multiple_of(3));
+            let level = [4, 9][a as usize % 2];
+            let persistent = !a.is_multiple_of(3);
             let head = self.head(level, persistent);
             self.next += 1;
             self.add(sequence, level, persistent, Is::Staged(None), 7);
-            let (deliveries, told) = (b % 4, !b.is_multiple_of(2));
+            let deliveries = b % 4;
+            let told = !b.is_multiple_of(2);
             let entry = self.entries.get_mut(&sequence).unwrap();
-            (entry.deliveries, entry.overlay) = (deliveries, told.then(|| b"there".to_vec()));
+            entry.deliveries = deliveries;
+            entry.overlay = told.then(|| b"there".to_vec());
             let annotations = if told {
                 Bytes::from_static(b"there")
             } else {
@@ -477,7 +483,8 @@ impl World {
         if let Some((ticket, up_to)) = self.reserving
             && durable(ticket)
         {
-            (self.reserved, self.reserving) = (up_to, None);
+            self.reserved = up_to;
+            self.reserving = None;
         }
         let up_to = Ticket(self.durable);
         self.handle(Input::Durable { up_to });

@@ -252,8 +252,10 @@ impl World {
     /// Takes back what gone consumers held, oldest first, each at the price of one.
     pub(crate) fn take_back(&mut self, work: &mut u32) -> bool {
         while let Some(front) = self.leaving.front() {
-            let (id, lost, oldest_is_back, choosy) =
-                (front.id, front.lost, front.oldest_is_back, front.choosy);
+            let id = front.id;
+            let lost = front.lost;
+            let oldest_is_back = front.oldest_is_back;
+            let choosy = front.choosy;
             if *work == 0 {
                 return false;
             }
@@ -297,14 +299,12 @@ impl World {
                     epoch,
                     level: entry.level,
                 };
-                (entry.state, entry.quarantined) = (
-                    Is::Doomed {
-                        key,
-                        scheduled: true,
-                        retry: None,
-                    },
-                    true,
-                );
+                entry.state = Is::Doomed {
+                    key,
+                    scheduled: true,
+                    retry: None,
+                };
+                entry.quarantined = true;
                 self.expected
                     .offers
                     .push((*sequence, Reason::BrokerCrash, entry.deliveries));

@@ -340,9 +340,11 @@ impl World {
     /// The same, as the record is told it.
     fn redelivery(&self, remove: &Remove) -> Option<Arc<Redelivery>> {
         let entry = &self.entries[&remove.sequence];
-        let (deliveries, attempts) = (entry.deliveries, entry.attempts);
+        let deliveries = entry.deliveries;
+        let attempts = entry.attempts;
         let overlay = |annotations: &Vec<u8>| {
-            let (annotations, dead_letter) = (Bytes::from(annotations.clone()), None);
+            let annotations = Bytes::from(annotations.clone());
+            let dead_letter = None;
             Box::new(Overlay {
                 annotations,
                 dead_letter,
@@ -461,7 +463,8 @@ impl World {
         let part = self.parts.get_mut(&number).unwrap();
         part.removes.push(remove);
         if entry.persistent {
-            let (deliveries, attempts) = (entry.deliveries + 1, entry.attempts + 1);
+            let deliveries = entry.deliveries + 1;
+            let attempts = entry.attempts + 1;
             part.ops.push(TxnOp::Acknowledge {
                 sequence: key.sequence,
                 deliveries,
@@ -526,7 +529,8 @@ impl World {
                 && part.came >= operations
                 && part.until.is_none_or(|ticket| ticket <= self.durable)
             {
-                (part.asked, part.answered) = (None, Some(purpose));
+                part.asked = None;
+                part.answered = Some(purpose);
                 expected.insert(*number);
             }
         }
@@ -586,7 +590,8 @@ impl World {
             }
         }
         if resolution == Resolution::Prepared {
-            (part.prepared, part.answered) = (true, None);
+            part.prepared = true;
+            part.answered = None;
         } else {
             match resolution {
                 Resolution::Rollback => self.undo(number, operations),
@@ -625,7 +630,9 @@ impl World {
     /// Ends of transactions, each step at the price of one; false: there are more steps.
     pub(crate) fn end_parts(&mut self, work: &mut u32) -> bool {
         while let Some(Ending { part, commit, done }) = self.ending.front_mut() {
-            let (first, commit, at) = (part.first, *commit, *done);
+            let first = part.first;
+            let commit = *commit;
+            let at = *done;
             let waits = |(s, e): (&u64, &Entry)| {
                 matches!(e.state, Is::Staged(Some(_))) && first.is_some_and(|f| *s < f)
             };
@@ -653,17 +660,21 @@ impl World {
                     } = *add;
                     self.add(sequence, head.level(), head.persistent(), Is::Ready, length);
                     let entry = self.entries.get_mut(&sequence).unwrap();
-                    (entry.arrived, entry.buffer, entry.stored) = (head.arrived_ms, buffer, stored);
+                    entry.arrived = head.arrived_ms;
+                    entry.buffer = buffer;
+                    entry.stored = stored;
                 }
                 Some(_) => {}
                 None => {
-                    let (at, prepared) = (at - part.adds.len(), part.prepared);
+                    let at = at - part.adds.len();
+                    let prepared = part.prepared;
                     let Remove {
                         sequence,
                         then,
                         annotations,
                     } = &mut part.removes[at];
-                    let (sequence, annotations) = (*sequence, annotations.take());
+                    let sequence = *sequence;
+                    let annotations = annotations.take();
                     match std::mem::replace(then, Then::Gone) {
                         Then::Gone => self.end_remove(sequence, commit, prepared),
                         _ if !commit => self.end_remove(sequence, commit, prepared),

@@ -54,7 +54,9 @@ impl Rig {
         } else {
             HeadFlags::default()
         };
-        let (ttl_ms, message_format, format) = (60_000, 0, ContentFormat::Amqp10);
+        let ttl_ms = 60_000;
+        let message_format = 0;
+        let format = ContentFormat::Amqp10;
         Head {
             arrived_ms: self.now_us / 1_000,
             ttl_ms,
@@ -378,7 +380,8 @@ impl Rig {
     pub(crate) fn write_commit(&mut self, id: TxnId) {
         let gathered = self.gathered(id, Purpose::Commit);
         let part = self.record(gathered);
-        let (parts, at_ms) = (vec![(Q, part)], self.broker_ms());
+        let parts = vec![(Q, part)];
+        let at_ms = self.broker_ms();
         self.batch.push(Op::Commit(Box::new(Commit {
             txn: id,
             parts,

@@ -129,7 +129,8 @@ impl World {
                 if let Some((number, got)) =
                     self.held.iter().nth(a as usize % self.held.len().max(1))
                 {
-                    let (number, got) = (*number, got.clone());
+                    let number = *number;
+                    let got = got.clone();
                     let outcome = if b.is_multiple_of(2) {
                         Outcome::Acknowledge
                     } else {
@@ -168,7 +169,8 @@ impl World {
                 if let Some((number, got)) =
                     self.held.iter().nth(a as usize % self.held.len().max(1))
                 {
-                    let (number, got) = (*number, got.clone());
+                    let number = *number;
+                    let got = got.clone();
                     let txn_number = self.open(b);
                     let outcome = match c % 6 {
                         0 => Outcome::ReturnUnseen,
@@ -282,7 +284,8 @@ impl World {
                 .map(which)
                 .sum::<usize>() as u64
         };
-        let (adds, removes) = (|p: &Part| p.adds.len(), |p: &Part| p.removes.len());
+        let adds = |p: &Part| p.adds.len();
+        let removes = |p: &Part| p.removes.len();
         assert_eq!(
             (stats.depth, stats.acquired),
             (self.there.len() as u64, self.held.len() as u64)
@@ -366,7 +369,9 @@ proptest! {
 #[test]
 fn kills_in_a_row_set_nothing_aside_here() {
     let mut world = World::new();
-    let (send, receive, kill) = (0x0149_0000, 0x0000_0302, 0x0001_000f);
+    let send = 0x0149_0000;
+    let receive = 0x0000_0302;
+    let kill = 0x0001_000f;
     world.step(send);
     for _ in 0..6 {
         world.step(receive);

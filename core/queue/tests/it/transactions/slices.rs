@@ -44,7 +44,8 @@ impl Slices {
             mono_us: 0,
             wall_ms: 0,
         };
-        let (ticket, batch) = (Ticket(1), &mut self.batch);
+        let ticket = Ticket(1);
+        let batch = &mut self.batch;
         act(
             &mut self.queue,
             &mut Turn {
@@ -95,7 +96,8 @@ impl Slices {
                 "{} in one slice",
                 left - now
             );
-            (left, slices) = (now, slices + 1);
+            left = now;
+            slices = slices + 1;
         }
         assert!(slices >= ALL / u64::from(BUDGET));
         assert_eq!(self.queue.audit(), Ok(()));
@@ -127,7 +129,8 @@ fn a_million_removes_come_back_in_slices() {
     let mut slices = Slices::new();
     let consumer = ConsumerId(1);
     for _ in 0..ALL {
-        let (head, content) = (head(), content(1));
+        let head = head();
+        let content = content(1);
         slices.handle(Input::Enqueue(Enqueue {
             head,
             content,
@@ -195,7 +198,8 @@ fn a_million_adds_appear_in_slices_among_others() {
     assert!(matches!(slices.out.pop(), Some(Effect::Gathered(_))));
     let consumer = ConsumerId(1);
     for _ in 0..1000 {
-        let (head, content) = (head(), content(1));
+        let head = head();
+        let content = content(1);
         slices.handle(Input::Enqueue(Enqueue {
             head,
             content,
