@@ -1,7 +1,9 @@
-//! Limits, last values and short times to live apply only to the *backlog*: the messages that no consumer waits for.
+//! Limits, last values and short times to live apply only to the *backlog*: the messages that no
+//! consumer waits for.
 //!
-//! A burst becomes ready at once, while its delivery takes several turns: it waits for dispatch marks, for bodies, and
-//! for links to renew their credit. So whatever removes ready entries holds back until the consumers have been served.
+//! A burst becomes ready at once, while its delivery takes several turns: it waits for dispatch
+//! marks, for bodies, and for links to renew their credit. So whatever removes ready entries holds
+//! back until the consumers have been served.
 
 use crate::consumers::{Demand, MAX_BLOCKED_CREDIT};
 use crate::indexed::IndexedEntries;
@@ -19,8 +21,8 @@ pub(crate) struct BacklogView<'a> {
 }
 
 impl BacklogView<'_> {
-    /// Returns the limit for which a published message must be rejected, if any. `body_length` is called only for a
-    /// queue that limits the bodies of its ready messages.
+    /// Returns the limit for which a published message must be rejected, if any. `body_length` is
+    /// called only for a queue that limits the bodies of its ready messages.
     pub(crate) fn refuses_publish(
         &self,
         head: &Head,
@@ -28,21 +30,23 @@ impl BacklogView<'_> {
         body_length: impl FnOnce() -> u64,
         is_transacted: bool,
     ) -> Option<Limit> {
-        if !self.entries.base.capacity.rejects_by_backlog() {
-            return self.entries.base.capacity.refuses(length);
+        let capacity = &self.entries.base.capacity;
+        if !capacity.rejects_by_backlog() {
+            return capacity.refuses(length);
         }
 
         if head.due_ms().is_some() {
             return None;
         }
 
-        let length = if self.entries.base.capacity.limits_bodies() {
+        let length = if capacity.limits_bodies() {
             body_length()
         } else {
             length
         };
-        let load = self.entries.base.capacity.ready_and_staged();
-        self.entries.base.capacity.backlog_refuses(load, length)?;
+        let usage = capacity.ready_and_staged();
+        // Stop here if the message fits even without the deductions below.
+        capacity.backlog_refuses(usage, length)?;
 
         // A transaction has no effect on other producers before its commit.
         let uncommitted = if is_transacted {
@@ -50,22 +54,20 @@ impl BacklogView<'_> {
         } else {
             self.transactions.uncommitted()
         };
-        let backlog = load.without(uncommitted + self.entries.counts().unflushed_delayed);
-        self.entries
-            .base
-            .capacity
-            .backlog_refuses(backlog.without(self.demand_for_new_message()), length)
+        let backlog = usage.without(uncommitted + self.entries.counts().unflushed_delayed);
+        capacity.backlog_refuses(backlog.without(self.demand_for_new_message()), length)
     }
 
-    /// Returns how many more messages of `mean_bytes` the queue takes, if it rejects by its ready messages.
+    /// Returns how many more messages of `mean_bytes` the queue takes, if it rejects by its ready
+    /// messages.
     pub(crate) fn free_for_backlog(&self, mean_bytes: u64) -> Option<u64> {
-        let below_limits = self
-            .entries
-            .base
-            .capacity
-            .rejects_by_backlog()
-            .then(|| self.entries.base.capacity.backlog_capacity(mean_bytes))?;
-        let waiting = self.entries.base.capacity.ready_and_staged().messages;
+        let capacity = &self.entries.base.capacity;
+        if !capacity.rejects_by_backlog() {
+            return None;
+        }
+
+        let below_limits = capacity.backlog_capacity(mean_bytes);
+        let waiting = capacity.ready_and_staged().messages;
         Some(
             below_limits
                 .saturating_add(self.local_demand())

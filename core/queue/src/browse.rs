@@ -1,8 +1,8 @@
-//! Browsers: consumers that see what is ready or delivered but not settled, in order and once each, and hold nothing.
+//! Browsers see each ready or unsettled entry once, in order, without acquiring it.
 //!
-//! Must not know: protocols. A browser is a place in each level, a number: what is removed there is of no concern, what comes
-//! later is seen later, and every entry is passed once. It changes no count, needs no mark, and nobody waits for it. An entry
-//! that was hidden when it was passed, as by a delay or a transaction, is not shown when it comes back.
+//! A browser is only a position in each priority level. It changes no count, needs no dispatch
+//! mark, and delays no consumer. An entry that was hidden when the browser passed it, for example
+//! by a delay or a transaction, is not shown later.
 
 use crate::consumers::ConsumerId;
 use crate::context::Context;
@@ -18,17 +18,17 @@ use crate::slot::Slot;
 use alloc::boxed::Box;
 use packhorse_model::{Sequence, SortedMap, SortedSet};
 
-/// Most entries that one browser passes in one dispatch.
+/// Maximum entries that one browser visits per dispatch.
 const STEPS: u32 = 64;
 
 #[derive(Debug, Default)]
 struct Browser {
-    /// As a consumer's: see [`crate::Input::Credit`].
+    /// The total number of deliveries allowed. See [`crate::Input::Credit`].
     limit: u64,
     given: u64,
-    /// What is below these numbers, one for each level, has been passed.
+    /// The next sequence number to visit in each priority level.
     from: Box<[Sequence; 10]>,
-    /// Nothing more was to be seen the last time.
+    /// The latest dispatch found nothing more to show.
     quiet: bool,
     options: ConsumerOptions,
 }
@@ -58,7 +58,7 @@ impl Browsers {
         self.all.len()
     }
 
-    /// Sum of their credit.
+    /// Returns the total credit of all browsers.
     pub(crate) fn credit(&self) -> u64 {
         self.all.values().map(Browser::credit).sum()
     }
@@ -68,29 +68,29 @@ impl Browsers {
     }
 
     pub(crate) fn set_options(&mut self, id: ConsumerId, options: ConsumerOptions) {
-        self.all
-            .entry(id)
-            .and_modify(|browser| browser.options = options);
+        if let Some(browser) = self.all.get_mut(&id) {
+            browser.options = options;
+        }
     }
 
     pub(crate) fn credit_of(&self, id: ConsumerId) -> u64 {
         self.all.get(&id).map_or(0, Browser::credit)
     }
 
-    /// Moves the browsers that wait for an unreadable entry past it. Only a ready one can be set aside as damaged.
+    /// Moves the browsers that wait for an unreadable entry past it. Only a ready one can be set
+    /// aside as damaged.
     pub(crate) fn skip(&mut self, level: u8, sequence: Sequence) {
-        let positions = self
-            .all
-            .values_mut()
-            .map(|browser| &mut browser.from[usize::from(level)]);
-        positions
-            .filter(|from| **from == sequence)
-            .for_each(|from| *from += 1);
+        for browser in self.all.values_mut() {
+            let position = &mut browser.from[usize::from(level)];
+            if *position == sequence {
+                *position += 1;
+            }
+        }
     }
 
-    /// Whether there is nothing for this one; also when there is no such browser.
+    /// Returns whether a browser has seen everything, or does not exist.
     pub(crate) fn quiet(&self, id: ConsumerId) -> bool {
-        self.all.get(&id).is_none_or(|b| b.quiet)
+        self.all.get(&id).is_none_or(|browser| browser.quiet)
     }
 
     #[cold]
@@ -117,15 +117,17 @@ impl Browsers {
     }
 }
 
-/// What a browser comes to.
+/// The result of one step of a browser.
 #[derive(PartialEq, Eq)]
 enum Next {
     /// An entry was shown, or did not match.
     Passed,
-    /// Nothing is to be seen, or something must be waited for.
-    Nothing { quiet: bool },
-    /// It has passed enough for now.
-    Enough,
+    /// Nothing more is visible.
+    CaughtUp,
+    /// The next entry's page or body must be loaded first.
+    Loading,
+    /// The browser has used its steps for this dispatch.
+    OutOfSteps,
 }
 
 /// Shows entries to browsers.
@@ -138,7 +140,8 @@ pub(crate) struct Browsing<'a, 't> {
 }
 
 impl Browsing<'_, '_> {
-    /// Shows browsers what they have credit for, a slice each; true: there is more.
+    /// Shows a slice of entries to each browser with credit. Returns whether more can be shown at
+    /// once.
     pub(crate) fn show_all(&mut self, browsers: &mut Browsers) -> bool {
         let mut more = false;
         browsers.with_credit.retain(|&id| {
@@ -150,8 +153,8 @@ impl Browsing<'_, '_> {
             while browser.credit() > 0 {
                 let next = self.show(id, browser, &mut steps);
                 if next != Next::Passed {
-                    browser.quiet = next == Next::Nothing { quiet: true };
-                    more |= next == Next::Enough;
+                    browser.quiet = next == Next::CaughtUp;
+                    more |= next == Next::OutOfSteps;
                     break;
                 }
             }
@@ -161,12 +164,13 @@ impl Browsing<'_, '_> {
     }
 
     fn show(&mut self, id: ConsumerId, browser: &mut Browser, steps: &mut u32) -> Next {
-        // What a transaction adds is seen in its place, as soon as it is there.
+        // A browser must not pass the positions at which a running commit will insert entries.
         let below = self.first_drawn.unwrap_or(Sequence::MAX);
         for level in (0..10u8).rev() {
             let Some(list) = self.cx.entries.base.reader().list(level) else {
                 continue;
             };
+
             let from = &mut browser.from[usize::from(level)];
             let is_held = |slot: &Slot| match slot.packed.state() {
                 State::Acquired => {
@@ -178,63 +182,60 @@ impl Browsing<'_, '_> {
             };
             let (sequence, place) = match list.visible(from, below, steps, is_held) {
                 Some(Seen::Ready(sequence, place)) => (sequence, place),
-                // Others of its level may not be seen before it is; lower levels may.
+                // A staged entry hides the rest of its level, but not the lower levels.
                 Some(Seen::Waits | Seen::End) => continue,
                 Some(Seen::Paged(sequence)) => {
                     self.cx.entries.want_page(level, sequence);
-                    return Next::Nothing { quiet: false };
+                    return Next::Loading;
                 }
-                None => return Next::Enough,
+                None => return Next::OutOfSteps,
             };
+
             *from = sequence;
             if *steps == 0 {
-                return Next::Enough;
+                return Next::OutOfSteps;
             }
             *steps -= 1;
+
             let slot = *list.slot(place);
             if !slot.packed.resident(self.cx.turn.oldest_resident) {
                 self.cx.entries.load(level, sequence, self.cx.out);
-                return Next::Nothing { quiet: false };
+                return Next::Loading;
             }
-            let evaluate = |selector| {
-                self.cx
-                    .entries
-                    .scan(self.contents, 0, steps)
-                    .1
-                    .evaluate(selector, &slot)
-            };
-            let Some(is_match) = browser
-                .options
-                .selector
-                .as_deref()
-                .map_or(Some(true), evaluate)
-            else {
-                return Next::Nothing { quiet: false };
-            };
+
+            let mut is_match = true;
+            if let Some(selector) = &browser.options.selector {
+                let (_, mut scan) = self.cx.entries.scan(self.contents, 0, steps);
+                let Some(result) = scan.evaluate(selector, &slot) else {
+                    return Next::Loading;
+                };
+                is_match = result;
+            }
+
             *from = sequence + 1;
             if !is_match {
                 return Next::Passed;
             }
+
             browser.given += 1;
-            let deliveries = planted::hide_redelivery(
-                self.cx
-                    .entries
-                    .base
-                    .history_of(&slot)
-                    .map_or(0, |history| history.deliveries),
-            );
-            // A number of its own, so that no word on it can be taken for one on a delivery.
-            let epoch = self.cx.entries.base.next_epoch();
-            let packed = slot.packed;
-            self.cx.out.push(Effect::Deliver(Deliver {
-                consumer: id,
-                sequence,
-                epoch,
-                deliveries,
-                packed,
-            }));
+            self.deliver(id, &slot);
             return Next::Passed;
         }
-        Next::Nothing { quiet: true }
+        Next::CaughtUp
+    }
+
+    fn deliver(&mut self, consumer: ConsumerId, slot: &Slot) {
+        let history = self.cx.entries.base.history_of(slot);
+        let deliveries = planted::hide_redelivery(history.map_or(0, |history| history.deliveries));
+
+        // With its own epoch, this delivery's key cannot settle a consumer's delivery of the entry.
+        let epoch = self.cx.entries.base.next_epoch();
+        self.cx.out.push(Effect::Deliver(Deliver {
+            consumer,
+            sequence: slot.sequence,
+            epoch,
+            deliveries,
+            packed: slot.packed,
+        }));
     }
 }

@@ -1,7 +1,7 @@
-//! The consumers of a queue: their credit, whose turn it is, and the chain of what each holds.
+//! The consumers of a queue: their credit, their round-robin order, and their unsettled deliveries.
 //!
-//! Must not know: why an entry changes. Credit is a total (see [`crate::Input::Credit`]); the sum of all credit is kept here and changes
-//! where a consumer's credit changes, in one function.
+//! Credit is a running total (see [`crate::Input::Credit`]). Only [`Consumers::change`] alters it,
+//! so that the sums over all consumers stay correct.
 
 mod demand;
 
@@ -30,28 +30,32 @@ pub(crate) struct Consumer {
     pub(crate) retains: bool,
     /// A message that it takes on its own gets its own dispatch mark.
     pub(crate) marks_exactly: bool,
-    /// Deliveries it may have been given in all, and those it was given.
+    /// The total number of deliveries allowed since the consumer subscribed.
     limit: u64,
+    /// The total number of deliveries made.
     given: u64,
     /// Credit that its link passes on as soon as the present credit is used.
     further: u32,
     /// Credit that its link passes on when it can send again.
     blocked: u32,
-    /// What it holds.
+    /// The unsettled deliveries.
     pub(crate) chain: Chain,
-    /// Whether it stands in the ring.
+    /// The consumer is in [`Consumers::ring`].
     queued: bool,
-    /// Per level: all restricted entries below this number are kept from it. `None`: nothing is.
+    /// For each level, the sequence number below which the consumer has refused all restricted
+    /// entries. `None` until its first refusal.
     pub(crate) refused_below: Option<Box<[Sequence; 10]>>,
     /// The consumer is known to have refused every restricted entry that is ready.
     refuses_all: bool,
-    /// Set when it has left: whether it was lost, and whether its oldest delivery has come back yet.
+    /// Set once the consumer has unsubscribed.
     pub(crate) leaving: Option<Leaving>,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Leaving {
+    /// The connection broke, so the application may have seen the unsettled deliveries.
     pub(crate) lost: bool,
+    /// The oldest delivery, which alone counts as a failed attempt, has been requeued.
     pub(crate) oldest_is_back: bool,
 }
 
@@ -69,18 +73,20 @@ impl Consumer {
 pub(crate) struct Consumers {
     all: Slab<Consumer>,
     by_id: SortedMap<ConsumerId, u32>,
-    /// Those with credit, in order of their turns. Some may have lost it again.
+    /// The consumers with credit, in round-robin order. One that runs out is removed when it
+    /// reaches the front.
     ring: VecDeque<u32>,
-    /// Those that left and still hold entries.
+    /// Unsubscribed consumers whose deliveries or exclusions have yet to be released.
     leaving: VecDeque<u32>,
-    /// Consumers that are gone but may still be in the ring. They are removed together, in one pass over the ring.
+    /// Consumers that are gone but may still be in the ring. They are removed together, in one pass
+    /// over the ring.
     departed: Vec<u32>,
     credit: u64,
     /// The sum of the credit that links have not passed on yet.
     promised: u64,
     /// The part of `credit` that belongs to consumers with `refuses_all`.
     refusing_credit: u64,
-    /// How many have `refused_below`.
+    /// The number of consumers that have `refused_below`.
     with_refusals: usize,
     pub(crate) guests: Option<Box<Guests>>,
 }
@@ -101,7 +107,7 @@ impl Empty for Consumers {
 }
 
 impl Consumers {
-    /// Returns its index.
+    /// Adds a consumer without credit, and returns its index.
     pub(crate) fn add(&mut self, id: ConsumerId, pre_settled: bool) -> u32 {
         let index = self.all.insert(Consumer {
             id,
@@ -143,18 +149,21 @@ impl Consumers {
         self.credit
     }
 
-    /// The one place where credit changes.
+    /// Applies a change that may affect a consumer's credit, and updates the sums and the ring.
     fn change(&mut self, index: u32, change: impl FnOnce(&mut Consumer)) {
         let consumer = &mut self.all[index as usize];
         let before = consumer.credit();
         self.promised -= consumer.promised();
+
         change(consumer);
+
         self.promised += consumer.promised();
         let after = consumer.credit();
         self.credit = self.credit - before + after;
         if consumer.refuses_all {
             self.refusing_credit = self.refusing_credit - before + after;
         }
+
         if after > 0 && !consumer.queued {
             consumer.queued = true;
             self.ring.push_back(index);
@@ -170,15 +179,15 @@ impl Consumers {
         }
     }
 
-    /// One more entry was given to it.
-    pub(crate) fn took(&mut self, index: u32) {
-        self.change(index, |c| {
-            c.given += 1 + u64::from(planted(Planted::LeakCredit))
+    /// Charges a consumer for one delivery.
+    pub(crate) fn use_credit(&mut self, index: u32) {
+        self.change(index, |consumer| {
+            consumer.given += 1 + u64::from(planted(Planted::LeakCredit))
         });
     }
 
-    /// Whose turn it is.
-    pub(crate) fn turn(&mut self) -> Option<u32> {
+    /// Returns the next consumer in the ring that has credit.
+    pub(crate) fn next_with_credit(&mut self) -> Option<u32> {
         while let Some(&index) = self.ring.front() {
             let consumer = &mut self.all[index as usize];
             if consumer.credit() > 0 {
@@ -190,7 +199,7 @@ impl Consumers {
         None
     }
 
-    /// The turn goes to the next one.
+    /// Moves the first consumer to the back of the ring.
     pub(crate) fn rotate(&mut self) {
         if self.ring.len() > 1 {
             self.ring.rotate_left(1);
@@ -210,12 +219,14 @@ impl Consumers {
         self.ring.len()
     }
 
-    /// It gets nothing from now on; what it holds comes back by and by, and then [`Consumers::left`] forgets it.
+    /// Stops delivering to a consumer. Later dispatches requeue its deliveries, and then call
+    /// [`Consumers::finish_leaving`].
     pub(crate) fn leave(&mut self, id: ConsumerId, leaving: Leaving) {
         let Some(index) = self.by_id.remove(&id) else {
             return;
         };
-        self.change(index, |c| c.leaving = Some(leaving));
+        self.change(index, |consumer| consumer.leaving = Some(leaving));
+
         let consumer = &self.all[index as usize];
         if consumer.chain.first == NONE && consumer.refused_below.is_none() {
             self.remove(index);
@@ -224,15 +235,17 @@ impl Consumers {
         }
     }
 
-    /// The first of those that left and still hold something.
+    /// Returns the first unsubscribed consumer that has yet to be cleaned up.
     pub(crate) fn leaving(&self) -> Option<u32> {
         self.leaving.front().copied()
     }
 
-    /// The first of those that left holds nothing any more.
-    pub(crate) fn left(&mut self) {
+    /// Removes the consumer that [`Consumers::leaving`] returns, once it holds nothing.
+    pub(crate) fn finish_leaving(&mut self) {
         if let Some(index) = self.leaving.pop_front() {
-            self.with_refusals -= usize::from(self.get_mut(index).refused_below.take().is_some());
+            if self.get_mut(index).refused_below.take().is_some() {
+                self.with_refusals -= 1;
+            }
             self.remove(index);
         }
     }
@@ -251,18 +264,19 @@ impl Consumers {
     /// Records that no ready entry may go to this consumer.
     pub(crate) fn found_nothing(&mut self, index: u32) {
         let consumer = &mut self.all[index as usize];
-        if consumer.refused_below.is_some() && !core::mem::replace(&mut consumer.refuses_all, true)
-        {
+        if consumer.refused_below.is_some() && !consumer.refuses_all {
+            consumer.refuses_all = true;
             self.refusing_credit += consumer.credit();
         }
     }
 
-    /// Returns whether every consumer with credit is known to have refused every restricted entry that is ready.
+    /// Returns whether every consumer with credit is known to have refused every restricted entry
+    /// that is ready.
     pub(crate) fn all_refuse(&self) -> bool {
         self.refusing_credit == self.credit
     }
 
-    /// From now on something is kept from this consumer.
+    /// Starts tracking which restricted entries a consumer has refused.
     pub(crate) fn track_refusals(&mut self, index: u32) {
         let refused = &mut self.all[index as usize].refused_below;
         if refused.is_none() {
@@ -271,7 +285,7 @@ impl Consumers {
         }
     }
 
-    /// A restricted entry became ready: those that may get it must look at it again.
+    /// Rewinds the consumers that may get a restricted entry, which has become ready again.
     pub(crate) fn look_again(
         &mut self,
         level: u8,
@@ -281,14 +295,17 @@ impl Consumers {
         if self.with_refusals == 0 {
             return;
         }
+
         for (_, consumer) in &mut self.all {
-            if let Some(below) = &mut consumer.refused_below {
-                let below = &mut below[usize::from(level)];
-                if (*below > sequence || consumer.refuses_all) && !excluded(consumer.id) {
-                    *below = sequence.min(*below);
-                    if core::mem::take(&mut consumer.refuses_all) {
-                        self.refusing_credit -= consumer.credit();
-                    }
+            let Some(below) = &mut consumer.refused_below else {
+                continue;
+            };
+
+            let below = &mut below[usize::from(level)];
+            if (*below > sequence || consumer.refuses_all) && !excluded(consumer.id) {
+                *below = sequence.min(*below);
+                if core::mem::take(&mut consumer.refuses_all) {
+                    self.refusing_credit -= consumer.credit();
                 }
             }
         }
@@ -296,19 +313,16 @@ impl Consumers {
 
     /// Checks the sums.
     pub(crate) fn audit(&self) -> Result<(), &'static str> {
-        if self.credit != self.all.iter().map(|(_, c)| c.credit()).sum::<u64>() {
+        let consumers = || self.all.iter().map(|(_, consumer)| consumer);
+        if self.credit != consumers().map(Consumer::credit).sum::<u64>() {
             return Err("the sum of credit is wrong");
         }
-        if self.refusing_credit
-            != self
-                .all
-                .iter()
-                .filter(|(_, c)| c.refuses_all)
-                .map(|(_, c)| c.credit())
-                .sum::<u64>()
-        {
+
+        let refusing = consumers().filter(|consumer| consumer.refuses_all);
+        if self.refusing_credit != refusing.map(Consumer::credit).sum::<u64>() {
             return Err("the credit of consumers that refuse all ready entries is miscounted");
         }
+
         for (index, consumer) in &self.all {
             if consumer.queued != self.ring.contains(&(index as u32))
                 || (consumer.credit() > 0 && !consumer.queued)
@@ -366,8 +380,8 @@ impl Consumers {
             id, refused_below, ..
         } = self.get_mut(index);
         match refused_below {
-            Some(below) => list.first_ready(&mut below[usize::from(level)], |s| {
-                !exclusions.contains(*id, level, s)
+            Some(below) => list.first_ready(&mut below[usize::from(level)], |sequence| {
+                !exclusions.contains(*id, level, sequence)
             }),
             None => list.first_ready(&mut 0, |_| true),
         }

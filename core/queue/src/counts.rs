@@ -1,6 +1,5 @@
-//! A queue's statistics. Each follows from a change of state, which is reported here once (invariant 6); none is counted elsewhere.
-//!
-//! Must not know: who caused a change.
+//! A queue's statistics. Every change of an entry's state is reported here exactly once (invariant
+//! 6).
 
 mod headers;
 mod packed;
@@ -67,9 +66,9 @@ pub struct Stats {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     states: [u64; State::ALL.len()],
-    /// Of all in depth.
+    /// The length of all entries that count toward the depth.
     bytes: u64,
-    /// Of the staged ones.
+    /// The length of the staged entries.
     staged_bytes: u64,
     /// The part of `bytes` that is neither ready nor scheduled.
     held_bytes: u64,
@@ -113,7 +112,7 @@ impl Counts {
         latency: Lazy::NEW,
     };
 
-    /// Everything that is not zero in an empty queue.
+    /// Returns the running totals, which are all that an empty queue must keep.
     fn totals(&mut self) -> impl Iterator<Item = &mut u64> {
         let Counts {
             states: _,
@@ -133,6 +132,7 @@ impl Counts {
             unreported,
             latency,
         } = self;
+
         let others = [
             enqueued,
             recovered,
@@ -145,8 +145,8 @@ impl Counts {
         others.into_iter().chain(gone).chain(latency.counters())
     }
 
-    /// An entry begins to exist.
-    pub(crate) fn born(&mut self, state: State, length: u64) {
+    /// Counts a new entry.
+    pub(crate) fn on_added(&mut self, state: State, length: u64) {
         self.states[state as usize] += 1;
         if state.in_depth() {
             self.bytes += length;
@@ -156,21 +156,21 @@ impl Counts {
         }
     }
 
-    /// Ready entries of an earlier run are there again.
+    /// Counts recovered entries as ready.
     pub(crate) fn recovered(&mut self, count: u64, bytes: u64) {
         self.states[State::Available as usize] += count;
         self.bytes += bytes;
         self.recovered += count;
     }
 
-    /// Paged entries turn out to be in another state.
+    /// Moves paged entries from the count of one state to another.
     pub(crate) fn shift(&mut self, from: State, to: State, count: u64, bytes: u64) {
         self.states[from as usize] -= count;
         self.move_bytes(from, to, bytes);
         self.states[to as usize] += count;
     }
 
-    /// Follows entries that were just taken out of the count of `from`.
+    /// Moves the bytes of entries whose number has already been subtracted from `from`.
     #[inline]
     fn move_bytes(&mut self, from: State, to: State, bytes: u64) {
         match from {
@@ -181,6 +181,7 @@ impl Counts {
                 self.held_bytes -= bytes
             }
         }
+
         match to {
             State::Staged | State::Available | State::Gone => {}
             State::Scheduled => self.scheduled_bytes += bytes,
@@ -190,7 +191,7 @@ impl Counts {
         }
     }
 
-    /// Paged, ready entries were removed from the store by something else.
+    /// Counts paged, ready entries that are missing from the store as purged.
     pub(crate) fn lost(&mut self, count: u64, bytes: u64) {
         self.states[State::Available as usize] -= count;
         self.bytes -= bytes;
@@ -198,13 +199,14 @@ impl Counts {
         self.unreported += count;
     }
 
-    /// An entry changed its state; `deliveries` are those before.
-    pub(crate) fn changed(&mut self, transition: &Transition, length: u64, deliveries: u32) {
+    /// Counts a transition. `deliveries` is the entry's delivery count before it.
+    pub(crate) fn on_transition(&mut self, transition: &Transition, length: u64, deliveries: u32) {
         let from = transition.from as usize;
         self.states[from] = self.states[from]
             .checked_sub(1)
             .expect("an entry leaves a state that it was in");
         self.move_bytes(transition.from, transition.to, length);
+
         if transition.from == State::Staged {
             self.staged_bytes -= length;
             if transition.to.in_depth() {
@@ -214,10 +216,10 @@ impl Counts {
         } else if transition.to == State::Gone {
             self.bytes -= length;
         }
+
         if transition.to == State::Gone {
-            if let Some(reason) = transition
-                .reason
-                .filter(|reason| *reason != Reason::Abandoned)
+            if let Some(reason) = transition.reason
+                && reason != Reason::Abandoned
             {
                 self.gone[reason as usize] += 1;
                 let is_discarded = matches!(reason, Reason::Purged | Reason::Expired);
@@ -225,19 +227,27 @@ impl Counts {
             }
             return;
         }
-        let again =
+
+        let is_redelivery =
             transition.to == State::Acquired && (deliveries > 0 || transition.deliveries > 0);
-        self.states[transition.to as usize] += 1 + u64::from(again && planted(Planted::CountTwice));
-        self.redelivered += u64::from(again);
+        self.states[transition.to as usize] +=
+            1 + u64::from(is_redelivery && planted(Planted::CountTwice));
+        self.redelivered += u64::from(is_redelivery);
     }
 
     pub(crate) fn of(&self, state: State) -> u64 {
         self.states[state as usize]
     }
 
-    /// Entries that live, the staged ones too, and their bytes.
+    /// Returns the number and the length of all entries, including staged ones.
     pub(crate) fn live(&self) -> (u64, u64) {
-        (self.states.iter().sum(), self.bytes + self.staged_bytes)
+        (self.live_count(), self.bytes + self.staged_bytes)
+    }
+
+    /// Returns the number of entries, including staged ones.
+    #[inline]
+    pub(crate) fn live_count(&self) -> u64 {
+        self.states.iter().sum()
     }
 
     pub(crate) fn ready_bytes(&self) -> u64 {
@@ -248,16 +258,17 @@ impl Counts {
         self.staged_bytes
     }
 
-    /// Entries in depth.
+    /// Returns the number of entries that are not staged.
     pub(crate) fn depth(&self) -> u64 {
         State::ALL
             .iter()
-            .filter(|s| s.in_depth())
-            .map(|s| self.of(*s))
+            .filter(|state| state.in_depth())
+            .map(|state| self.of(*state))
             .sum()
     }
 
-    /// Returns the totals of enqueued and acknowledged entries, unless consumers have nothing to do.
+    /// Returns the totals of enqueued and acknowledged entries, unless consumers have nothing to
+    /// do.
     #[inline]
     pub(crate) fn totals_during_backlog(&self) -> Option<(u64, u64)> {
         let backlog =
@@ -289,7 +300,8 @@ impl Counts {
         }
     }
 
-    /// Conservation: what came in is there or has gone by a counted way.
+    /// Returns whether every entry that has entered the depth is still in it or was counted as
+    /// gone.
     pub(crate) fn conserved(&self) -> bool {
         self.recovered + self.enqueued == self.depth() + self.gone.iter().sum::<u64>()
     }

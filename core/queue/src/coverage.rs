@@ -1,5 +1,5 @@
-//! How often each transition of an entry has happened in this process. Behind the feature `coverage`, for long runs of the simulator that
-//! want to know what they have not seen; no release has it.
+//! Counts the transitions of all entries in the process, so that the simulator can report those
+//! that it never reached. Compiled only with the feature `coverage`.
 
 use crate::entry::{Event, State};
 use core::sync::atomic::{AtomicU64, Ordering};
@@ -7,18 +7,18 @@ use core::sync::atomic::{AtomicU64, Ordering};
 /// Pairs of a state and an event.
 pub const CELLS: usize = State::ALL.len() * Event::VARIANTS.len();
 
-/// By cell, how often it has happened.
+/// How often each transition has happened, indexed by [`cell`].
 pub type Counts = [u64; CELLS];
 
 static COUNTS: [AtomicU64; CELLS] = [const { AtomicU64::new(0) }; CELLS];
 
-/// The cell of a pair.
+/// Returns the index of a transition in [`Counts`].
 #[must_use]
 pub fn cell(state: State, event: Event) -> usize {
     state as usize * Event::VARIANTS.len() + event as usize
 }
 
-/// A transition has happened.
+/// Counts one transition.
 pub(crate) fn count(state: State, event: Event) {
     COUNTS[cell(state, event)].fetch_add(1, Ordering::Relaxed);
 }

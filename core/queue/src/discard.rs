@@ -1,6 +1,8 @@
-//! Why messages are discarded: removed without an acknowledgement, and without moving to another queue.
+//! Why messages are discarded: removed without an acknowledgement, and without moving to another
+//! queue.
 //!
-//! The counts see every such removal. One that bypasses [`crate::IndexedEntries::discard`] has no reason, and fails an assertion.
+//! The counts see every such removal. One that bypasses [`crate::IndexedEntries::discard`] has no
+//! reason, and fails an assertion.
 
 use packhorse_model::SortedMap;
 
@@ -55,15 +57,15 @@ impl DiscardReason {
 
     /// Returns the stable code for logs, metrics and the API.
     pub fn as_str(self) -> &'static str {
-        self.words().0
+        self.code_and_description().0
     }
 
     /// Returns an explanation for the log.
     pub fn description(self) -> &'static str {
-        self.words().1
+        self.code_and_description().1
     }
 
-    fn words(self) -> (&'static str, &'static str) {
+    fn code_and_description(self) -> (&'static str, &'static str) {
         match self {
             Self::Purged => ("purged", "an operator purged the queue"),
             Self::MessageDeleted => ("message-deleted", "an operator deleted them"),

@@ -1,8 +1,10 @@
 //! Dispatch: which consumer gets which entry next.
 //!
-//! Must not know: how a delivery travels. Consumers with credit take turns, one entry each; runs of up to 32 only when more is
-//! ready than all their credit. Only entries whose body is in memory are given; where that is not so for the first one that
-//! a consumer should get, the consumer waits: no later entry overtakes it, and no entry is acquired while it is being read.
+//! Consumers with credit take turns, one entry each. If more entries are ready than they have
+//! credit for, each gets a run of up to 32.
+//!
+//! Only an entry whose body is in memory is delivered. Otherwise its consumer waits for the load,
+//! so that no later entry overtakes it.
 
 use crate::consumers::Consumer;
 use crate::context::Context;
@@ -18,14 +20,14 @@ use crate::slot::{Flag, Slot};
 use crate::suspects::Suspects;
 use packhorse_model::ContentFormat;
 
-/// Most entries that one consumer gets at once.
+/// Maximum entries that a consumer gets in one turn of the rotation.
 const RUN: u64 = 32;
 
-/// What an offer to a consumer came to.
+/// The result of trying to deliver to a consumer.
 #[derive(PartialEq, Eq)]
 pub(crate) enum Offer {
     Given,
-    /// Nothing is there for it, or the first entry for it must be waited for.
+    /// No entry is ready for the consumer, or its next entry waits for a load or a flush.
     Nothing,
 }
 
@@ -56,16 +58,18 @@ impl Dispatcher<'_, '_> {
         let mut idle = 0;
         let mut delivered = false;
         while idle < self.cx.entries.consumers().waiting() && self.cx.entries.has_deliverable() {
-            let Some(index) = self.cx.entries.consumers_mut().turn() else {
+            let Some(index) = self.cx.entries.consumers_mut().next_with_credit() else {
                 break;
             };
-            let plenty = self.cx.entries.counts().of(State::Available)
+
+            let exceeds_credit = self.cx.entries.counts().of(State::Available)
                 > self.cx.entries.consumers().credit();
-            let run = if plenty {
+            let run = if exceeds_credit {
                 self.cx.entries.consumers().get(index).credit().min(RUN)
             } else {
                 1
             };
+
             let mut given = 0;
             while given < run {
                 if work == 0 {
@@ -78,20 +82,24 @@ impl Dispatcher<'_, '_> {
                 given += 1 + planted::deliver_twice(self.cx.entries, index, self.cx.out);
                 planted::deliver_to_two(self.cx.entries, index, self.cx.out);
             }
+
             if given == 0 && !self.cx.entries.has_exclusions() {
-                // All would get the same entry. Whose turn it is keeps it, also if that entry is being waited for.
+                // All other consumers would wait for the same entry, so this one keeps its turn.
                 break;
             }
+
             self.cx.entries.consumers_mut().rotate();
             delivered |= given > 0;
-            // Skipping consumers is free until something is delivered. Otherwise a round over more consumers than
-            // the budget would never finish, and the queue would ask for another call forever.
+            // Skipping consumers is free until something is delivered. Otherwise a round over more
+            // consumers than the budget would never finish, and the queue would ask for another
+            // call forever.
             work += u32::from(!delivered);
             idle = if given > 0 { 0 } else { idle + 1 };
         }
         false
     }
 
+    /// Offers a consumer its next entry, from the highest priority that has one.
     #[inline(always)]
     fn offer(&mut self, index: u32) -> Offer {
         if let Some((level, place)) = self.cx.entries.base.first_returned()
@@ -100,10 +108,10 @@ impl Dispatcher<'_, '_> {
             return self.offer_returned(index, level, place);
         }
 
-        let mut rest = self.cx.entries.base.level_bits();
-        while rest != 0 {
-            let level = rest.ilog2() as u8;
-            rest &= !(1 << level);
+        let mut remaining_levels = self.cx.entries.base.level_bits();
+        while remaining_levels != 0 {
+            let level = remaining_levels.ilog2() as u8;
+            remaining_levels &= !(1 << level);
             let Some((sequence, place)) = self.cx.entries.candidate(index, level) else {
                 let Some(barrier) = self.cx.entries.base.list(level).pages.barrier() else {
                     continue;
@@ -111,15 +119,14 @@ impl Dispatcher<'_, '_> {
                 self.cx.entries.want_page(level, barrier);
                 return Offer::Nothing;
             };
+
             if self.cx.entries.consumers().guests.is_some() {
-                return self.offer_in_turn(index, level, place);
+                return self.offer_interleaved(index, level, place);
             }
-            return self.offer_entry(
-                index,
-                level,
-                planted::swap_messages(self.cx.entries, level, sequence, place),
-            );
+            let place = planted::swap_messages(self.cx.entries, level, sequence, place);
+            return self.offer_entry(index, level, place);
         }
+
         self.cx.entries.consumers_mut().found_nothing(index);
         Offer::Nothing
     }
@@ -130,8 +137,9 @@ impl Dispatcher<'_, '_> {
         self.offer_entry(index, level, place)
     }
 
+    /// Offers a [guest](Guests) if it is a guest's turn, and otherwise the entry at `first`.
     #[cold]
-    fn offer_in_turn(&mut self, index: u32, level: u8, first: Place) -> Offer {
+    fn offer_interleaved(&mut self, index: u32, level: u8, first: Place) -> Offer {
         let guest = Guests::choose(self.cx.entries, "", level, &mut |_, _| Verdict::Take);
         let offer = self.offer_entry(index, level, guest.unwrap_or(first));
         if offer == Offer::Given {
@@ -143,33 +151,39 @@ impl Dispatcher<'_, '_> {
     /// Gives a ready entry to a consumer, or asks for what must be loaded or durable first.
     #[inline(always)]
     pub(crate) fn offer_entry(&mut self, index: u32, level: u8, place: Place) -> Offer {
-        let slot @ Slot { sequence, packed } = *self.cx.entries.slot(level, place);
+        let slot = *self.cx.entries.slot(level, place);
+        let Slot { sequence, packed } = slot;
         let persistent = packed.persistent();
         let resident = packed.resident(self.cx.turn.oldest_resident);
         let suspect = self
             .suspects
             .is_suspect(&self.cx.entries.base, sequence, packed.history);
-        if self.suspects.wait()
+
+        if self.suspects.has_probation()
             && self
                 .suspects
                 .waits_for_probation(&mut self.cx, &slot, suspect)
         {
             return Offer::Nothing;
         }
+
+        // A returned entry waits for its record. A consumer wants it now, so request a flush.
         if packed.has(Flag::Held) {
             if self.cx.entries.base.last_hold() == Some(self.cx.turn.ticket) {
                 self.cx.turn.batch.require_flush();
             }
             return Offer::Nothing;
         }
+
         if !resident {
             self.cx.entries.load(level, sequence, self.cx.out);
         }
+
         let marked = if suspect {
-            // Only when nothing else keeps it: its mark is to tell when it went.
+            // A suspect's mark records the time of its delivery, so the body must be loaded first.
             resident && self.suspects.try_release_suspect(&mut self.cx, &slot)
         } else {
-            let marked = !persistent || self.marks.cover(sequence);
+            let marked = !persistent || self.marks.covers(sequence);
             if !marked && let Some(is_ready) = self.marks.mark_single(&mut self.cx, index, &slot) {
                 if !is_ready {
                     return Offer::Nothing;
@@ -182,13 +196,16 @@ impl Dispatcher<'_, '_> {
             }
             marked
         };
+
         if !resident || !marked {
             return Offer::Nothing;
         }
-        let settles = give(&mut self.cx, index, level, place);
-        if suspect && settles {
+
+        let is_unsettled = give(&mut self.cx, index, level, place);
+        if suspect && is_unsettled {
             self.suspects.begin_probation(&mut self.cx, &slot);
         }
+
         self.cx
             .entries
             .load_ahead(level, sequence, self.cx.turn.oldest_resident, self.cx.out);
@@ -200,15 +217,16 @@ impl Dispatcher<'_, '_> {
     }
 }
 
-/// Gives an entry to a consumer; true: it is to be settled.
+/// Delivers an entry to a consumer. Returns whether the delivery is unsettled.
 fn give(cx: &mut Context<'_, '_>, index: u32, level: u8, place: Place) -> bool {
     let &Consumer {
         id: consumer,
         pre_settled,
         ..
     } = cx.entries.consumers().get(index);
-    cx.entries.consumers_mut().took(index);
+    cx.entries.consumers_mut().use_credit(index);
     cx.transition(level, place, Event::Dispatch);
+
     let epoch = cx.entries.base.next_epoch();
     let Slot { sequence, packed } = *cx.entries.slot(level, place);
     let deliver = |deliveries| {
@@ -220,29 +238,36 @@ fn give(cx: &mut Context<'_, '_>, index: u32, level: u8, place: Place) -> bool {
             packed,
         })
     };
+
     let mut history = packed.history;
-    // The file of a large message is removed with its entry, so the entry stays until all of it is sent. A message in
-    // any format but the default stays until the link has converted it, which may fail.
+    // The file of a large message is removed with its entry, so the entry stays until all of it is
+    // sent. A message in any format but the default stays until the link has converted it, which
+    // may fail.
     if pre_settled && !packed.has(Flag::Large) && packed.head().format == ContentFormat::default() {
         let mut deliveries = 0;
         if history != NONE {
-            let past = cx.entries.base.histories_mut().get_mut(history);
+            let past = cx.entries.history_mut(history);
             deliveries = past.deliveries;
-            cx.out.extend(past.overlay.take().map(Effect::Overlay));
+            if let Some(overlay) = past.overlay.take() {
+                cx.out.push(Effect::Overlay(overlay));
+            }
         }
         cx.out.push(deliver(deliveries));
         cx.transition(level, place, Event::Acknowledge);
         return false;
     }
+
     if history == NONE {
         history = cx.entries.base.histories_mut().add(level, sequence);
         cx.entries.slot_mut(level, place).packed.history = history;
     }
-    let past = cx.entries.base.histories_mut().get_mut(history);
+
+    let past = cx.entries.history_mut(history);
     past.epoch = epoch;
     past.acquired_ms = cx.turn.broker_ms;
     cx.out
         .push(deliver(planted::hide_redelivery(past.deliveries)));
+
     let (consumers, histories) = cx.entries.split_consumers();
     consumers.attach(histories, index, history);
     true

@@ -1,6 +1,6 @@
 //! Recognizes a message that is sent twice, by its producer's number or by its duplicate id.
 //!
-//! Must not know: entries. An undecided transaction *claims* the identities of its messages until it ends.
+//! An undecided transaction *claims* the identities of its messages until it ends.
 
 mod ids;
 mod producers;
@@ -36,43 +36,52 @@ impl Empty for Duplicates {
     };
 }
 
-/// A queue's duplicate ids, for moving them to another broker or forgetting them. Ages are in milliseconds.
+/// A queue's duplicate ids, for moving them to another broker or forgetting them. Ages are in
+/// milliseconds.
 #[derive(Debug)]
-pub struct KnownIds<'a>(pub(crate) QueueId, pub(crate) &'a mut Lazy<Duplicates>);
+pub struct KnownIds<'a> {
+    pub(crate) queue: QueueId,
+    pub(crate) duplicates: &'a mut Lazy<Duplicates>,
+}
 
 impl KnownIds<'_> {
     /// Returns the ids with their ages at this broker time, the oldest first.
     pub fn export(&self, now_ms: u64) -> impl Iterator<Item = (DuplicateId, u64)> {
-        self.1
+        self.duplicates
             .ids
             .iter()
             .map(move |(id, at_ms)| (id, now_ms.saturating_sub(at_ms)))
     }
 
-    /// Forgets all ids. If there were any, returns the time that [`KnownIds::forget_before`] needs after a restart.
+    /// Forgets all ids. If there were any, returns the time that [`KnownIds::forget_before`] needs
+    /// after a restart.
     pub fn forget_all(&mut self) -> Option<u64> {
-        let floor_ms = self.1.ids.newest_ms()? + 1;
+        let floor_ms = self.duplicates.ids.newest_ms()? + 1;
         self.forget_before(floor_ms);
         Some(floor_ms)
     }
 
     /// Forgets the ids from before this broker time, whether or not they have been recovered yet.
     pub fn forget_before(&mut self, floor_ms: u64) {
-        self.1.ids.forget_before(floor_ms);
+        self.duplicates.ids.forget_before(floor_ms);
     }
 
     /// Returns whether [`KnownIds::forget_before`] has ever been called.
     pub fn has_forgotten(&self) -> bool {
-        self.1.ids.floor_ms() > 0
+        self.duplicates.ids.floor_ms() > 0
     }
 
-    /// Stores an id for the rest of its retention time, unless it is known or a transaction claims it.
+    /// Stores an id for the rest of its retention time, unless it is known or a transaction claims
+    /// it.
     pub fn import(&mut self, id: DuplicateId, age_ms: u64, turn: &mut Turn<'_>) {
-        if age_ms < self.1.ids.bounds().keep_ms
-            && self.1.look_up(&Identity::Id(id), None, turn.broker_ms) == Known::New
+        if age_ms < self.duplicates.ids.bounds().keep_ms
+            && self
+                .duplicates
+                .look_up(&Identity::Id(id), None, turn.broker_ms)
+                == Known::New
         {
-            self.1
-                .store_id(self.0, id, turn.broker_ms.saturating_sub(age_ms), turn);
+            self.duplicates
+                .store_id(self.queue, id, turn.broker_ms.saturating_sub(age_ms), turn);
         }
     }
 }
@@ -121,7 +130,7 @@ impl Duplicates {
             // Both messages commit or roll back together.
             (Some(claimed), _) if txn == Some(*claimed) => Known::Stored,
             (Some(claimed), _) => Known::Undecided(*claimed),
-            (None, Identity::Number(numbered)) => self.producers.look(numbered, now_ms),
+            (None, Identity::Number(numbered)) => self.producers.look_up(numbered, now_ms),
             (None, Identity::Id(id)) if self.ids.is_known(*id, now_ms) => Known::Stored,
             (None, Identity::Id(_)) => Known::New,
         }
@@ -143,11 +152,14 @@ impl Duplicates {
                 let Numbered {
                     producer, number, ..
                 } = *numbered;
-                let Some(floor) = self.producers.take(numbered, at_ms).filter(|_| persistent)
-                else {
+                let Some(floor) = self.producers.record(numbered, at_ms) else {
                     return;
                 };
-                self.producers.set_taken(producer, turn.ticket);
+                if !persistent {
+                    return;
+                }
+
+                self.producers.set_last_ticket(producer, turn.ticket);
                 turn.batch.push(Op::Producer {
                     queue,
                     producer,
@@ -157,20 +169,22 @@ impl Duplicates {
                 });
             }
             Identity::Id(id) if persistent => self.store_id(queue, *id, at_ms, turn),
-            Identity::Id(id) => self.ids.take(*id, self.ids.stamp(at_ms)),
+            Identity::Id(id) => self.ids.record(*id, self.ids.stamp(at_ms)),
         }
     }
 
     fn store_id(&mut self, queue: QueueId, id: DuplicateId, at_ms: u64, turn: &mut Turn<'_>) {
         let at_ms = self.ids.stamp(at_ms);
-        self.ids.take(id, at_ms);
+        self.ids.record(id, at_ms);
+
         if self.ids.bounds().max > 0 {
             self.ids_stored_by = turn.ticket;
             turn.batch.push(Op::DuplicateId { queue, id, at_ms });
         }
     }
 
-    /// Claims a new identity for a transaction. Returns the identity as the transaction's record must have it.
+    /// Claims a new identity for a transaction. Returns the identity as the transaction's record
+    /// must have it.
     pub(crate) fn claim(
         &mut self,
         queue: QueueId,
@@ -192,9 +206,9 @@ impl Duplicates {
         match identity {
             Identity::Number(numbered) if commit => {
                 self.producers.expire(at_ms);
-                self.producers.take(numbered, at_ms);
+                self.producers.record(numbered, at_ms);
             }
-            Identity::Id(id) if commit => self.ids.take(*id, self.ids.stamp(at_ms)),
+            Identity::Id(id) if commit => self.ids.record(*id, self.ids.stamp(at_ms)),
             _ => {}
         }
     }
@@ -202,7 +216,7 @@ impl Duplicates {
     /// Returns the ticket after which the message with this identity is durable.
     pub(crate) fn safe_after(&self, identity: &Identity) -> Ticket {
         match identity {
-            Identity::Number(numbered) => self.producers.taken(numbered.producer),
+            Identity::Number(numbered) => self.producers.last_ticket(numbered.producer),
             Identity::Id(_) => self.ids_stored_by,
         }
     }

@@ -1,6 +1,5 @@
-//! The entries of a queue: their lists, their sequence numbers, their histories, and the one place where a state changes.
-//!
-//! Must not know: consumers, selectors, transactions, or why an entry changes.
+//! The entries of a queue: their lists, their sequence numbers, their histories, and the one place
+//! where a state changes.
 
 use crate::counts::PackedCounts;
 use crate::discard::{DiscardReason, Discards};
@@ -27,8 +26,31 @@ use packhorse_store::{
     Batch, Load, Loaded, Op, OriginRun, RESERVE, RecoveredEntry, Runs, Stored, Summary, Ticket,
 };
 
-/// The level of messages that say nothing of their priority.
-const USUAL_LEVEL: u8 = 4;
+/// The level of messages without a priority.
+const DEFAULT_LEVEL: u8 = 4;
+
+/// The range of a level's latest load. Once `middle` is delivered, the bodies after `last` are
+/// requested.
+#[derive(Clone, Copy, Debug)]
+struct ReadAhead {
+    middle: Sequence,
+    last: Sequence,
+}
+
+/// An entry that must not be delivered until `ticket` is durable.
+#[derive(Clone, Copy, Debug)]
+struct Hold {
+    ticket: Ticket,
+    level: u8,
+    sequence: Sequence,
+}
+
+/// A reservation of the sequence numbers below `up_to`, which becomes durable with `ticket`.
+#[derive(Clone, Copy, Debug)]
+struct Reservation {
+    ticket: Ticket,
+    up_to: NonZeroU64,
+}
 
 /// One priority level.
 #[derive(Debug, Default)]
@@ -36,10 +58,9 @@ struct Level {
     list: List,
     /// Entries that become visible when these tickets are durable; both ascend.
     staged: VecDeque<(Ticket, Sequence)>,
-    /// The bodies that were asked for.
+    /// The load of bodies that is in flight.
     loading: Option<Load>,
-    /// Of the bodies that came last: when this one is given, those after that one are asked for.
-    ahead: Option<(Sequence, Sequence)>,
+    ahead: Option<ReadAhead>,
 }
 
 type Levels = [Option<Box<Level>>; 10];
@@ -52,7 +73,7 @@ impl Empty for Levels {
 #[derive(Debug, Default)]
 struct Rare {
     /// Returned and suspect entries that wait for their record to be durable, by ascending ticket.
-    held: VecDeque<(Ticket, u8, Sequence)>,
+    held: VecDeque<Hold>,
     damaged: SortedSet<(u8, Sequence)>,
     /// Discards that the queue's owner has not taken yet.
     discards: Discards,
@@ -69,6 +90,36 @@ impl Empty for Rare {
         origins: Runs::new(),
         return_order: ReturnOrder::EMPTY,
     };
+}
+
+impl Rare {
+    /// An empty queue has only outdated returns, so those do not count.
+    fn is_unused(&self, is_queue_empty: bool) -> bool {
+        let Rare {
+            held,
+            damaged,
+            discards,
+            origins,
+            return_order,
+        } = self;
+        held.is_empty()
+            && damaged.is_empty()
+            && discards.total() == 0
+            && origins.is_empty()
+            && (is_queue_empty || return_order.is_empty())
+    }
+}
+
+/// Returns the record that stores an entry's counts and overlay.
+#[inline]
+fn redeliver_op(queue: QueueId, sequence: Sequence, history: &History) -> Op {
+    let forgotten = u32::from(history.deliveries > 1 && planted(Planted::ForgetCount));
+    Op::Redeliver {
+        entry: EntryKey { queue, sequence },
+        deliveries: history.deliveries - forgotten,
+        attempts: history.attempts.saturating_sub(forgotten),
+        overlay: history.overlay.clone(),
+    }
 }
 
 /// Estimates the length of a page's delayed entries.
@@ -142,12 +193,12 @@ pub struct Entries {
     /// Numbers below this one are durably reserved.
     reserved: Sequence,
     /// A reservation that is not durable yet.
-    reserving: Option<(Ticket, NonZeroU64)>,
+    reserving: Option<Reservation>,
     /// The next [`crate::DeliveryKey::epoch`].
     epoch: u32,
     /// Whether the store knows the queue. A transient one is unknown until it stores a body.
     registered: bool,
-    /// The last ticket that stored a body for memory's sake.
+    /// The ticket of the latest batch that stored a non-persistent body.
     volatile: Ticket,
     durable: Ticket,
 }
@@ -208,7 +259,8 @@ impl Entries {
         self.dead_letters
     }
 
-    /// Says how many messages consumers on other nodes have asked for. Dispatch again after setting it to 0.
+    /// Says how many messages consumers on other nodes have asked for. Dispatch again after setting
+    /// it to 0.
     pub fn set_peer_credit(&mut self, credit: u32) {
         self.peer_credit = credit;
     }
@@ -218,7 +270,8 @@ impl Entries {
         self.peer_credit
     }
 
-    /// Says whether the queue fans out to a quorum queue, and so must persist all of its messages too.
+    /// Says whether the queue fans out to a quorum queue, and so must persist all of its messages
+    /// too.
     pub fn set_feeds_quorum_queue(&mut self, feeds_quorum_queue: bool) {
         self.feeds_quorum_queue = feeds_quorum_queue;
     }
@@ -236,6 +289,7 @@ impl Entries {
         if self.policy.queue_type != Some(QueueType::Quorum) {
             return;
         }
+
         let slot = self.slot(level, place);
         let Some(history) = self.history_of(slot) else {
             return;
@@ -251,7 +305,8 @@ impl Entries {
         self.rare.return_order = order;
     }
 
-    /// Returns the priority level and the place of the ready entry that returned first, if this is a quorum queue.
+    /// Returns the priority level and the place of the ready entry that returned first, if this is
+    /// a quorum queue.
     #[inline]
     pub(crate) fn first_returned(&mut self) -> Option<(u8, Place)> {
         if self.rare.return_order.is_empty() {
@@ -268,15 +323,16 @@ impl Entries {
         first
     }
 
-    /// Returns whether a time to live counts from when the message becomes ready, as in RabbitMQ. Otherwise it counts
-    /// from the send, as in JMS, and also runs during a transaction or a flush.
+    /// Returns whether a time to live counts from when the message becomes ready, as in RabbitMQ.
+    /// Otherwise it counts from the send, as in JMS, and also runs during a transaction or a flush.
     #[inline]
     pub(crate) fn ttl_starts_when_ready(&self, head: &Head) -> bool {
         head.has_relative_ttl()
             && (head.flags.has(HeadFlags::TTL_IMPLIED) || self.policy.queue_type.is_some())
     }
 
-    /// Gives a newly published message the queue's delay and time to live, where it has none of its own.
+    /// Gives a newly published message the queue's delay and time to live, where it has none of its
+    /// own.
     #[inline]
     pub fn apply_default_times(&self, head: &mut Head) {
         let Policy {
@@ -287,6 +343,7 @@ impl Entries {
             max_priority,
             ..
         } = *self.policy;
+
         if !prioritized {
             head.ignore_priority();
         } else if max_priority != 0 {
@@ -294,10 +351,12 @@ impl Entries {
         } else if self.policy.queue_type == Some(QueueType::Quorum) {
             head.reduce_to_two_levels();
         }
+
         if self.dead_letters {
             head.ttl_ms = 0;
             return;
         }
+
         if delivery_delay_ms != 0 && head.due_ms().is_none() {
             head.delay_by(delivery_delay_ms);
         }
@@ -333,17 +392,20 @@ impl Entries {
 
     /// Makes sure that the store knows the queue. Call it before handing the store a spilled body.
     pub fn register(&mut self, batch: &mut Batch) {
-        if !core::mem::replace(&mut self.registered, true) {
-            // The real name may be used again before the deletion of this queue is stored.
-            let name = QueueName::new(&alloc::format!("$transient.{}", self.id))
-                .expect("the name is short and printable");
-            batch.push(Op::QueueCreate {
-                id: self.id,
-                name,
-                settings: QueueSettings::default(),
-                reserved: 0,
-            });
+        if self.registered {
+            return;
         }
+        self.registered = true;
+
+        // The real name may be used again before the deletion of this queue is stored.
+        let name = QueueName::new(&alloc::format!("$transient.{}", self.id))
+            .expect("the name is short and printable");
+        batch.push(Op::QueueCreate {
+            id: self.id,
+            name,
+            settings: QueueSettings::default(),
+            reserved: 0,
+        });
     }
 
     /// Returns where an entry comes from, if it has arrived from another broker.
@@ -363,6 +425,7 @@ impl Entries {
             .allocated()
             .map(|rare| core::mem::take(&mut rare.discards))
             .unwrap_or_default();
+
         let removed = core::mem::take(&mut self.capacity.counts_mut().unreported);
         assert_eq!(
             removed,
@@ -389,6 +452,7 @@ impl Entries {
         else {
             return Past::default();
         };
+
         let has_failed = history.attempts > 0;
         let delay_ms = if has_failed {
             self.policy.backoff_ms(history.attempts)
@@ -413,6 +477,7 @@ impl Entries {
         let Some((level, place, _)) = self.find_live(sequence) else {
             return;
         };
+
         let packed = &mut self.slot_mut(level, place).packed;
         packed.set(Flag::Overlay, overlay.is_some());
         if packed.persistent() {
@@ -427,6 +492,7 @@ impl Entries {
                 overlay: overlay.clone(),
             });
         }
+
         let history = self.ensure_history(level, place);
         history.deliveries = deliveries;
         history.overlay = overlay;
@@ -434,7 +500,8 @@ impl Entries {
 
     // Settings and roles.
 
-    /// Changes the settings in force, the dead-letter role or the fan-out role, and then the limits that follow from them.
+    /// Changes the settings in force, the dead-letter role or the fan-out role, and then the limits
+    /// that follow from them.
     pub(crate) fn configure(&mut self, setting: Setting) {
         match setting {
             Setting::Policy(policy) => self.policy = policy,
@@ -449,7 +516,8 @@ impl Entries {
             .set_limits(&self.policy, self.dead_letters, self.fans_out);
     }
 
-    /// A topic passes a message on with its times. A transient one may feed a lane, which carries no delay.
+    /// Returns whether delays and expiry apply here. A topic leaves them to its subscriptions,
+    /// unless it is transient: then it may feed a lane, which carries no delay.
     pub(crate) fn runs_timers(&self) -> bool {
         !self.fans_out && (self.id.kind() != QueueKind::Topic || self.id.is_transient())
     }
@@ -470,7 +538,7 @@ impl Entries {
         self.capacity.counts_mut()
     }
 
-    /// The levels that there are, from the lowest.
+    /// Returns the existing levels, from the lowest.
     #[inline]
     fn used_levels(&self) -> impl Iterator<Item = &Level> {
         let mut left = self.used;
@@ -513,15 +581,19 @@ impl Entries {
             .find(sequence)
     }
 
-    /// Returns the level, place and state of the entry with this sequence number, unless it is gone.
+    /// Returns the level, place and state of the entry with this sequence number, unless it is
+    /// gone.
     pub(crate) fn find_live(&self, sequence: Sequence) -> Option<(u8, Place, State)> {
-        (0..10)
-            .filter(|level| self.used & (1 << level) != 0)
-            .find_map(|level| {
-                let place = self.find(level, sequence)?;
-                let state = self.slot(level, place).packed.state();
-                (state != State::Gone).then_some((level, place, state))
-            })
+        for level in (0..10).filter(|level| self.used & (1 << level) != 0) {
+            let Some(place) = self.find(level, sequence) else {
+                continue;
+            };
+            let state = self.slot(level, place).packed.state();
+            if state != State::Gone {
+                return Some((level, place, state));
+            }
+        }
+        None
     }
 
     /// One bit for each level that exists.
@@ -637,6 +709,7 @@ impl Entries {
         if deliveries > 0 || attempts > 0 || overlay.is_some() {
             slot.packed.set(Flag::Overlay, overlay.is_some());
             slot.packed.history = self.histories.add(slot.packed.level(), slot.sequence);
+
             let history = self.histories.get_mut(slot.packed.history);
             history.deliveries = deliveries;
             history.attempts = attempts;
@@ -659,14 +732,16 @@ impl Entries {
 
     // New entries.
 
-    /// Draws `count` consecutive sequence numbers and returns the first. If their reservation is not durable yet, also
-    /// returns its ticket. Their entries must stay hidden until then, or a later start could draw the numbers again.
+    /// Draws `count` consecutive sequence numbers and returns the first. If their reservation is
+    /// not durable yet, also returns its ticket. Their entries must stay hidden until then, or a
+    /// later start could draw the numbers again.
     pub(crate) fn draw(&mut self, count: u64, turn: &mut Turn<'_>) -> (Sequence, Option<Ticket>) {
         let first = self.next;
         self.next += count;
+
         let enough = match self.reserving {
             None => self.next + RESERVE / 2 < self.reserved,
-            Some((_, up_to)) => self.next <= up_to.get(),
+            Some(pending) => self.next <= pending.up_to.get(),
         };
         if !enough {
             let up_to = self.reserved.max(self.next) + RESERVE;
@@ -674,16 +749,16 @@ impl Entries {
                 queue: self.id,
                 up_to,
             });
-            self.reserving = Some((
-                turn.ticket,
-                NonZeroU64::new(up_to).expect("a reservation is not empty"),
-            ));
+            self.reserving = Some(Reservation {
+                ticket: turn.ticket,
+                up_to: NonZeroU64::new(up_to).expect("a reservation is not empty"),
+            });
         }
-        let reservation = self
-            .reserving
-            .filter(|_| self.next > self.reserved)
-            .map(|(ticket, _)| ticket);
-        (first, reservation)
+
+        match self.reserving {
+            Some(pending) if self.next > self.reserved => (first, Some(pending.ticket)),
+            _ => (first, None),
+        }
     }
 
     /// The lowest number that waits for a flush.
@@ -691,11 +766,12 @@ impl Entries {
         self.levels
             .iter()
             .flatten()
-            .filter_map(|l| l.staged.front())
+            .filter_map(|level| level.staged.front())
             .map(|(_, sequence)| *sequence)
             .min()
     }
 
+    /// Writes an entry's `Enqueue` record, which is volatile for a non-persistent message.
     pub(crate) fn store(
         &mut self,
         sequence: Sequence,
@@ -708,6 +784,7 @@ impl Entries {
             self.volatile = turn.ticket;
             self.register(turn.batch);
         }
+
         turn.batch.push(Op::Enqueue {
             queue: self.id,
             sequence,
@@ -731,9 +808,11 @@ impl Entries {
             !persistent || stored.is_some(),
             "a persistent message is in the batch"
         );
+
         let (sequence, reservation) = self.draw(1, turn);
         let level = head.level();
-        // A non-persistent entry does not overtake a persistent one that waits for its flush (invariant 4).
+        // A non-persistent entry does not overtake a persistent one that waits for its flush
+        // (invariant 4).
         let before = self
             .level_mut(level)
             .staged
@@ -744,6 +823,7 @@ impl Entries {
         } else {
             before.max(reservation)
         };
+
         let state = State::birth(until.is_some());
         let mut slot = Slot {
             sequence,
@@ -754,10 +834,12 @@ impl Entries {
             self.store(sequence, head, stored, turn);
         }
         self.init_history(&mut slot, 0, 0, overlay);
-        self.counts_mut().born(state, slot.packed.length());
+
+        self.counts_mut().on_added(state, slot.packed.length());
         if head.due_ms().is_some() && until.is_some() {
             self.counts_mut().unflushed_delayed += 1;
         }
+
         let level = self.level_mut(level);
         level.list.push(slot);
         if let Some(ticket) = until {
@@ -778,16 +860,15 @@ impl Entries {
     ) -> Sequence {
         let mut slot = Slot {
             sequence: self.draw(1, turn).0,
-            packed: Packed::new(head, content, State::birth(true)),
+            packed: Packed::new(head, content, State::Staged),
         };
         slot.packed.set(Flag::Stored, stored);
-        self.init_history(
-            &mut slot,
-            deliveries,
-            0,
-            overlay.filter(|overlay| **overlay != Overlay::default()),
-        );
-        self.counts_mut().born(State::Staged, slot.packed.length());
+
+        let overlay = overlay.filter(|overlay| **overlay != Overlay::default());
+        self.init_history(&mut slot, deliveries, 0, overlay);
+
+        self.counts_mut()
+            .on_added(State::Staged, slot.packed.length());
         self.ensure_list(head.level()).push(slot);
         slot.sequence
     }
@@ -808,12 +889,9 @@ impl Entries {
             packed: Packed::new(head, content, state),
         };
         slot.packed.set(Flag::Stored, true);
-        self.init_history(
-            &mut slot,
-            deliveries,
-            attempts,
-            overlay.filter(|overlay| **overlay != Overlay::default()),
-        );
+
+        let overlay = overlay.filter(|overlay| **overlay != Overlay::default());
+        self.init_history(&mut slot, deliveries, attempts, overlay);
         if suspect.is_some() && slot.packed.history == NONE {
             slot.packed.history = self.histories.add(head.level(), key.sequence);
         }
@@ -825,13 +903,15 @@ impl Entries {
 
     /// Adds a ready entry from before this start.
     pub(crate) fn recover(&mut self, entry: RecoveredEntry) -> Slot {
-        let slot = self.unpack(entry, State::birth(false));
+        let slot = self.unpack(entry, State::Available);
         self.counts_mut().recovered(1, slot.packed.length());
-        self.next = match planted(Planted::ReuseSequence) {
-            false => self.next.max(slot.sequence + 1),
-            true if slot.packed.level() == USUAL_LEVEL => slot.sequence + 1,
-            true => self.next,
-        };
+
+        if !planted(Planted::ReuseSequence) {
+            self.next = self.next.max(slot.sequence + 1);
+        } else if slot.packed.level() == DEFAULT_LEVEL {
+            self.next = slot.sequence + 1;
+        }
+
         self.ensure_list(slot.packed.level()).push(slot);
         slot
     }
@@ -854,10 +934,10 @@ impl Entries {
     pub(crate) fn awaited_ticket(&self) -> Option<Ticket> {
         let staged = self
             .used_levels()
-            .filter_map(|level| level.staged.front().map(|staged| staged.0));
+            .filter_map(|level| level.staged.front().map(|(ticket, _)| *ticket));
         staged
-            .chain(self.reserving.map(|reserving| reserving.0))
-            .chain(self.rare.held.front().map(|held| held.0))
+            .chain(self.reserving.map(|pending| pending.ticket))
+            .chain(self.rare.held.front().map(|hold| hold.ticket))
             .min()
     }
 
@@ -873,8 +953,11 @@ impl Entries {
     #[inline]
     pub(crate) fn set_durable(&mut self, up_to: Ticket) {
         self.durable = up_to;
-        if let Some((_, reserved)) = self.reserving.take_if(|(ticket, _)| *ticket <= up_to) {
-            self.reserved = reserved.get();
+        if let Some(pending) = self.reserving
+            && pending.ticket <= up_to
+        {
+            self.reserved = pending.up_to.get();
+            self.reserving = None;
         }
     }
 
@@ -885,7 +968,8 @@ impl Entries {
             .push_back((turn.ticket, sequence));
     }
 
-    /// Returns the first entry of a level that waits for a flush, and stops tracking it, if its ticket `is_due`.
+    /// Returns the first entry of a level that waits for a flush, and stops tracking it, if its
+    /// ticket `is_due`.
     #[inline(always)]
     pub(crate) fn pop_staged(
         &mut self,
@@ -906,35 +990,40 @@ impl Entries {
         Some(place)
     }
 
-    /// Keeps an entry that is ready, or has come home, from consumers until this turn's batch is durable.
+    /// Keeps an entry that is ready, or has come home, from consumers until this turn's batch is
+    /// durable.
     pub(crate) fn hold(&mut self, level: u8, sequence: Sequence, turn: &Turn<'_>) {
         let place = self
             .find(level, sequence)
             .expect("what is ready is in its list");
         self.slot_mut(level, place).packed.set(Flag::Held, true);
-        self.rare.held.push_back((turn.ticket, level, sequence));
+        self.rare.held.push_back(Hold {
+            ticket: turn.ticket,
+            level,
+            sequence,
+        });
     }
 
-    /// Whether a body stored for memory's sake may still be on its way into the store.
+    /// Returns whether a non-persistent body may still be on its way into the store.
     pub(crate) fn volatile_pending(&self) -> bool {
         self.volatile > self.durable
     }
 
     /// The ticket that the latest held entry waits for.
     pub(crate) fn last_hold(&self) -> Option<Ticket> {
-        self.rare.held.back().map(|(ticket, ..)| *ticket)
+        self.rare.held.back().map(|hold| hold.ticket)
     }
 
     /// Ends the next hold whose record is durable, and returns its entry.
     #[inline]
     pub(crate) fn pop_held(&mut self) -> Option<(u8, Place)> {
         loop {
-            let (_, level, sequence) = self
-                .rare
-                .allocated()?
-                .held
-                .pop_front_if(|held| held.0 <= self.durable)?;
-            // It may have been purged meanwhile.
+            let held = &mut self.rare.allocated()?.held;
+            let Hold {
+                level, sequence, ..
+            } = held.pop_front_if(|hold| hold.ticket <= self.durable)?;
+
+            // The entry may have been purged meanwhile.
             if let Some(place) = self.find(level, sequence) {
                 self.slot_mut(level, place).packed.set(Flag::Held, false);
                 return Some((level, place));
@@ -954,14 +1043,17 @@ impl Entries {
 
     pub(crate) fn end_load(&mut self, Loaded { load, bodies, .. }: &Loaded) {
         let level = self.level_mut(load.level);
-        level.loading.take_if(|loading| loading == load);
-        level.ahead = bodies
-            .get(bodies.len() / 2)
-            .zip(bodies.last())
-            .map(|(middle, last)| (middle.sequence, last.sequence));
+        if level.loading == Some(*load) {
+            level.loading = None;
+        }
+
+        level.ahead = bodies.last().map(|last| ReadAhead {
+            middle: bodies[bodies.len() / 2].sequence,
+            last: last.sequence,
+        });
     }
 
-    /// Returns the entry behind the bodies that came last, once half of those are given, if its body must be loaded.
+    /// Returns where the next load should begin, once half of the latest one has been delivered.
     #[inline(always)]
     pub(crate) fn take_read_ahead(
         &mut self,
@@ -975,7 +1067,12 @@ impl Entries {
             ahead,
             ..
         } = self.level_mut(level);
-        let (_, last) = ahead.take_if(|(middle, _)| given >= *middle && loading.is_none())?;
+        let ReadAhead { middle, last } = (*ahead)?;
+        if given < middle || loading.is_some() {
+            return None;
+        }
+        *ahead = None;
+
         let slot = list.after(last)?;
         let is_needed = slot.packed.state() == State::Available
             && !slot.packed.resident(oldest_resident)
@@ -988,8 +1085,9 @@ impl Entries {
 
     // Changes of state.
 
-    /// Applies `event` to an entry, with its counts, its place among the ready entries and its record. Nothing else
-    /// changes the state of an entry in a list. The entry's timer stops first, because that may write a record too.
+    /// Applies `event` to an entry, with its counts, its place among the ready entries and its
+    /// record. Nothing else changes the state of an entry in a list. The entry's timer stops first,
+    /// because that may write a record too.
     ///
     /// Panics if the event is illegal in the entry's state.
     #[inline(always)]
@@ -1006,6 +1104,7 @@ impl Entries {
             .expect("a level with an entry")
             .list;
         let slot = list.slot_mut(place);
+
         let transition = match slot.apply(event) {
             Ok(transition) => transition,
             Err(illegal) => panic!("queue {}: {illegal}", self.name),
@@ -1015,6 +1114,7 @@ impl Entries {
         if is_timed {
             timers.stop(self.id, slot, from, turn);
         }
+
         let is_restricted = slot.packed.has(Flag::Restricted);
         let flags = slot.packed.head().flags;
         let stored = slot.packed.has(Flag::Stored);
@@ -1027,66 +1127,66 @@ impl Entries {
         } else {
             self.histories.get(history).deliveries
         };
+
         let counts = &mut **self.capacity.counts_mut();
-        counts.changed(&transition, length, deliveries);
+        counts.on_transition(&transition, length, deliveries);
         counts.latency.observe(
             &transition,
             deliveries,
             slot.packed.arrived_ms,
             turn.broker_ms,
         );
+
+        // Write the record.
         let mut is_held = false;
-        let mut owes_backoff = false;
         match transition.record {
             Record::Acknowledge if stored && !planted(Planted::ForgetAcknowledgement) => {
                 turn.batch.acknowledge(self.id, sequence)
             }
-            // No start recovers it, so the record does not name it.
+            // The transaction's record omits a non-persistent entry, so its spilled body is deleted
+            // here.
             Record::Decided if transition.to == State::Gone => {
                 if stored && !persistent {
                     turn.batch.acknowledge(self.id, sequence);
                 }
             }
             Record::Redeliver | Record::Decided => {
-                let h = self.histories.get_mut(history);
-                h.count(&transition);
+                let history = self.histories.get_mut(history);
+                history.count(&transition);
                 if stored && persistent && transition.record == Record::Redeliver {
                     slot.packed.set(Flag::Held, true);
-                    self.rare.held.push_back((turn.ticket, level, sequence));
-                    let forgets = h.deliveries > 1 && planted(Planted::ForgetCount);
-                    let recorded = h.deliveries - u32::from(forgets);
-                    turn.batch.push(Op::Redeliver {
-                        entry: EntryKey {
-                            queue: self.id,
-                            sequence,
-                        },
-                        deliveries: recorded,
-                        attempts: h.attempts.saturating_sub(u32::from(forgets)),
-                        overlay: h.overlay.clone(),
+                    self.rare.held.push_back(Hold {
+                        ticket: turn.ticket,
+                        level,
+                        sequence,
                     });
+                    turn.batch.push(redeliver_op(self.id, sequence, history));
                     is_held = true;
                 }
             }
             // The record of a relocation names its target: `relocate` writes it.
             Record::None | Record::Acknowledge | Record::Relocate => {}
         }
+
+        // Update the list.
+        let mut owes_backoff = false;
         if from == State::Available {
             list.remove_ready(sequence, is_restricted);
         }
         match to {
             State::Available => {
                 list.add_ready(sequence, is_restricted);
-                owes_backoff = history != NONE
-                    && core::mem::take(&mut self.histories.get_mut(history).owes_backoff);
+                if history != NONE {
+                    owes_backoff =
+                        core::mem::take(&mut self.histories.get_mut(history).owes_backoff);
+                }
             }
             State::Gone => {
                 // Lookups still find the tombstone, whereas its history is freed or reused.
                 list.slot_mut(place).packed.history = NONE;
-                list.bury(place);
-                if let Some(rare) = self
-                    .rare
-                    .allocated()
-                    .filter(|rare| !rare.origins.is_empty())
+                list.make_tombstone(place);
+                if let Some(rare) = self.rare.allocated()
+                    && !rare.origins.is_empty()
                 {
                     rare.origins.remove(sequence..sequence + 1);
                 }
@@ -1096,6 +1196,7 @@ impl Entries {
             }
             _ => {}
         }
+
         Change {
             from,
             to,
@@ -1131,60 +1232,47 @@ impl Entries {
 
     // Upkeep.
 
-    /// Frees the memory that is kept for reuse. `is_empty` says that the queue has no entries and no pager.
+    /// Frees the memory that is kept for reuse. `is_empty` says that the queue has no entries and
+    /// no pager.
     pub(crate) fn release_memory(&mut self, is_empty: bool) {
-        for (level, lists) in self.levels.allocated().into_iter().flatten().enumerate() {
-            if lists
-                .take_if(|lists| {
-                    is_empty && lists.loading.is_none() && !lists.list.returns.has_cursors()
-                })
-                .is_some()
-            {
-                self.used &= !(1 << level);
-            } else if let Some(lists) = lists {
-                lists.list.shrink_to_fit();
-                lists.staged.shrink_to_fit();
+        for (index, allocation) in self.levels.allocated().into_iter().flatten().enumerate() {
+            let Some(level) = allocation else {
+                continue;
+            };
+            if is_empty && level.loading.is_none() && !level.list.returns.has_cursors() {
+                *allocation = None;
+                self.used &= !(1 << index);
+            } else {
+                level.list.shrink_to_fit();
+                level.staged.shrink_to_fit();
             }
         }
+
         self.counts_mut().pack();
         self.histories.release_if(|histories| histories.len() == 0);
-        self.rare.release_if(
-            |Rare {
-                 held,
-                 damaged,
-                 discards,
-                 origins,
-                 return_order,
-             }| {
-                held.is_empty()
-                    && damaged.is_empty()
-                    && discards.total() == 0
-                    && origins.is_empty()
-                    && (is_empty || return_order.is_empty())
-            },
-        );
+        self.rare.release_if(|rare| rare.is_unused(is_empty));
         self.levels.release_if(|_| self.used == 0);
     }
 
-    /// Checks the lists, the histories and the counts. `counted` and `bytes` are those of the entries that have no slot.
+    /// Checks the lists, the histories and the counts. `counted` and `bytes` are those of the
+    /// entries that have no slot.
     pub(crate) fn audit_counts(
         &self,
         mut counted: [u64; State::ALL.len()],
         mut bytes: u64,
     ) -> Result<(), &'static str> {
         let mut histories = 0;
-        for l in self.levels.iter().flatten() {
-            l.list.audit()?;
-            for slot in l.list.live() {
+        for level in self.levels.iter().flatten() {
+            level.list.audit()?;
+            for slot in level.list.live() {
                 counted[slot.packed.state() as usize] += 1;
-                bytes += if slot.packed.state().in_depth() {
-                    slot.packed.length()
-                } else {
-                    0
-                };
+                if slot.packed.state().in_depth() {
+                    bytes += slot.packed.length();
+                }
                 if slot.packed.history == NONE {
                     continue;
                 }
+
                 histories += 1;
                 let history = self.histories.get(slot.packed.history);
                 if (history.level, history.sequence) != (slot.packed.level(), slot.sequence) {
@@ -1192,9 +1280,10 @@ impl Entries {
                 }
             }
         }
+
         if State::ALL
             .iter()
-            .any(|s| counted[*s as usize] != self.counts().of(*s))
+            .any(|state| counted[*state as usize] != self.counts().of(*state))
         {
             return Err("a state is miscounted");
         }

@@ -1,7 +1,7 @@
 //! The state machine of an entry: the one function that changes a state.
 //!
-//! Must not know: lists, counters, consumers. What a state carries (which delivery, which deadline) is kept beside the entry
-//! by those who need it, so that a waiting entry costs nothing. The graph in `docs/states/entry.md` is generated from here.
+//! The data of a state, such as a delivery or a deadline, is kept outside the entry, so that a
+//! waiting entry stays small. `docs/states/entry.md` is generated from this file.
 
 /// Why an entry is gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -14,7 +14,8 @@ pub enum Reason {
     Purged,
     /// An operator or a lane moved it: it lives on in another queue.
     Moved,
-    /// It never was: the operation that should have brought it died. Its number stays a gap.
+    /// The operation that was to add it failed or was rolled back. Its sequence number stays
+    /// unused.
     Abandoned,
     /// Its time to live ran out.
     Expired,
@@ -24,8 +25,7 @@ pub enum Reason {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum State {
-    /// Stored, waiting for its flush, or for the record that brings it from another queue; or added by an undecided transaction.
-    /// Nobody sees it.
+    /// Invisible until its record is durable, or until the transaction that adds it commits.
     Staged = 0,
     /// Ready.
     Available = 1,
@@ -39,7 +39,7 @@ pub enum State {
     Moving = 5,
     /// Its body failed its checksum or could not be read.
     Damaged = 6,
-    /// No more.
+    /// Removed. Its slot may remain as a tombstone.
     Gone = 7,
 }
 
@@ -48,11 +48,11 @@ pub enum State {
 pub enum Event {
     /// The record that stores it is durable.
     Durable,
-    /// The operation that should have brought it died.
+    /// The operation that was to add it has failed.
     Abandon,
     /// It is given to a consumer.
     Dispatch,
-    /// The consumer has done with it.
+    /// The consumer has acknowledged it.
     Acknowledge,
     /// It comes back; the application did not see it.
     ReturnUnseen,
@@ -60,14 +60,16 @@ pub enum Event {
     ReturnModified,
     /// It comes back; the application saw it.
     ReturnSeen,
-    /// Its delivery or transaction was interrupted. The application may have seen it, but has not failed on it.
+    /// Its delivery or transaction was interrupted. The application may have seen it, but has not
+    /// failed on it.
     ReturnLost,
-    /// It is to go to another queue, though nobody holds it: it has killed the process too often, its queue is full, an operator
-    /// moves it, a transaction that rejected it is committed, or one in which its delivery ended is over and its attempts are used up.
+    /// It starts moving to another queue while no consumer holds it. The causes are repeated broker
+    /// crashes, overflow, expiry, an operator's move, and a transaction that rejects it or uses its
+    /// last attempt.
     Divert,
     /// It was to be moved by an operator, and the other queue cannot take it.
     Stay,
-    /// It is to go to the dead-letter queue, and there is no room.
+    /// It must be dead-lettered, but the dead-letter queue is full.
     Postpone,
     /// The record that moves it to the dead-letter queue is written.
     DeadLetter,
@@ -75,7 +77,7 @@ pub enum Event {
     Move,
     /// Its body turned out to be unreadable.
     Damage,
-    /// An operator wants it gone.
+    /// It is discarded, for example by an operator's purge.
     Purge,
     /// Its delivery ends in a transaction, or a start finds that it did in a branch in doubt.
     Remove,
@@ -85,7 +87,8 @@ pub enum Event {
     CommitUnseen,
     /// The transaction that gave it back is committed; the application saw it.
     CommitSeen,
-    /// The transaction that adds it, or in which its delivery ended, is rolled back, without a record.
+    /// The transaction that adds it, or in which its delivery ended, is rolled back, without a
+    /// record.
     Rollback,
     /// The branch in which its delivery ended was in doubt, and is rolled back.
     DecideRollback,
@@ -122,7 +125,7 @@ pub enum Record {
     Redeliver,
     /// `Relocate`, one record for both queues.
     Relocate,
-    /// None of its own: the record that decides a transaction, or that it was prepared with, says it, and is durable.
+    /// No further record. The transaction's durable prepare or decision record covers the change.
     Decided,
 }
 
@@ -171,7 +174,8 @@ impl State {
         !matches!(self, State::Staged | State::Gone)
     }
 
-    /// The state an entry is born in: `waits` when something must be durable before anyone may see it.
+    /// Returns the state of a new entry. With `waits`, it must stay invisible until a record is
+    /// durable.
     pub fn birth(waits: bool) -> State {
         if waits {
             State::Staged
@@ -229,7 +233,7 @@ pub fn transition(state: State, event: Event) -> Result<Transition, Illegal> {
     TABLE[state as usize][event as usize].ok_or(Illegal { state, event })
 }
 
-/// All decisions, made when this is compiled: several are asked for with each message.
+/// The results of [`decide`], computed at compile time because every message needs several.
 static TABLE: [[Option<Transition>; Event::VARIANTS.len()]; State::ALL.len()] = {
     let mut table = [[None; Event::VARIANTS.len()]; State::ALL.len()];
     let mut row = 0;
@@ -257,7 +261,7 @@ const fn decide(state: State, event: Event) -> Option<Transition> {
         (S::Acquired, E::ReturnModified) => back(state, 0, 0),
         (S::Acquired, E::ReturnSeen) => back(state, 1, 1),
         (S::Acquired | S::Removing, E::ReturnLost) => back(state, 1, 0),
-        // Until the other queue has it. One that a transaction has goes when that rejected it, or its end was one attempt too many.
+        // The entry stays scheduled until the other queue has it.
         (S::Available | S::Removing, E::Divert) => to(state, S::Scheduled),
         (S::Scheduled, E::Stay) => to(state, S::Available),
         (S::Scheduled, E::Move) => gone(state, Reason::Moved, Record::Relocate),
@@ -265,8 +269,8 @@ const fn decide(state: State, event: Event) -> Option<Transition> {
         (S::Acquired | S::Scheduled, E::DeadLetter) => {
             gone(state, Reason::DeadLettered, Record::Relocate)
         }
-        // Found by reading ahead, or, of a large one, by its consumer's reading. Nobody reads what is on its way to another queue: that is
-        // found there.
+        // A load finds damage in a ready entry, and a consumer in a large one that it streams. An
+        // entry on its way to another queue is not read until it is there.
         (S::Available | S::Acquired, E::Damage) => to(state, S::Damaged),
         (S::Available | S::Scheduled | S::Damaged, E::Purge) => {
             gone(state, Reason::Purged, Record::Acknowledge)

@@ -1,6 +1,8 @@
-//! Which consumer must not get which entry again (the outcome "undeliverable here"). Few entries have one.
+//! Which consumer must not get which entry again (the outcome "undeliverable here"). Few entries
+//! have one.
 //!
-//! Must not know: why. Found from either side, so that an entry that goes and a consumer that goes leave nothing behind.
+//! Exclusions are indexed both ways, so that they can be removed with their entry or with their
+//! consumer.
 
 use crate::ConsumerId;
 use crate::footprint::Empty;
@@ -35,7 +37,7 @@ impl Exclusions {
         self.by_entry.contains(&((level, sequence), consumer))
     }
 
-    /// The entry is gone.
+    /// Forgets the exclusions of an entry that is gone.
     pub(crate) fn remove_entry(&mut self, level: u8, sequence: Sequence) {
         let entry = (level, sequence);
         while let Some(&(_, consumer)) = self
@@ -48,7 +50,7 @@ impl Exclusions {
         }
     }
 
-    /// Forgets one of the entries that a consumer that left must not get; false when there was none.
+    /// Forgets one exclusion of a consumer that has left. Returns whether there was one.
     pub(crate) fn forget_one_of(&mut self, consumer: ConsumerId) -> bool {
         let mut all = self
             .by_consumer

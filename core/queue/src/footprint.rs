@@ -1,4 +1,5 @@
-//! The memory of a queue. Most queues are empty and use few features, so their parts are allocated on first use.
+//! The memory of a queue. Most queues are empty and use few features, so their parts are allocated
+//! on first use.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;

@@ -1,7 +1,8 @@
-//! What only entries that were delivered once need: counts, the overlay, and the delivery that is under way.
+//! The data that most waiting entries do not need: delivery counts, the overlay, and the current
+//! delivery.
 //!
-//! Must not know: lists, states. Histories live in chunks that never move; freed ones are used again, so that a steady flow
-//! allocates nothing. The deliveries of one consumer are chained oldest first.
+//! Histories are kept in chunks and reused, so that a steady flow allocates nothing. Their indexes
+//! start at 1. The deliveries of each consumer form a linked list, oldest first.
 
 use crate::entry::Transition;
 use crate::footprint::Empty;
@@ -12,12 +13,13 @@ use packhorse_model::{Overlay, Sequence};
 use packhorse_store::after_interruption;
 
 const CHUNK: usize = 1 << 10;
-/// A table of more chunks is released when its last history is removed; a smaller one is kept for reuse.
+/// A table of more chunks is released when its last history is removed; a smaller one is kept for
+/// reuse.
 const CHUNKS_KEPT: usize = 16;
 
-/// No history, no neighbor.
+/// The index that stands for no history.
 pub(crate) const NONE: u32 = 0;
-/// Not with a consumer.
+/// The index that stands for no consumer.
 pub(crate) const NOBODY: u32 = u32::MAX;
 
 #[derive(Debug, Default)]
@@ -35,12 +37,14 @@ pub(crate) struct History {
     next: u32,
     pub(crate) level: u8,
     pub(crate) doubt: Doubt,
-    /// Of a suspect: crashes in a row that came right after its dispatch, and those that came when it had passed.
+    /// For a suspect, the consecutive broker crashes right after its delivery.
     pub(crate) crashes: u8,
+    /// For a suspect, the broker crashes after it had passed its probation.
     pub(crate) passed: u8,
     /// When its mark became durable, in wrapping seconds.
     pub(crate) marked_s: u16,
-    /// It has failed while its consumer retained it, so the redelivery delay starts when it returns.
+    /// It has failed while its consumer retained it, so the redelivery delay starts when it
+    /// returns.
     pub(crate) owes_backoff: bool,
     /// The counts are as the store had them: no delivery has ended since the broker started.
     pub(crate) is_recovered: bool,
@@ -55,15 +59,17 @@ impl History {
             (added, _) => self.deliveries.saturating_add(added),
         };
         self.attempts = self.attempts.saturating_add(transition.attempts);
+
         self.doubt = Doubt::No;
         self.crashes = 0;
         self.passed = 0;
+
         self.owes_backoff |= transition.attempts > 0;
         self.is_recovered = false;
     }
 
-    /// Whether it says more than "never delivered".
-    pub(crate) fn matters(&self) -> bool {
+    /// Returns whether the history differs from that of an entry that was never delivered.
+    pub(crate) fn is_needed(&self) -> bool {
         self.deliveries != 0
             || self.attempts != 0
             || self.overlay.is_some()
@@ -81,7 +87,7 @@ pub(crate) struct Chain {
 #[derive(Debug, Default)]
 pub(crate) struct Histories {
     chunks: Vec<Vec<History>>,
-    /// First of the free ones, chained by `next`.
+    /// The head of the free list, which is linked by `next`.
     free: u32,
     live: usize,
 }
@@ -95,7 +101,7 @@ impl Empty for Histories {
 }
 
 impl Histories {
-    /// A new history for an entry, with nobody.
+    /// Creates a history without a consumer, and returns its index.
     pub(crate) fn add(&mut self, level: u8, sequence: Sequence) -> u32 {
         self.live += 1;
         let fresh = History {
@@ -104,26 +110,26 @@ impl Histories {
             consumer: NOBODY,
             ..History::default()
         };
+
         if self.free != NONE {
             let index = self.free;
-            self.free = core::mem::replace(self.get_mut(index), fresh).next;
+            let reused = core::mem::replace(self.get_mut(index), fresh);
+            self.free = reused.next;
             return index;
         }
-        if self.chunks.last().is_none_or(|c| c.len() == CHUNK) {
-            // The first chunk grows with the queue, for most queues hold little; the others are made whole.
-            self.chunks
-                .push(Vec::with_capacity(if self.chunks.is_empty() {
-                    0
-                } else {
-                    CHUNK
-                }));
+
+        if self.chunks.last().is_none_or(|chunk| chunk.len() == CHUNK) {
+            // The first chunk grows on demand, because most queues need few histories.
+            let capacity = if self.chunks.is_empty() { 0 } else { CHUNK };
+            self.chunks.push(Vec::with_capacity(capacity));
         }
+
         let chunk = self.chunks.len() - 1;
         self.chunks[chunk].push(fresh);
         (chunk * CHUNK + self.chunks[chunk].len()) as u32
     }
 
-    /// Forgets one that is in no chain; gives back its overlay.
+    /// Frees a history that is in no chain, and returns its overlay.
     #[inline]
     pub(crate) fn remove(&mut self, index: u32) -> Option<Box<Overlay>> {
         let free = self.free;
@@ -133,11 +139,13 @@ impl Histories {
             (NONE, NONE),
             "a freed history is in no chain"
         );
+
         let overlay = history.overlay.take();
         history.consumer = NOBODY;
         history.next = free;
         self.free = index;
         self.live -= 1;
+
         if self.live == 0 && self.chunks.len() > CHUNKS_KEPT {
             self.release_memory();
         }
@@ -159,7 +167,7 @@ impl Histories {
         &mut self.chunks[at / CHUNK][at % CHUNK]
     }
 
-    /// How many are in use.
+    /// Returns the number of histories in use.
     pub(crate) fn len(&self) -> usize {
         self.live
     }
@@ -185,11 +193,13 @@ impl Histories {
         let next = history.next;
         history.previous = NONE;
         history.next = NONE;
+
         if previous == NONE {
             chain.first = next;
         } else {
             self.get_mut(previous).next = next;
         }
+
         if next == NONE {
             chain.last = previous;
         } else {

@@ -1,8 +1,7 @@
-//! The entries together with the indexes that must follow each change of state: timers, matcher, pager, and the
-//! consumers' positions.
+//! The entries together with the indexes that must follow each change of state: timers, matcher,
+//! pager, and the consumers' positions.
 //!
-//! Must not know: why an entry changes. Each index is an owner with private state that borrows the entries; this layer
-//! only calls them in the right order.
+//! Each index has private state and borrows the entries. This layer calls them in the right order.
 
 use crate::consumers::{ConsumerId, Consumers, Leaving};
 use crate::counts::PackedCounts;
@@ -11,7 +10,7 @@ use crate::entries::{Change, Entries};
 use crate::entry::{Event, State};
 use crate::exclusions::Exclusions;
 use crate::footprint::Lazy;
-use crate::history::Histories;
+use crate::history::{Histories, History};
 use crate::input::{Effect, Turn};
 use crate::inspect::EntryView;
 use crate::list::{List, Place};
@@ -24,20 +23,23 @@ use alloc::vec::Vec;
 use packhorse_model::{Content, Head, Policy, QueueId, Sequence};
 use packhorse_store::{Load, Loaded, Meta, RecoveredEntry, RecoveredPage, Ticket};
 
-/// Most entries of one load.
+/// Maximum entries per load of bodies.
 pub(crate) const LOAD_COUNT: u32 = 256;
-/// Most bytes of one load.
+/// Maximum bytes per load of bodies.
 pub(crate) const LOAD_BYTES: u32 = 256 << 10;
 
-/// Estimates of a history with its overlay, and of an entry's share of timers and of a matcher's indexes.
+/// Estimates of a history with its overlay, and of an entry's share of timers and of a matcher's
+/// indexes.
 const HISTORY_BYTES: u64 = 192;
 const TIMER_BYTES: u64 = 48;
 const MATCHER_BYTES: u64 = 96;
 
-/// The [`Entries`] of a queue with everything that finds them: by consumer, by time, by selector and by page.
+/// The [`Entries`] of a queue with everything that finds them: by consumer, by time, by selector
+/// and by page.
 #[derive(Debug)]
 pub struct IndexedEntries {
-    /// Change the state of an entry only through [`IndexedEntries::transition_or_panic`], so that the indexes follow.
+    /// Change the state of an entry only through [`IndexedEntries::transition_or_panic`], so that
+    /// the indexes follow.
     pub(crate) base: Entries,
     consumers: Lazy<Consumers>,
     exclusions: Lazy<Exclusions>,
@@ -48,14 +50,13 @@ pub struct IndexedEntries {
 
 impl IndexedEntries {
     pub(crate) fn new(entries: Entries) -> IndexedEntries {
-        let (consumers, exclusions, timers, matching, pager) = Default::default();
         IndexedEntries {
             base: entries,
-            consumers,
-            exclusions,
-            timers,
-            matching,
-            pager,
+            consumers: Lazy::default(),
+            exclusions: Lazy::default(),
+            timers: Lazy::default(),
+            matching: Matching::default(),
+            pager: Lazy::default(),
         }
     }
 
@@ -64,7 +65,8 @@ impl IndexedEntries {
         self.timers.next_due_ms(&self.base)
     }
 
-    /// Returns the broker time at which an entry's delay or back-off ends, or `None` if it waits for neither.
+    /// Returns the broker time at which an entry's delay or back-off ends, or `None` if it waits
+    /// for neither.
     pub fn due_ms(&self, level: u8, sequence: Sequence) -> Option<u64> {
         self.timers.due_ms(&self.base, level, sequence)
     }
@@ -85,13 +87,15 @@ impl IndexedEntries {
         self.pager.totals()
     }
 
-    /// Returns the number of ready and scheduled entries in memory, which is what a [`crate::Window`] limits.
+    /// Returns the number of ready and scheduled entries in memory, which is what a
+    /// [`crate::Window`] limits.
     #[inline]
     pub fn resident(&self) -> u64 {
         self.pager.resident(&self.base)
     }
 
-    /// Returns the first paged entry at or above `from`. Methods that list or name entries see only resident ones.
+    /// Returns the first paged entry at or above `from`. Methods that list or name entries see only
+    /// resident ones.
     pub fn first_paged(&self, from: Sequence) -> Option<Sequence> {
         self.pager.first_from(from)
     }
@@ -103,9 +107,9 @@ impl IndexedEntries {
 
     /// Loads entries, and keeps them in memory until [`IndexedEntries::unpin`].
     pub fn pin(&mut self, token: u64, sequences: impl IntoIterator<Item = Sequence>) {
-        sequences
-            .into_iter()
-            .for_each(|sequence| self.pager.pin(token, sequence));
+        for sequence in sequences {
+            self.pager.pin(token, sequence);
+        }
     }
 
     /// Releases the entries that were pinned with this token.
@@ -122,9 +126,9 @@ impl IndexedEntries {
 
     /// Returns the number of entries in memory, in any state, and the bytes of their bodies.
     pub fn unpaged(&self) -> (u64, u64) {
-        let live = self.base.counts().live();
-        let paged = self.paged();
-        (live.0 - paged.0, live.1 - paged.1)
+        let (count, bytes) = self.base.counts().live();
+        let (paged_count, paged_bytes) = self.paged();
+        (count - paged_count, bytes - paged_bytes)
     }
 
     /// Restores entries that stay in the store.
@@ -132,7 +136,8 @@ impl IndexedEntries {
         self.recover_joined_page(page, 0, turn);
     }
 
-    /// As [`Self::recover_page`], but joins pages without timers that have at most `joined` entries together.
+    /// As [`Self::recover_page`], but joins pages without timers that have at most `joined` entries
+    /// together.
     pub fn recover_joined_page(&mut self, page: RecoveredPage, joined: u64, turn: &Turn<'_>) {
         self.paging().recover_page(page, joined, turn);
     }
@@ -142,7 +147,8 @@ impl IndexedEntries {
         self.matching.has_groups()
     }
 
-    /// Returns whether consumers are matched with messages, rather than taking turns for the first one.
+    /// Returns whether consumers are matched with messages, rather than taking turns for the first
+    /// one.
     #[inline]
     pub fn is_matching(&self) -> bool {
         self.matching.is_matching(&self.exclusions)
@@ -150,17 +156,19 @@ impl IndexedEntries {
 
     /// Returns the resident entries of all priorities in sequence order, beginning at `from`.
     pub fn entries(&self, from: Sequence) -> impl Iterator<Item = EntryView<'_>> {
-        let is_live = |slot: &&Slot| slot.packed.state() != State::Gone;
+        let is_live = |slot: &&Slot| slot.is_live();
         let mut levels: Vec<_> = self
             .base
             .lists()
             .map(|list| list.from(from).filter(is_live).peekable())
             .collect();
+
         core::iter::from_fn(move || {
             let fronts = levels
                 .iter_mut()
                 .filter_map(|slots| Some((slots.peek()?.sequence, slots)));
-            let slot = fronts.min_by_key(|(sequence, _)| *sequence)?.1.next()?;
+            let (_, earliest) = fronts.min_by_key(|(sequence, _)| *sequence)?;
+            let slot = earliest.next()?;
             Some(EntryView::new(&self.base, &self.consumers, slot))
         })
     }
@@ -175,14 +183,16 @@ impl IndexedEntries {
         ))
     }
 
-    /// Returns the lowest sequence number among the ready entries, or a lower bound if that entry may be paged.
+    /// Returns the lowest sequence number among the ready entries, or a lower bound if that entry
+    /// may be paged.
     pub fn first_ready(&mut self) -> Option<Sequence> {
         self.oldest_ready()
             .map(|(_, sequence, _)| sequence)
             .or(self.first_barrier().map(|(barrier, _)| barrier))
     }
 
-    /// Returns when the oldest unsettled delivery began, in milliseconds of broker time. Visits every consumer.
+    /// Returns when the oldest unsettled delivery began, in milliseconds of broker time. Visits
+    /// every consumer.
     pub fn oldest_acquired_ms(&self) -> Option<u64> {
         self.consumers
             .oldest_delivery(self.base.histories())
@@ -191,11 +201,30 @@ impl IndexedEntries {
 
     /// Returns the entry that has been unsettled for the longest time. Visits every consumer.
     pub fn longest_held(&self) -> Option<EntryView<'_>> {
-        self.entry(
-            self.consumers
-                .oldest_delivery(self.base.histories())?
-                .sequence,
-        )
+        let oldest = self.consumers.oldest_delivery(self.base.histories())?;
+        self.entry(oldest.sequence)
+    }
+
+    /// Returns the broker time at which the oldest entry that is not staged arrived.
+    pub(crate) fn oldest_arrived_ms(&self) -> Option<u64> {
+        let oldest_in = |list: &List| {
+            let first = list
+                .live()
+                .find(|slot| slot.packed.state() != State::Staged);
+            // A delayed entry has no age yet, and may precede older ones.
+            let first_ready = if self.timers.has_delayed() {
+                list.peek_ready()
+            } else {
+                None
+            };
+
+            let resident = first.into_iter().chain(first_ready);
+            resident
+                .map(|slot| slot.packed.arrived_ms)
+                .chain(list.pages.arrived_ms())
+                .min()
+        };
+        self.base.lists().filter_map(oldest_in).min()
     }
 
     /// Returns the attached consumers, without browsers.
@@ -214,10 +243,11 @@ impl IndexedEntries {
         (self.consumers.len() as u64, self.consumers.credit())
     }
 
-    /// Returns the number of ready entries if consumers have refused them all or take only some, and otherwise 0.
+    /// Returns the number of ready entries if consumers have refused them all or take only some,
+    /// and otherwise 0.
     pub fn unwanted(&self) -> u64 {
         if self.matching.is_selective(&self.exclusions)
-            || self.consumers.credit() > 0 && !self.has_deliverable()
+            || (self.consumers.credit() > 0 && !self.has_deliverable())
         {
             self.base.counts().of(State::Available)
         } else {
@@ -225,14 +255,16 @@ impl IndexedEntries {
         }
     }
 
-    /// Makes the entries of earlier batches ready without waiting for their flush. That is safe because their
-    /// persistent copies wait for a later one, and it lets a busy topic catch up with its publishers.
+    /// Makes the entries of earlier batches ready without waiting for their flush. That is safe
+    /// because their persistent copies wait for a later one, and it lets a busy topic catch up with
+    /// its publishers.
     pub fn release_submitted(&mut self, turn: &mut Turn<'_>) {
         let current = turn.ticket;
         self.show_staged(|ticket| ticket < current, turn);
     }
 
-    /// Returns the oldest ready entry. If its body is not resident, requests that and returns `None`.
+    /// Returns the oldest ready entry. If its body is not resident, requests that and returns
+    /// `None`.
     pub fn next_to_pass_on(
         &mut self,
         turn: &Turn<'_>,
@@ -244,11 +276,13 @@ impl IndexedEntries {
             self.load(level, sequence, out);
             return None;
         }
+
         self.load_ahead(level, sequence, turn.oldest_resident, out);
         Some((sequence, packed.head(), packed.content()))
     }
 
-    /// Removes the entry that [`IndexedEntries::next_to_pass_on`] returned. Its copies must be in the turn's batch already.
+    /// Removes the entry that [`IndexedEntries::next_to_pass_on`] returned. Its copies must be in
+    /// the turn's batch already.
     pub fn remove_passed_on(&mut self, level: u8, sequence: Sequence, turn: &mut Turn<'_>) {
         let place = self
             .base
@@ -262,14 +296,13 @@ impl IndexedEntries {
     /// Estimates the memory of the entries and their indexes, without bodies.
     #[inline]
     pub fn index_bytes(&self) -> u64 {
-        let each = size_of::<Slot>() as u64
-            + if self.matching.has_matcher() {
-                MATCHER_BYTES
-            } else {
-                0
-            };
-        let paged = self.paged().0;
-        (self.base.counts().live().0 - paged) * each
+        let mut entry_bytes = size_of::<Slot>() as u64;
+        if self.matching.has_matcher() {
+            entry_bytes += MATCHER_BYTES;
+        }
+
+        let (paged, _) = self.paged();
+        (self.base.counts().live_count() - paged) * entry_bytes
             + paged / 2
             + self.matching.paged_key_bytes()
             + self.base.histories().len() as u64 * HISTORY_BYTES
@@ -318,9 +351,20 @@ impl IndexedEntries {
         self.base.find_live(sequence)
     }
 
+    #[inline(always)]
+    pub(crate) fn history(&self, index: u32) -> &History {
+        self.base.histories().get(index)
+    }
+
+    #[inline(always)]
+    pub(crate) fn history_mut(&mut self, index: u32) -> &mut History {
+        self.base.histories_mut().get_mut(index)
+    }
+
     // Transitions.
 
-    /// Applies `event` to an entry, and updates every index. The caller has checked that the event fits the state.
+    /// Applies `event` to an entry, and updates every index. The caller has checked that the event
+    /// fits the state.
     pub(crate) fn transition_or_panic(
         &mut self,
         level: u8,
@@ -335,11 +379,13 @@ impl IndexedEntries {
         if change.is_held && self.consumers.credit() > 0 {
             turn.batch.require_flush();
         }
+
         if change.from == State::Available
             && let Some(matcher) = self.matching.matcher_mut()
         {
             matcher.on_unready(level, sequence, flags);
         }
+
         match change.to {
             State::Available => {
                 self.matching
@@ -349,6 +395,7 @@ impl IndexedEntries {
                         self.exclusions.contains(id, level, sequence)
                     });
                 }
+
                 if change.owes_backoff {
                     self.back_off(level, place, turn);
                 } else if change.is_timed && change.from == State::Staged {
@@ -362,16 +409,13 @@ impl IndexedEntries {
         }
     }
 
-    /// Adds an entry to the indexes that has entered its list as ready.
+    /// Indexes an entry that has entered its list as ready.
     #[inline(always)]
-    pub(crate) fn index_new(
-        &mut self,
-        &Slot {
+    pub(crate) fn index_new(&mut self, slot: &Slot, turn: &mut Turn<'_>) {
+        let Slot {
             sequence,
             ref packed,
-        }: &Slot,
-        turn: &mut Turn<'_>,
-    ) {
+        } = *slot;
         self.matching.on_ready(
             &self.base,
             &self.consumers,
@@ -410,11 +454,13 @@ impl IndexedEntries {
         } else {
             Event::Purge
         };
+
         let sequence = self.base.slot(level, place).sequence;
         self.transition_or_panic(level, place, event, turn);
         self.base.on_discarded(level, sequence, reason);
     }
 
+    /// Marks an entry whose body cannot be read as damaged, and reports it.
     pub(crate) fn set_aside(
         &mut self,
         level: u8,
@@ -449,7 +495,7 @@ impl IndexedEntries {
         event: Event,
         turn: &mut Turn<'_>,
     ) {
-        // Only a reservation may be ended so: what waits for a flush of its own has a ticket.
+        // The caller must not pass an entry that waits for its own flush, which is staged too.
         if let Some(place) = self.base.find(level, sequence)
             && self.base.slot(level, place).packed.state() == State::Staged
         {
@@ -459,7 +505,8 @@ impl IndexedEntries {
 
     // Ready entries.
 
-    /// The ready entry with the lowest number, of whatever level. If it may be paged, asks for the page and returns `None`.
+    /// The ready entry with the lowest number, of whatever level. If it may be paged, asks for the
+    /// page and returns `None`.
     pub(crate) fn oldest_ready(&mut self) -> Option<(u8, Sequence, Place)> {
         let mut oldest: Option<(u8, Sequence, Place)> = None;
         for level in 0..10u8 {
@@ -473,6 +520,7 @@ impl IndexedEntries {
                 oldest = Some((level, sequence, place));
             }
         }
+
         if let Some((barrier, level)) = self.first_barrier()
             && oldest.is_none_or(|(_, sequence, _)| barrier < sequence)
         {
@@ -482,8 +530,9 @@ impl IndexedEntries {
         oldest
     }
 
-    /// Returns the priority level and the place of the entry that a full queue drops. That is the oldest, but in a queue of
-    /// AMQP 0-9-1 the next to be delivered, as in RabbitMQ. If it may be paged, asks for the page and returns `None`.
+    /// Returns the priority level and the place of the entry that a full queue drops. That is the
+    /// oldest, but in a queue of AMQP 0-9-1 the next to be delivered, as in RabbitMQ. If it may be
+    /// paged, asks for the page and returns `None`.
     pub(crate) fn next_to_drop(&mut self) -> Option<(u8, Place)> {
         if self.base.policy().queue_type.is_none() {
             return self.oldest_ready().map(|(level, _, place)| (level, place));
@@ -515,7 +564,8 @@ impl IndexedEntries {
             .min()
     }
 
-    /// Returns whether an entry is ready that some consumer with credit is not known to have refused.
+    /// Returns whether an entry is ready that some consumer with credit is not known to have
+    /// refused.
     #[inline]
     pub(crate) fn has_deliverable(&self) -> bool {
         self.base.counts().of(State::Available) > 0
@@ -541,6 +591,7 @@ impl IndexedEntries {
         let Some(below) = &self.consumers.get(index).refused_below else {
             return false;
         };
+
         (0..10).zip(**below).all(|(level, below)| {
             let Some(list) = self.base.reader().list(level) else {
                 return true;
@@ -548,7 +599,7 @@ impl IndexedEntries {
             !list.unrestricted_ready()
                 && list
                     .restricted_from(below)
-                    .all(|s| self.exclusions.contains(id, level, s))
+                    .all(|sequence| self.exclusions.contains(id, level, sequence))
         })
     }
 
@@ -590,7 +641,7 @@ impl IndexedEntries {
         !self.exclusions.is_empty()
     }
 
-    /// Keeps an entry that is about to return from a consumer.
+    /// Prevents a consumer from getting an entry again that it is about to return.
     pub(crate) fn exclude(&mut self, consumer: u32, level: u8, place: Place) {
         let slot = self.base.slot_mut(level, place);
         slot.packed.set(Flag::Restricted, true);
@@ -615,9 +666,14 @@ impl IndexedEntries {
         self.timers.set_time(turn);
     }
 
-    /// Handles one timer that has run out. Returns an entry that has expired, which the caller must remove.
+    /// Handles one timer that has run out. Returns an entry that has expired, which the caller must
+    /// remove.
     pub(crate) fn run_next_timer(&mut self, turn: &mut Turn<'_>) -> Option<(u8, Sequence)> {
-        let (kind, (_, sequence, level)) = self.timers.take_due(turn)?;
+        let (kind, timer) = self.timers.take_due(turn)?;
+        let Timer {
+            sequence, level, ..
+        } = timer;
+
         match kind {
             TimerKind::Delay => {
                 let place = self
@@ -632,24 +688,27 @@ impl IndexedEntries {
         None
     }
 
-    /// Schedules an entry that has just become ready if it is not due yet, and otherwise watches its expiry time.
+    /// Schedules an entry that has just become ready if it is not due yet, and otherwise watches
+    /// its expiry time.
     #[inline(never)]
     pub(crate) fn start_timers(&mut self, level: u8, sequence: Sequence, turn: &mut Turn<'_>) {
         if !self.base.runs_timers() {
             return;
         }
+
         let place = self
             .base
             .find(level, sequence)
             .expect("a ready entry is in its list");
         let head = self.base.slot(level, place).packed.head();
         if let Some(due_ms) = head.due_ms().filter(|due_ms| *due_ms > turn.broker_ms) {
-            return self.schedule((due_ms, sequence, level), place, turn);
+            return self.schedule(Timer::new(due_ms, sequence, level), place, turn);
         }
         self.timers.watch_expiry(&mut self.base, level, place, turn);
     }
 
-    /// As [`IndexedEntries::start_timers`], for a new entry. It does not expire while a consumer is waiting for it.
+    /// As [`IndexedEntries::start_timers`], for a new entry. It does not expire while a consumer is
+    /// waiting for it.
     #[inline(never)]
     fn start_first_timers(&mut self, level: u8, sequence: Sequence, turn: &mut Turn<'_>) {
         let demand = self
@@ -677,13 +736,15 @@ impl IndexedEntries {
         work: &mut u32,
         turn: &Turn<'_>,
     ) -> bool {
-        !self.timers.has_deferred()
-            || self
-                .timers
-                .start_deferred(&mut self.base, awaited, work, turn)
+        if !self.timers.has_deferred() {
+            return true;
+        }
+        self.timers
+            .start_deferred(&mut self.base, awaited, work, turn)
     }
 
-    /// Stores the time of a commit in this turn's batch. No running commit has drawn numbers below `first_drawn`.
+    /// Stores the time of a commit in this turn's batch. No running commit has drawn numbers below
+    /// `first_drawn`.
     pub(crate) fn store_commit_time(
         &mut self,
         commit: Commit,
@@ -707,13 +768,15 @@ impl IndexedEntries {
         }
     }
 
-    fn schedule(&mut self, timer @ (.., level): Timer, place: Place, turn: &mut Turn<'_>) {
+    fn schedule(&mut self, timer: Timer, place: Place, turn: &mut Turn<'_>) {
+        let level = timer.level;
         self.base.slot_mut(level, place).packed.set_delayed(true);
         self.transition_or_panic(level, place, Event::Delay, turn);
         self.timers.add_delay(timer, turn);
     }
 
-    /// Ends the delay of a recovered entry that a branch or lane holds. It was due before, whatever the clock says now.
+    /// Ends the delay of a recovered entry that a branch or lane holds. It was due before, whatever
+    /// the clock says now.
     pub(crate) fn end_delay(&mut self, sequence: Sequence, turn: &mut Turn<'_>) {
         if let Some((level, place, _)) = self.base.find_live(sequence)
             && self.due_ms(level, sequence).is_some()
@@ -727,7 +790,7 @@ impl IndexedEntries {
     fn back_off(&mut self, level: u8, place: Place, turn: &mut Turn<'_>) {
         let slot = *self.base.slot(level, place);
         match self.timers.begin_backoff(&self.base, &slot, turn) {
-            Some(due_ms) => self.schedule((due_ms, slot.sequence, level), place, turn),
+            Some(due_ms) => self.schedule(Timer::new(due_ms, slot.sequence, level), place, turn),
             None => self.start_timers(level, slot.sequence, turn),
         }
     }
@@ -764,6 +827,7 @@ impl IndexedEntries {
         let queue = entries.id();
         let seed = matching.seed();
         let (entries, examined) = entries.counting_reader();
+
         let scan = Scan {
             queue,
             seed,
@@ -790,20 +854,12 @@ impl IndexedEntries {
     }
 
     pub(crate) fn paging(&mut self) -> Paging<'_> {
-        let IndexedEntries {
-            base: entries,
-            consumers,
-            timers,
-            matching,
-            pager,
-            ..
-        } = self;
         Paging {
-            pager,
-            entries,
-            timers,
-            matching,
-            consumers,
+            pager: &mut self.pager,
+            entries: &mut self.base,
+            timers: &mut self.timers,
+            matching: &mut self.matching,
+            consumers: &self.consumers,
         }
     }
 
@@ -817,17 +873,18 @@ impl IndexedEntries {
         let Some(pager) = self.pager.allocated() else {
             return false;
         };
+
         let firsts = self
             .base
             .lists()
             .filter_map(|list| list.pages.summaries().next());
-        let first = firsts
-            .map(|page| (page.first, page.level))
-            .min()
-            .filter(|(first, _)| *first < below);
-        first
-            .inspect(|&(first, level)| pager.want(level, first))
-            .is_some()
+        if let Some((first, level)) = firsts.map(|page| (page.first, page.level)).min()
+            && first < below
+        {
+            pager.want(level, first);
+            return true;
+        }
+        false
     }
 
     /// The pager, if the queue has one.
@@ -837,25 +894,31 @@ impl IndexedEntries {
 
     /// Asks for the bodies from a ready or acquired entry on, or first for its page.
     pub(crate) fn load(&mut self, level: u8, from: Sequence, out: &mut Vec<Effect>) {
-        if !self.base.is_loading(level)
-            && let Some(count) = self.pager.allocated().map_or(Some(LOAD_COUNT), |pager| {
-                pager.resident_run(&mut self.base, level, from, LOAD_COUNT)
-            })
-        {
-            let count = self.timers.useful_load(&self.base, level, from, count);
-            let load = Load {
-                queue: self.base.id(),
-                level,
-                from,
-                count,
-                bytes: LOAD_BYTES,
-            };
-            self.base.begin_load(load);
-            out.push(Effect::Load(load));
+        if self.base.is_loading(level) {
+            return;
         }
+
+        let mut count = LOAD_COUNT;
+        if let Some(pager) = self.pager.allocated() {
+            let Some(resident) = pager.resident_run(&mut self.base, level, from, count) else {
+                return;
+            };
+            count = resident;
+        }
+
+        let count = self.timers.useful_load(&self.base, level, from, count);
+        let load = Load {
+            queue: self.base.id(),
+            level,
+            from,
+            count,
+            bytes: LOAD_BYTES,
+        };
+        self.base.begin_load(load);
+        out.push(Effect::Load(load));
     }
 
-    /// Asks for the bodies behind those that came last, once half of these are given.
+    /// Requests the next bodies once half of the latest load has been delivered.
     #[inline(always)]
     pub(crate) fn load_ahead(
         &mut self,
@@ -869,7 +932,8 @@ impl IndexedEntries {
         }
     }
 
-    /// Handles [`crate::Input::Loaded`]. Calls `skip` with each acquired entry whose body cannot be read.
+    /// Handles [`crate::Input::Loaded`]. Calls `skip` with each acquired entry whose body cannot be
+    /// read.
     pub(crate) fn on_loaded(
         &mut self,
         buffer: u64,
@@ -887,7 +951,9 @@ impl IndexedEntries {
         if let Some(pager) = self.pager.allocated() {
             pager.read_ahead(&mut self.base, level, from);
         }
-        // An unreadable entry is set aside. One that a consumer holds has been read before, and stays with it.
+
+        // An unreadable entry is set aside. One that a consumer holds has been read before, and
+        // stays with it.
         let oldest_resident = turn.oldest_resident;
         let mut on_unreadable = |entries: &mut IndexedEntries, place| {
             let slot = entries.slot(level, place);
@@ -904,8 +970,9 @@ impl IndexedEntries {
                 _ => {}
             }
         };
+
         for body in &loaded.bodies {
-            // Some have gone meanwhile.
+            // The entry may have been removed during the load.
             let Some(place) = self.base.find(level, body.sequence) else {
                 continue;
             };
@@ -919,46 +986,53 @@ impl IndexedEntries {
                 None => on_unreadable(self, place),
             }
         }
-        if loaded.bodies.first().is_none_or(|b| b.sequence != from)
+
+        if loaded
+            .bodies
+            .first()
+            .is_none_or(|body| body.sequence != from)
             && let Some(place) = self.base.find(level, from)
             && !self.base.volatile_pending()
         {
-            // The store knows nothing of an entry that is here.
+            // The store does not have the requested entry.
             on_unreadable(self, place);
         }
     }
 
     // Upkeep.
 
-    /// Frees the memory that is kept for reuse. Returns whether the queue has no entries and no pager.
+    /// Frees the memory that is kept for reuse. Returns whether the queue has no entries and no
+    /// pager.
     pub(crate) fn release_memory(&mut self) -> bool {
-        let is_empty = self.base.counts().live().0 == 0 && !self.has_pager();
+        let is_empty = self.base.counts().live_count() == 0 && !self.has_pager();
         self.base.release_memory(is_empty);
+
         self.consumers
             .release_if(|consumers| consumers.len() == 0 && consumers.leaving().is_none());
         self.exclusions
             .release_if(|exclusions| exclusions.is_empty());
         self.timers.release_if(|timers| {
             timers.commits.is_empty()
-                && (is_empty || timers.is_unused() && !self.pager.has_overdue_pages())
+                && (is_empty || (timers.is_unused() && !self.pager.has_overdue_pages()))
         });
-        self.pager
-            .allocated()
-            .into_iter()
-            .for_each(Pager::shrink_to_fit);
+        if let Some(pager) = self.pager.allocated() {
+            pager.shrink_to_fit();
+        }
         is_empty
     }
 
-    /// Checks the entries and every index. Transactions have `staged` entries that are in no list yet, and `relocating`
-    /// entries are scheduled without a timer.
+    /// Checks the entries and every index. Transactions have `staged` entries that are in no list
+    /// yet, and `relocating` entries are scheduled without a timer.
     pub(crate) fn audit_indexes(&self, staged: u64, relocating: usize) -> Result<(), &'static str> {
         self.pager.audit(&self.base)?;
         let (paged, bytes) = self.paged();
         let delayed = Pager::delayed(&self.base);
+
         let mut counted = [0; State::ALL.len()];
         counted[State::Staged as usize] = staged;
         counted[State::Available as usize] = paged - delayed;
         counted[State::Scheduled as usize] = delayed;
+
         self.base.audit_counts(counted, bytes)?;
         self.timers.audit(&self.base, &self.pager, relocating)?;
         self.consumers.audit()

@@ -1,6 +1,6 @@
 //! What goes into a queue and what comes out: inputs, answers, effects.
 //!
-//! Must not know: how they are handled. An [`Effect`] is at most 64 bytes; the caller reuses its vector.
+//! An [`Effect`] is at most 64 bytes, and the caller reuses the vector that collects them.
 
 use crate::ConsumerId;
 use crate::duplicates::Known;
@@ -20,7 +20,7 @@ use packhorse_store::{
 pub struct Turn<'a> {
     /// The turn's time.
     pub now: Now,
-    /// The same as broker time, ms.
+    /// The turn's time in milliseconds of broker time.
     pub broker_ms: u64,
     /// The ticket that the turn's batch will get.
     pub ticket: Ticket,
@@ -28,7 +28,7 @@ pub struct Turn<'a> {
     pub batch: &'a mut Batch,
     /// Number of the oldest buffer of bodies still in memory. Ascends.
     pub oldest_resident: u64,
-    /// Bodies of messages that wait in transactions take much of the memory that there is: they go ahead of records sooner.
+    /// Memory for the bodies in open transactions is short, so they are written ahead sooner.
     pub short: bool,
 }
 
@@ -39,18 +39,19 @@ pub struct Enqueue {
     pub head: Head,
     /// Where its body is now, or its file.
     pub content: Content,
-    /// Where its content is in the turn's batch. Must be given for a persistent message. Given for another one, the store
-    /// keeps the body for memory's sake (volatile), so that its buffer may be evicted; not given, its buffer must stay.
+    /// The content's location in the turn's batch, which a persistent message must have. With it, a
+    /// non-persistent body is stored as volatile so that its buffer can be evicted. Without it, the
+    /// buffer must stay in memory.
     pub stored: Option<Stored>,
-    /// Annotations that came with it from elsewhere. Kept in memory only, so for messages that are not persistent.
+    /// Annotations from a previous queue. They are kept only in memory, so this is for
+    /// non-persistent messages.
     pub overlay: Option<Box<Overlay>>,
 }
 
-/// A delivery's identity: the entry and the number of times that something was delivered from this queue before. A key of
-/// an earlier delivery of the same entry never matches a later one.
+/// Identifies one delivery of an entry. The key of an earlier delivery never matches a later one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DeliveryKey {
-    /// The entry's number.
+    /// The entry's sequence number.
     pub sequence: Sequence,
     /// Which delivery of this queue it is; wraps after 2^32.
     pub epoch: u32,
@@ -58,40 +59,43 @@ pub struct DeliveryKey {
     pub level: u8,
 }
 
-/// All that can happen to a queue.
+/// An event or a request for [`crate::Queue::handle`].
 #[derive(Debug)]
 pub enum Input<'a> {
     /// A message arrives. Answer: [`Answer::Entered`].
     Enqueue(Enqueue),
-    /// The store says so. Needed only while [`crate::Queue::awaits`] names a ticket up to this one.
+    /// Batches have become durable. Needed only if they include the ticket that the queue
+    /// [awaits](crate::Queue::awaits).
     Durable {
-        /// All tickets up to here.
+        /// The highest durable ticket.
         up_to: Ticket,
     },
-    /// A consumer comes, without credit. Its id was never used before in this queue.
+    /// Adds a consumer without credit. Its id must be new to this queue.
     Subscribe {
         /// The consumer.
         consumer: ConsumerId,
-        /// Its deliveries are acknowledged in the dispatching turn; those of large messages and of OpenWire messages,
-        /// which have yet to be read or converted, by [`Input::Settle`].
+        /// Its deliveries are acknowledged in the dispatching turn; those of large messages and of
+        /// OpenWire messages, which have yet to be read or converted, by [`Input::Settle`].
         pre_settled: bool,
     },
-    /// A browser comes, without credit: it gets what is ready or acquired, in order, once each, and holds nothing. What it says of a
-    /// delivery must not be told. [`Input::Credit`] and [`Input::Unsubscribe`] are for it as well.
+    /// Adds a browser without credit. It sees each ready or acquired entry once, in order, and
+    /// acquires none, so its outcomes must not be passed on. [`Input::Credit`] and
+    /// [`Input::Unsubscribe`] apply to it too.
     Browse {
         /// Its id, as a consumer's.
         consumer: ConsumerId,
     },
-    /// A consumer goes. What it holds comes back in slices, in [`crate::Queue::dispatch`]; until that is done nothing is
-    /// dispatched from this queue, so that order is kept.
+    /// Removes a consumer. [`crate::Queue::dispatch`] requeues its deliveries in slices, and
+    /// delivers nothing meanwhile, to preserve order.
     Unsubscribe {
         /// The consumer.
         consumer: ConsumerId,
-        /// False: it went in order, what it holds was not seen. True: its connection broke (`docs/getting-started/guarantees.md`).
+        /// The connection broke (`docs/getting-started/guarantees.md`). After a graceful close, the
+        /// deliveries count as unseen.
         lost: bool,
     },
-    /// As [`Input::Unsubscribe`] of a lost consumer, when no message can be the cause: the deliveries return flagged as
-    /// redelivered, but none uses an attempt.
+    /// As [`Input::Unsubscribe`] of a lost consumer, when no message can be the cause: the
+    /// deliveries return flagged as redelivered, but none uses an attempt.
     Evict {
         /// The consumer.
         consumer: ConsumerId,
@@ -103,25 +107,27 @@ pub enum Input<'a> {
         /// The client's unused credit, or 0 once the link can send again.
         credit: u32,
     },
-    /// How much a consumer will take.
+    /// Sets a consumer's credit.
     Credit {
         /// The consumer.
         consumer: ConsumerId,
-        /// Deliveries in all, since it subscribed, that it may have been given: those it got so far + its credit. A total,
-        /// so that a word that crossed with deliveries on its way cannot be misread. May sink.
+        /// The deliveries that the consumer has received since it subscribed, plus its credit. A
+        /// total stays correct while deliveries are in flight. It may decrease.
         limit: u64,
     },
-    /// A consumer's word on a delivery. Answer: [`Answer::Settled`]; late and repeated words have no effect (invariant 2).
-    /// Annotations in the outcome are the whole of what was added to the message so far: the front end merges them with
-    /// [`crate::Entries::overlay`], for only it can read them.
+    /// Applies a consumer's outcome. Answer: [`Answer::Settled`]. A late or repeated outcome has no
+    /// effect (invariant 2).
+    ///
+    /// The outcome's annotations replace all earlier ones. The queue cannot decode them, so the
+    /// front end must first merge them with [`crate::Queue::overlay`].
     Settle {
         /// The delivery.
         key: DeliveryKey,
-        /// The word.
+        /// The outcome.
         outcome: Outcome,
     },
-    /// The content of this delivery cannot be read: a large message is read while it is sent. It is set aside
-    /// ([`Effect::Damaged`]), and nobody gets it any more. Answer: [`Answer::Settled`].
+    /// The content of this delivery cannot be read: a large message is read while it is sent. It is
+    /// set aside ([`Effect::Damaged`]), and nobody gets it any more. Answer: [`Answer::Settled`].
     Unreadable {
         /// The delivery.
         key: DeliveryKey,
@@ -133,19 +139,20 @@ pub enum Input<'a> {
         /// The answer.
         loaded: &'a Loaded,
     },
-    /// An entry from before this start; each queue's in ascending order, before everything else.
+    /// A recovered entry. Entries come in ascending order, before all other inputs.
     Recovered(Box<RecoveredEntry>),
-    /// An entry will come by reference from another queue. Answer: [`Answer::Entered`] with the number drawn for it.
+    /// Reserves a position for an entry that will move here from another queue. Answer:
+    /// [`Answer::Entered`].
     Reserve {
-        /// The head there.
+        /// The head that the entry gets.
         head: Head,
-        /// The content there.
+        /// Its content.
         content: Content,
         /// Whether the store has it.
         stored: bool,
-        /// Earlier deliveries there.
+        /// The delivery count that it starts with.
         deliveries: u32,
-        /// The overlay there; an empty one is none.
+        /// Its overlay, which may be empty.
         overlay: Box<Overlay>,
     },
     /// As [`Input::Reserve`], for a new message whose record another shard writes.
@@ -159,33 +166,34 @@ pub enum Input<'a> {
         /// Its annotations, if it has any.
         overlay: Option<Box<Overlay>>,
     },
-    /// To the queue it was reserved in: the record that brings the reserved entry is durable.
+    /// Makes a reserved entry ready, because its record is durable.
     Arrived {
         /// Its level.
         level: u8,
-        /// Its number.
+        /// Its sequence number.
         sequence: Sequence,
     },
-    /// To the queue it was reserved in: the reserved entry will never come.
+    /// Cancels a reservation.
     Abandon {
         /// Its level.
         level: u8,
-        /// Its number.
+        /// Its sequence number.
         sequence: Sequence,
     },
-    /// To the source, after [`Input::Reserve`]: write the move and let go. Answer: [`Answer::Settled`]; without effect the
-    /// entry has gone otherwise, and the reservation must be abandoned.
+    /// Records the move of an entry for which the target has handled [`Input::Reserve`], and
+    /// removes it here. Answer: [`Answer::Settled`]. If that is false, the entry is already gone
+    /// and the reservation must be abandoned.
     Relocate {
         /// The delivery named by [`Effect::Relocate`].
         key: DeliveryKey,
         /// Where it goes.
         to: EntryKey,
-        /// As it was reserved there: the store brings the body along. If it was not, and the store has got the entry since
-        /// (for memory's sake), it is let go of like one that was acknowledged.
+        /// The value given to [`Input::Reserve`]. If true, the store moves the body. Otherwise a
+        /// copy that has since been spilled to the store is deleted.
         stored: bool,
     },
-    /// To the source: the other queue cannot take it. For a dead letter [`Effect::Relocate`] comes again after
-    /// [`crate::relocate::RETRY_US`], see [`crate::Queue::next_deadline`]; an operator's move ends, and the entry is ready again.
+    /// The target of a relocation cannot take the entry. A dead letter is offered again after
+    /// [`crate::relocate::RETRY_US`]. An operator's move ends, and the entry is ready again.
     RelocateFailed {
         /// The delivery.
         key: DeliveryKey,
@@ -195,122 +203,133 @@ pub enum Input<'a> {
         /// Echoed in the answer.
         token: u64,
     },
-    /// An operator moves what is ready to another queue, oldest first: [`Effect::Relocate`] comes for each. Answered by
-    /// [`Effect::Moved`].
+    /// An operator moves what is ready to another queue, oldest first: [`Effect::Relocate`] comes
+    /// for each. Answered by [`Effect::Moved`].
     Move {
         /// Echoed in the answer, and in each [`Relocation`].
         token: u64,
-        /// At most so many.
+        /// The maximum number of entries.
         limit: u64,
         /// The time to live ends at the move: the other queue is a dead-letter queue.
         strip_ttl: bool,
     },
-    /// A message that a transaction adds. It is not seen, and has no number before the transaction is committed. Answer:
-    /// [`Answer::Settled`]; without effect the transaction was rolled back before the message came, and its body is not needed.
+    /// Adds a message to a transaction. It is invisible and has no sequence number until the
+    /// commit. Answer: [`Answer::Settled`]. If that is false, the transaction is already rolled
+    /// back and the body is not needed.
     StageEnqueue {
         /// The transaction.
         txn: TxnId,
         /// Its head.
         head: Head,
-        /// Its content: `buffer` names a piece of the transaction's bodies, which the caller keeps; see [`Effect::Ahead`] and
-        /// [`Input::Apply`].
+        /// Its content: `buffer` names a piece of the transaction's bodies, which the caller keeps;
+        /// see [`Effect::Ahead`] and [`Input::Apply`].
         content: Content,
-        /// Which message it is, if that is known; it is [`crate::Known::New`].
+        /// The message's identity, if it has one. It must be [`crate::Known::New`].
         identity: Option<&'a Identity>,
     },
-    /// A delivery ends in a transaction. Nobody else gets the entry before that is over; the outcome happens at the commit, and a
-    /// rollback brings the entry back as seen. Answer: [`Answer::Settled`]; without effect the word was stale, and counts as an
-    /// operation that has come.
+    /// Settles a delivery in a transaction. A commit applies the outcome, and a rollback requeues
+    /// the entry as seen. Answer: [`Answer::Settled`]. If that is false, the key was stale, but
+    /// still counts as an operation.
     StageSettle {
         /// The transaction.
         txn: TxnId,
         /// The delivery.
         key: DeliveryKey,
-        /// The word, as in [`Input::Settle`]; not [`Outcome::ReturnLost`], which is no consumer's.
+        /// The outcome, as in [`Input::Settle`]. It must not be [`Outcome::ReturnLost`].
         outcome: Outcome,
     },
-    /// [`Input::StageSettle`] of many deliveries, each acknowledged, and each an operation. Answer: [`Answer::Settled`]; without effect
-    /// the word was stale for some of them.
+    /// As [`Input::StageSettle`] with an acknowledgement for each key. Answer: [`Answer::Settled`],
+    /// which is false if any key was stale.
     StageAccept {
         /// The transaction.
         txn: TxnId,
         /// The deliveries.
         keys: &'a [DeliveryKey],
     },
-    /// Returns a delivery whose settlement was dropped because its transaction had ended, as the rollback would have
-    /// returned it. Has no effect if the key is stale, or if the consumer retains its deliveries.
+    /// Returns a delivery whose settlement was dropped because its transaction had ended, as the
+    /// rollback would have returned it. Has no effect if the key is stale, or if the consumer
+    /// retains its deliveries.
     ReturnUnstaged {
         /// The delivery.
         key: DeliveryKey,
     },
-    /// An operation of a transaction has come, and was refused.
+    /// Counts an operation of a transaction that was refused.
     StageRefused {
         /// The transaction.
         txn: TxnId,
     },
-    /// An operation of a transaction has come, and does nothing: it adds a message that is [`crate::Known::Stored`]. The part is
-    /// answered for when that message is safe.
+    /// Counts a transactional send of a message that is [`crate::Known::Stored`]. The part is not
+    /// gathered until the original is durable.
     StageDuplicate {
         /// The transaction.
         txn: TxnId,
-        /// The message's.
+        /// The message's identity.
         identity: Identity,
         /// Length of the message's content.
         bytes: u64,
     },
-    /// The home of a transaction asks for the part here, once so many operations have come. Answered by [`Effect::Gathered`] then, and when
-    /// what went ahead is durable. The part is closed from then on.
+    /// Requests a transaction's part for its home shard, and closes it. [`Effect::Gathered`]
+    /// follows once all operations have arrived and those that were written ahead are durable.
     Gather {
         /// The transaction.
         txn: TxnId,
-        /// How many have come, refused ones too; with [`Purpose::Decide`] as for the prepare.
+        /// The number of operations to wait for, including refused ones. [`Purpose::Decide`]
+        /// repeats that of the prepare.
         operations: u64,
-        /// What for. With [`Purpose::Commit`] and [`Purpose::Decide`] numbers are drawn.
+        /// [`Purpose::Commit`] and [`Purpose::Decide`] assign sequence numbers.
         purpose: Purpose,
     },
-    /// The home has decided. A commit or rollback is carried out in slices, in [`crate::Queue::dispatch`]; once it has begun nothing is dispatched
-    /// from this queue until it is done. With a rollback of what is not prepared [`packhorse_store::Op::TxDrop`] is written, if something went ahead. A commit waits for what came before its numbers were drawn and is not durable yet. Of operations that have not come, so many as are missing are dropped when they come.
+    /// Applies the decision of a transaction's home shard.
+    ///
+    /// [`crate::Queue::dispatch`] carries out a commit or rollback in slices, and delivers nothing
+    /// between the first and the last. A commit first waits until the entries with lower sequence
+    /// numbers are durable.
+    ///
+    /// The rollback of an unprepared part writes [`packhorse_store::Op::TxDrop`] if operations were
+    /// written ahead. Operations that are still in flight are dropped when they arrive.
     Apply {
         /// The transaction.
         txn: TxnId,
-        /// Of how many operations.
+        /// The number of operations that were sent to this queue.
         operations: u64,
-        /// What.
+        /// The decision.
         resolution: Resolution,
-        /// Buffers in the ring of the pieces that the caller still keeps, in the order of their numbers: with [`Resolution::Prepared`] of
-        /// those with bodies of persistent messages, with [`Resolution::Commit`] of all that are left; none for a rollback.
+        /// The cache buffers that the caller's pieces of bodies have become, in the order of the
+        /// pieces. A prepare names the pieces with persistent bodies, a commit all that remain, and
+        /// a rollback none.
         buffers: &'a [u64],
     },
-    /// The home of a transaction has refused so many operations, which have come here or will. A part that is not closed is made of such
-    /// operations only, and is rolled back; a closed one stays as it is. Answer: [`Answer::Settled`]: whether a part was rolled back.
+    /// Drops operations that the transaction's home shard has refused, including those in flight.
+    /// An open part has no others and is rolled back, while a closed part is unchanged. Answer:
+    /// [`Answer::Settled`], which says whether a part was rolled back.
     DropRefused {
         /// The transaction.
         txn: TxnId,
-        /// How many.
+        /// The number of refused operations.
         operations: u64,
     },
-    /// A producer that numbers its messages comes, with its lowest number that is not confirmed, and the next one, which was never sent.
-    /// Answer: [`Answer::Floor`], which holds when what this turn writes is durable.
+    /// Registers a producer that numbers its messages. Answer: [`Answer::Floor`], which is valid
+    /// once the turn's batch is durable.
     OpenProducer {
-        /// Which.
+        /// The producer.
         producer: ProducerId,
-        /// See above.
+        /// Its lowest unconfirmed number.
         lowest: u64,
-        /// See above.
+        /// Its lowest number that was never sent.
         next: u64,
     },
-    /// What is known of this message. Answer: [`Answer::Known`].
+    /// Checks whether a message is a duplicate. Answer: [`Answer::Known`].
     Look {
-        /// Which message.
+        /// The message's identity.
         identity: Identity,
         /// The transaction that is to add its message.
         txn: Option<TxnId>,
     },
     /// The message that was enqueued last has this identity.
     Identify {
-        /// Which is [`crate::Known::New`].
+        /// The identity, which must be [`crate::Known::New`].
         identity: Identity,
-        /// The message's.
+        /// Whether the message is persistent.
         persistent: bool,
     },
     /// A producer from before this start.
@@ -321,14 +340,15 @@ pub enum Input<'a> {
     RecoveredOp(Box<RecoveredOp>),
     /// The queue is deleted, with all its entries. The caller drops the value afterwards.
     Delete,
-    /// Other settings from now on.
+    /// Replaces and stores the queue's own settings.
     Settings(QueueSettings),
     /// From now on, a rollback leaves this consumer's deliveries with it.
     Retain {
         /// The consumer.
         consumer: ConsumerId,
     },
-    /// From now on, a crash flags no neighbor of a message that this consumer takes on its own, at a low rate.
+    /// From now on, a crash flags no neighbor of a message that this consumer takes on its own, at
+    /// a low rate.
     MarkExactly {
         /// The consumer.
         consumer: ConsumerId,
@@ -348,20 +368,20 @@ pub enum Input<'a> {
 /// A queue's direct answer to an input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// There is nothing to say.
+    /// The input has no answer.
     Nothing,
-    /// The number drawn for the entry.
+    /// The new entry's sequence number.
     Entered(Sequence),
     /// Whether the input had an effect.
     Settled(bool),
-    /// Of lower numbers of the producer nothing is known.
+    /// The queue has forgotten the producer's numbers below this one.
     Floor(u64),
-    /// What is known of a number.
+    /// The result of a check for duplicates.
     Known(Known),
 }
 
 impl Answer {
-    /// The number drawn, if one was.
+    /// Returns the sequence number in [`Answer::Entered`].
     pub fn sequence(self) -> Option<Sequence> {
         match self {
             Answer::Entered(sequence) => Some(sequence),
@@ -369,7 +389,7 @@ impl Answer {
         }
     }
 
-    /// Whether the input had an effect that can be had once only.
+    /// Returns whether this is `Settled(true)`.
     pub fn settled(self) -> bool {
         self == Answer::Settled(true)
     }
@@ -378,9 +398,9 @@ impl Answer {
 /// An entry for a consumer.
 #[derive(Clone, Copy, Debug)]
 pub struct Deliver {
-    /// Who gets it.
+    /// The receiving consumer or browser.
     pub consumer: ConsumerId,
-    /// The entry's number.
+    /// The entry's sequence number.
     pub sequence: Sequence,
     /// The delivery's number, see [`DeliveryKey::epoch`].
     pub epoch: u32,
@@ -409,8 +429,8 @@ impl Deliver {
         self.packed.content()
     }
 
-    /// Whether [`crate::Entries::overlay`] has something for it. For a pre-settled consumer the overlay is gone with the
-    /// entry; it is in [`Effect::Overlay`], which comes just before.
+    /// Whether [`crate::Queue::overlay`] has something for it. For a pre-settled consumer the
+    /// overlay is gone with the entry; it is in [`Effect::Overlay`], which comes just before.
     pub fn has_overlay(&self) -> bool {
         self.packed.has(Flag::Overlay)
     }
@@ -423,15 +443,16 @@ pub struct Relocation {
     pub key: DeliveryKey,
     /// The operator's move that takes it; `None`: it goes to the dead-letter queue.
     pub token: Option<u64>,
-    /// Its head there: in a dead-letter queue the time to live is gone.
+    /// Its head in the target queue. A dead letter has no time to live.
     pub head: Head,
     /// Its content.
     pub content: Content,
-    /// Whether the store has it: if not there is no record to wait for, and [`Input::Relocate`] writes none.
+    /// Whether the store has it: if not there is no record to wait for, and [`Input::Relocate`]
+    /// writes none.
     pub stored: bool,
-    /// Earlier deliveries there: of a dead letter none.
+    /// Its delivery count in the target queue, which is 0 for a dead letter.
     pub deliveries: u32,
-    /// Its overlay there: what it had, and of a dead letter its history here.
+    /// Its overlay in the target queue. A dead letter's also says where it came from.
     pub overlay: Box<Overlay>,
 }
 
@@ -474,18 +495,18 @@ pub enum Effect {
         /// Entries that it moved.
         count: u64,
     },
-    /// Operations of a transaction go ahead of its record: write [`packhorse_store::Op::TxOps`] into this turn's batch. Their bodies refer to
-    /// the pieces that the caller keeps, which need not be kept any longer.
+    /// Write these operations as [`packhorse_store::Op::TxOps`] into the turn's batch, ahead of
+    /// their transaction's record. Their bodies are in the caller's pieces, which it may then free.
     Ahead(Box<TxOps>),
     /// The answer to [`Input::Gather`]. Bodies refer to the pieces that the caller keeps.
     Gathered(Box<Gathered>),
-    /// The file of a large message that a transaction was to add, and that will never be: it is to be removed.
+    /// Delete the file of a large message whose transaction will never commit.
     Discard(LargeId),
     /// An entry's body cannot be read. The next entry is delivered.
     Damaged {
         /// Its level.
         level: u8,
-        /// Its number.
+        /// Its sequence number.
         sequence: Sequence,
     },
 }

@@ -1,6 +1,8 @@
-//! A queue's part in lanes: entries that leave for other brokers, and entries that arrive from them.
+//! A queue's part in lanes: entries that leave for other brokers, and entries that arrive from
+//! them.
 //!
-//! Must not know: the protocol. The caller opens and closes epochs, numbers the handovers and detects repeated transfers.
+//! The lane protocol is the caller's job: it opens and closes epochs, numbers the handovers and
+//! detects repeated transfers.
 
 mod arrive;
 mod cursor;
@@ -46,6 +48,7 @@ impl Lanes {
         self.handovers.entry((lane, epoch)).or_default().insert(run);
     }
 
+    /// Returns the lane, epoch and number of an entry's unanswered handover.
     pub(crate) fn handover_of(&self, sequence: Sequence) -> Option<(LaneId, u64, u64)> {
         self.handovers.iter().find_map(|(&(lane, epoch), runs)| {
             runs.iter_from(0)
@@ -60,12 +63,12 @@ impl Lanes {
     }
 
     pub(crate) fn lane_of(&self, sequence: Option<Sequence>) -> Option<LaneId> {
-        let has_it = |run: &HandoverRun| {
+        let is_match = |run: &HandoverRun| {
             run.tag == Handover::Moving && sequence.is_none_or(|at| run.key_of(at).is_some())
         };
         self.handovers
             .iter()
-            .find(|(_, runs)| runs.iter_from(0).any(has_it))
+            .find(|(_, runs)| runs.iter_from(0).any(is_match))
             .map(|((lane, _), _)| *lane)
     }
 
@@ -86,51 +89,56 @@ impl Lanes {
             for run in &open.handovers {
                 self.add_handover(lane.id, open.epoch, run.clone());
                 if let Some(pager) = entries.pager_mut() {
-                    run.keys()
-                        .for_each(|number| pager.need(run.value_of(number)));
+                    for sequence in sequences(run) {
+                        pager.need(sequence);
+                    }
                 }
-                for number in run.keys().filter(|_| run.tag == Handover::Moving) {
-                    let was_delayed = matches!(
-                        entries.find_live(run.value_of(number)),
-                        Some((.., State::Scheduled))
-                    );
-                    entries.end_delay(run.value_of(number), turn);
-                    let (level, place, _) = entries
-                        .find_live(run.value_of(number))
-                        .expect("a moving entry is recovered");
-                    entries.transition_or_panic(level, place, Event::Leave, turn);
-                    leave::keep_delay(entries, level, place, was_delayed);
+                if run.tag == Handover::Moving {
+                    for sequence in sequences(run) {
+                        recover_moving(entries, sequence, turn);
+                    }
                 }
             }
         }
     }
 
     pub(crate) fn audit(&self, entries: &IndexedEntries) -> Result<(), &'static str> {
+        let is_moving = |sequence| matches!(entries.find_live(sequence), Some((.., State::Moving)));
         let runs = self.handovers.values().flat_map(|runs| runs.iter_from(0));
         let mut moving = 0;
         for run in runs.filter(|run| run.tag == Handover::Moving) {
             moving += run.count;
-            if !run.keys().all(|number| {
-                matches!(
-                    entries.find_live(run.value_of(number)),
-                    Some((.., State::Moving))
-                )
-            }) {
+            if !sequences(run).all(is_moving) {
                 return Err("a handover names an entry that is not moving");
             }
         }
+
         if moving != entries.counts().of(State::Moving) {
             return Err("moving entries and handovers differ in number");
         }
-        if entries
-            .base
-            .origins()
-            .iter_from(0)
-            .flat_map(OriginRun::keys)
-            .any(|sequence| entries.find_live(sequence).is_none() && !entries.is_paged(sequence))
-        {
+
+        let exists = |sequence| entries.find_live(sequence).is_some() || entries.is_paged(sequence);
+        let origins = entries.base.origins().iter_from(0);
+        if !origins.flat_map(OriginRun::keys).all(exists) {
             return Err("an origin has no entry");
         }
         Ok(())
     }
+}
+
+/// Returns the sequence numbers of the entries in a run of handovers.
+fn sequences(run: &HandoverRun) -> impl Iterator<Item = Sequence> {
+    run.keys().map(|number| run.value_of(number))
+}
+
+/// Puts a recovered entry back into the state `Moving`.
+fn recover_moving(entries: &mut IndexedEntries, sequence: Sequence, turn: &mut Turn<'_>) {
+    let was_delayed = matches!(entries.find_live(sequence), Some((.., State::Scheduled)));
+    entries.end_delay(sequence, turn);
+
+    let (level, place, _) = entries
+        .find_live(sequence)
+        .expect("a moving entry is recovered");
+    entries.transition_or_panic(level, place, Event::Leave, turn);
+    leave::keep_delay(entries, level, place, was_delayed);
 }

@@ -26,14 +26,14 @@ impl Histogram {
     }
 
     fn add(&mut self, other: &Histogram) {
-        self.counts
-            .iter_mut()
-            .zip(other.counts)
-            .for_each(|(sum, count)| *sum += count);
+        for (sum, count) in self.counts.iter_mut().zip(other.counts) {
+            *sum += count;
+        }
         self.sum_ms = self.sum_ms.wrapping_add(other.sum_ms);
     }
 
-    /// Returns each bucket's inclusive upper bound in milliseconds, and its own count. The last has no bound.
+    /// Returns each bucket's inclusive upper bound in milliseconds, and its own count. The last has
+    /// no bound.
     pub fn buckets(&self) -> impl Iterator<Item = (Option<u64>, u64)> {
         self.counts
             .iter()

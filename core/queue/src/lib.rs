@@ -1,12 +1,19 @@
-//! Queues: the state machine of an entry, order, credit, dispatch, redelivery, dead letters.
+//! One queue: the states of its entries, their order, credit, dispatch, redelivery and dead
+//! letters.
 //!
-//! A [`Queue`] is a plain value owned by one shard. It is told what happened by [`Queue::handle`], gives entries to consumers
-//! in [`Queue::dispatch`], pushes the operations that must survive a crash into the turn's batch, and asks for everything
-//! else by [`Effect`]s. Must not know: protocols, sockets, shards, where bodies are kept. No clock, no I/O, no hashing order.
+//! A [`Queue`] is a state machine that one shard owns. It takes each [`Input`] in
+//! [`Queue::handle`], and delivers entries in [`Queue::dispatch`]. It appends durable changes to
+//! the batch of the current [`Turn`], and requests everything else as an [`Effect`]. It knows no
+//! protocol, clock or I/O.
 //!
-//! Reading order: `entry` (states and the table of transitions), `slot` (an entry in 48 bytes), `list` (one priority level)
-//! and `history`; the layers `limits`, `entries` and `indexed`; then `queue`, and from there the owners that it calls
-//! (`docs/decisions/0044-queue-owners.md`).
+//! Read in this order:
+//!
+//! 1. `entry`: the states and their transitions.
+//! 2. `slot`, `list` and `history`: how entries are kept in memory.
+//! 3. `limits`, `entries` and `indexed`: the three layers of a queue's state.
+//! 4. `queue`: the public methods, which call the owner of each feature
+//!    (`docs/decisions/0044-queue-owners.md`).
+//! 5. `dispatch` and `settle`: the path of a delivery.
 #![no_std]
 
 extern crate alloc;

@@ -1,8 +1,9 @@
-//! Limits of a queue (`docs/guides/queues.md`): whether it is full, what credit its producers may have, and
-//! what it drops.
+//! Limits of a queue (`docs/guides/queues.md`): whether it is full, what credit its producers may
+//! have, and what it drops.
 //!
-//! Must not know: links. Limits count what lives, staged or not, unless they are for ready messages only. In a dead-letter queue only bytes count, and nothing is
-//! dropped. Nothing here is asked for each message of a queue without limits.
+//! Limits count all entries, including staged ones, unless they are set to count only ready ones. A
+//! dead-letter queue limits only bytes, and drops nothing. A queue without limits does no work here
+//! per message.
 
 use crate::counts::PackedCounts;
 use crate::entry::State;
@@ -28,7 +29,8 @@ impl Limit {
     }
 }
 
-/// Capacity of a queue that is occupied by open transactions. Only the end of those transactions frees it.
+/// Capacity of a queue that is occupied by open transactions. Only the end of those transactions
+/// frees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct OpenWork {
@@ -40,29 +42,29 @@ pub struct OpenWork {
 
 /// Messages, and their bytes as they count against a limit.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Load {
+pub(crate) struct Usage {
     pub(crate) messages: u64,
     pub(crate) bytes: u64,
 }
 
-impl Load {
-    /// Returns the load that remains without so many messages, taking all to be of the same size.
-    pub(crate) fn without(self, messages: u64) -> Load {
+impl Usage {
+    /// Returns the usage that remains without so many messages, taking all to be of the same size.
+    pub(crate) fn without(self, messages: u64) -> Usage {
         let messages = self.messages.saturating_sub(messages);
         let bytes =
             u128::from(self.bytes) * u128::from(messages) / u128::from(self.messages.max(1));
-        Load {
+        Usage {
             messages,
             bytes: bytes as u64,
         }
     }
 }
 
-/// The *ceiling* of a queue is its limits times this factor. Credit stops at the limits; messages that arrive
-/// anyway are stored up to the ceiling.
+/// The *ceiling* of a queue is its limits times this factor. Credit stops at the limits; messages
+/// that arrive anyway are stored up to the ceiling.
 const CEILING_FACTOR: u64 = 2;
 
-/// Limits as they are in force; the highest number stands for none.
+/// The limits in force. `u64::MAX` means no limit.
 #[derive(Clone, Copy, Debug)]
 struct Limits {
     messages: u64,
@@ -96,7 +98,8 @@ impl Limits {
         }
     }
 
-    /// Returns the limit that one more message of `length` bytes would exceed, given what is stored already.
+    /// Returns the limit that one more message of `length` bytes would exceed, given what is stored
+    /// already.
     fn exceeded_by(&self, (messages, bytes): (u64, u64), length: u64) -> Option<Limit> {
         if messages >= self.messages {
             Some(Limit::Messages)
@@ -134,30 +137,30 @@ impl Capacity {
         self.full_for(1)
     }
 
-    /// Returns the limit that a message of `length` bytes would exceed. An empty message counts as one byte.
+    /// Returns the limit that a message of `length` bytes would exceed. An empty message counts as
+    /// one byte.
     fn full_for(&self, length: u64) -> Option<Limit> {
         if self.limits.is_ready_only {
-            return self.backlog_refuses(
-                self.ready_and_staged(),
-                self.without_headers(0, 1, length).bytes,
-            );
+            let body = self.without_headers(0, 1, length);
+            return self.backlog_refuses(self.ready_and_staged(), body.bytes);
         }
         self.limits.exceeded_by(self.occupancy(), length)
     }
 
-    /// Deducts the headers from the `bytes` of so many `messages`, which precede the latest `skipped` ones. Messages
-    /// from before a restart do not count until the new ones exceed the limit, because their headers are unknown.
-    fn without_headers(&self, skipped: u64, messages: u64, bytes: u64) -> Load {
+    /// Deducts the headers from the `bytes` of so many `messages`, which precede the latest
+    /// `skipped` ones. Messages from before a restart do not count until the new ones exceed the
+    /// limit, because their headers are unknown.
+    fn without_headers(&self, skipped: u64, messages: u64, bytes: u64) -> Usage {
         let headers = self.counts.headers.sum(skipped, messages).unwrap_or(bytes);
         let bodies = bytes.saturating_sub(headers);
-        Load {
+        Usage {
             messages,
             bytes: bodies.min(self.counts.headers.recorded_body_bytes()),
         }
     }
 
-    /// Returns the load of the entries that are ready, or that will be after a flush or a commit.
-    pub(crate) fn ready_and_staged(&self) -> Load {
+    /// Returns the usage of the entries that are ready, or that will be after a flush or a commit.
+    pub(crate) fn ready_and_staged(&self) -> Usage {
         let messages = self.counts.of(State::Available) + self.counts.of(State::Staged);
         self.without_headers(
             0,
@@ -181,14 +184,16 @@ impl Capacity {
     }
 
     /// Returns the limit that keeps a body of `length` bytes from joining a backlog.
-    pub(crate) fn backlog_refuses(&self, backlog: Load, length: u64) -> Option<Limit> {
+    pub(crate) fn backlog_refuses(&self, backlog: Usage, length: u64) -> Option<Limit> {
         if !self.limits.overshoots {
             self.limits
                 .exceeded_by((backlog.messages, backlog.bytes), length)
         } else if backlog.messages > self.limits.messages {
             Some(Limit::Messages)
+        } else if backlog.bytes > self.limits.bytes {
+            Some(Limit::Bytes)
         } else {
-            (backlog.bytes > self.limits.bytes).then_some(Limit::Bytes)
+            None
         }
     }
 
@@ -197,7 +202,8 @@ impl Capacity {
         self.limits.on_full
     }
 
-    /// Returns the limit that a message of `length` bytes would exceed by more than a factor of two.
+    /// Returns the limit that a message of `length` bytes would exceed by more than a factor of
+    /// two.
     pub fn exceeds_ceiling(&self, length: u64) -> Option<Limit> {
         self.limits.ceiling().exceeded_by(self.occupancy(), length)
     }
@@ -207,12 +213,14 @@ impl Capacity {
         length > self.limits.ceiling().bytes
     }
 
-    /// Returns how many more messages, and how many more bytes, fit within twice the limits. `None` means no limit.
+    /// Returns how many more messages, and how many more bytes, fit within twice the limits. `None`
+    /// means no limit.
     pub fn free_below_ceiling(&self) -> (Option<u64>, Option<u64>) {
         self.limits.ceiling().remaining(self.occupancy())
     }
 
-    /// Returns how many more messages, and how many more bytes, fit within the limits. `None` means no limit.
+    /// Returns how many more messages, and how many more bytes, fit within the limits. `None` means
+    /// no limit.
     pub fn free_capacity(&self) -> (Option<u64>, Option<u64>) {
         self.limits.remaining(self.occupancy())
     }
@@ -234,16 +242,12 @@ impl Capacity {
 
     /// Returns whether the queue would still be full with so many fewer messages and bytes.
     pub fn is_full_without(&self, messages: u64, bytes: u64) -> bool {
-        let held = self.occupancy();
-        self.limits
-            .exceeded_by(
-                (
-                    held.0.saturating_sub(messages),
-                    held.1.saturating_sub(bytes),
-                ),
-                1,
-            )
-            .is_some()
+        let (held_messages, held_bytes) = self.occupancy();
+        let remaining = (
+            held_messages.saturating_sub(messages),
+            held_bytes.saturating_sub(bytes),
+        );
+        self.is_filled_with(remaining, 1)
     }
 
     /// Returns the limit for which a message of `length` bytes must be rejected, if any.
@@ -265,7 +269,7 @@ impl Capacity {
     pub fn measure_header(&mut self, bytes: u64, length: u64) {
         self.counts.headers.record_body(length - bytes);
 
-        let kept = self.counts.live().0;
+        let kept = self.counts.live_count();
         self.counts.headers.record(bytes, kept);
     }
 
@@ -285,7 +289,8 @@ impl Capacity {
         (messages + self.downstream.0, bytes + self.downstream.1)
     }
 
-    /// Returns whether this queue is full and a target with these messages and bytes is its fullest.
+    /// Returns whether this queue is full and a target with these messages and bytes is its
+    /// fullest.
     pub fn is_filled_by(&self, (messages, bytes): (u64, u64)) -> bool {
         match self.full() {
             Some(Limit::Messages) => messages >= self.downstream.0,
@@ -294,7 +299,8 @@ impl Capacity {
         }
     }
 
-    /// Returns the totals of enqueued and acknowledged messages, unless consumers have nothing to do.
+    /// Returns the totals of enqueued and acknowledged messages, unless consumers have nothing to
+    /// do.
     #[inline]
     pub fn totals_during_backlog(&self) -> Option<(u64, u64)> {
         self.counts.totals_during_backlog()
@@ -330,13 +336,14 @@ impl Capacity {
             configured.max_messages = None;
             configured.max_bytes = None;
         }
+        if dead_letters {
+            configured.max_messages = None;
+        }
+
         self.limits = Limits {
-            messages: configured
-                .max_messages
-                .filter(|_| !dead_letters)
-                .unwrap_or(u64::MAX),
+            messages: configured.max_messages.unwrap_or(u64::MAX),
             bytes: configured.max_bytes.unwrap_or(u64::MAX),
-            // There is nowhere further to drop to.
+            // A dead-letter queue has no queue of its own to drop messages into.
             on_full: if dead_letters && drops {
                 OnFull::Block
             } else {
@@ -356,14 +363,15 @@ impl Capacity {
         self.limited() && self.limits.on_full == OnFull::DropOldest
     }
 
-    /// Returns whether the queue must drop an entry, although so many messages and bytes are already leaving. A limit
-    /// on ready messages does not count the `awaited` ones, for which consumers have credit.
+    /// Returns whether the queue must drop an entry, although so many messages and bytes are
+    /// already leaving. A limit on ready messages does not count the `awaited` ones, for which
+    /// consumers have credit.
     pub(crate) fn overflows(&self, leaving: (u64, u64), awaited: u64) -> bool {
         if !self.drops() {
             return false;
         }
 
-        let load = if self.limits.is_ready_only {
+        let usage = if self.limits.is_ready_only {
             let staged = self.counts.of(State::Staged);
             self.without_headers(
                 staged,
@@ -373,12 +381,12 @@ impl Capacity {
             .without(awaited)
         } else {
             let (messages, bytes) = self.counts.live();
-            Load {
+            Usage {
                 messages: messages - leaving.0,
                 bytes: bytes - leaving.1,
             }
         };
-        load.messages > self.limits.messages || load.bytes > self.limits.bytes
+        usage.messages > self.limits.messages || usage.bytes > self.limits.bytes
     }
 
     /// Returns whether a message of `length` bytes would not fit beside so many messages and bytes.
@@ -386,7 +394,8 @@ impl Capacity {
         self.limits.exceeded_by(held, length).is_some()
     }
 
-    /// See [`crate::Queue::share`]. `is_target_full` says that dropped or expired entries cannot leave.
+    /// See [`crate::Queue::share`]. `is_target_full` says that dropped or expired entries cannot
+    /// leave.
     pub(crate) fn credit_share(
         &self,
         producers: u64,
@@ -402,10 +411,10 @@ impl Capacity {
         if self.full().is_some() {
             return None;
         }
+
         let (messages, bytes) = self.free_capacity();
-        let free = messages
-            .unwrap_or(u64::MAX)
-            .min(bytes.map_or(u64::MAX, |bytes| bytes / mean_bytes.max(1)));
+        let by_bytes = bytes.map_or(u64::MAX, |bytes| bytes / mean_bytes.max(1));
+        let free = messages.unwrap_or(u64::MAX).min(by_bytes);
         Some((free / producers.max(1)).max(1))
     }
 }

@@ -1,11 +1,11 @@
 //! One priority level: entries in ascending sequence, and which of them are ready.
 //!
-//! Must not know: why an entry changes. Entries never move to another place in the order; one that is gone leaves a tombstone,
-//! and tombstones cost at most about twice as much as what lives. A list is a row of chunks, so that no step touches more than a
-//! few hundred entries at any depth.
+//! A list is a row of chunks, so that no operation touches more than a few hundred entries at any
+//! depth. A removed entry leaves a tombstone. Sparse chunks are merged, which limits tombstones to
+//! about twice the live entries.
 //!
-//! Ready entries are found without a search: all of them below `fresh` stand in `returned` or `restricted`; at and above
-//! `fresh` they are met by walking on.
+//! A cursor, `fresh`, walks the list to find ready entries. Those that become ready behind it are
+//! indexed in `returned` or `restricted`.
 
 use crate::entry::State;
 use crate::footprint::Lazy;
@@ -19,7 +19,7 @@ use packhorse_model::{Planted, Sequence, SortedSet, planted};
 /// Entries in a full chunk.
 const CHUNK: usize = 128;
 
-/// Most entries of a chunk into which another one is put: there is room for what comes.
+/// Maximum entries of a merged chunk, which leaves space for insertions.
 const WELL_FILLED: usize = CHUNK * 3 / 4;
 
 /// An idle list with at most this many chunks drops its tombstones and spare capacity.
@@ -32,11 +32,11 @@ pub(crate) struct Place {
     slot: usize,
 }
 
-/// What stands next in a list, for one that only looks.
+/// What a browser or a lane's cursor finds next in a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Seen {
     Ready(Sequence, Place),
-    /// One that is not visible yet.
+    /// The next entry is not visible yet.
     Waits,
     /// The page at this position must be loaded first.
     Paged(Sequence),
@@ -46,6 +46,7 @@ pub(crate) enum Seen {
 #[derive(Debug)]
 struct Chunk {
     slots: Vec<Slot>,
+    /// The number of tombstones in `slots`.
     dead: usize,
 }
 
@@ -59,24 +60,24 @@ impl Chunk {
     }
 
     fn lower_bound(&self, sequence: Sequence) -> usize {
-        // Without gaps the difference of the numbers is the distance.
-        let guess = sequence
-            .saturating_sub(self.first())
-            .min(self.slots.len() as u64 - 1) as usize;
+        // Without gaps, the difference of the sequence numbers is the index.
+        let distance = sequence.saturating_sub(self.first());
+        let guess = distance.min(self.slots.len() as u64 - 1) as usize;
         if self.slots[guess].sequence == sequence {
             return guess;
         }
-        self.slots.partition_point(|s| s.sequence < sequence)
+        self.slots.partition_point(|slot| slot.sequence < sequence)
     }
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct List {
     chunks: VecDeque<Chunk>,
+    /// Empty chunks, kept for reuse.
     spare: Vec<Vec<Slot>>,
     /// Ready entries in memory.
     ready: u64,
-    /// No ready entry below this one is met by walking.
+    /// Where the walk for ready entries resumes.
     fresh: Sequence,
     /// Where `fresh` probably is.
     hint: Place,
@@ -93,14 +94,19 @@ impl List {
     /// Appends an entry, above all others.
     pub(crate) fn push(&mut self, slot: Slot) {
         assert!(
-            self.last.is_none_or(|l| l < slot.sequence),
+            self.last.is_none_or(|last| last < slot.sequence),
             "entries enter in ascending order"
         );
         self.last = Some(slot.sequence);
         if slot.packed.state() == State::Available {
             self.ready += 1;
         }
-        if self.chunks.back().is_none_or(|c| c.slots.len() >= CHUNK) {
+
+        if self
+            .chunks
+            .back()
+            .is_none_or(|chunk| chunk.slots.len() >= CHUNK)
+        {
             self.new_chunk(self.chunks.len());
         }
         self.chunks
@@ -110,7 +116,7 @@ impl List {
             .push(slot);
     }
 
-    /// Puts an entry in, wherever its number belongs, and tells where it is. Other places are void afterwards.
+    /// Inserts an entry in sequence order, and returns its place. Invalidates all other places.
     pub(crate) fn insert(&mut self, slot: Slot) -> Place {
         if self.last.is_none_or(|last| last < slot.sequence) {
             self.push(slot);
@@ -120,6 +126,7 @@ impl List {
                 slot: self.chunks[chunk].slots.len() - 1,
             };
         }
+
         let place = self.place_for(slot.sequence);
         if slot.packed.state() == State::Available {
             self.add_ready(slot.sequence, false);
@@ -128,12 +135,14 @@ impl List {
         place
     }
 
-    /// Puts a staged entry in under the number of one that is gone, whose tombstone may still be here.
+    /// Inserts a staged entry under the sequence number of a removed one, and replaces its
+    /// tombstone if there is one.
     pub(crate) fn reinsert(&mut self, slot: Slot) {
         let Some(place) = self.find(slot.sequence) else {
             self.insert(slot);
             return;
         };
+
         let before = core::mem::replace(self.slot_mut(place), slot);
         assert_eq!(
             before.packed.state(),
@@ -152,10 +161,11 @@ impl List {
             self.remove_ready(sequence, false);
         }
         self.slot_mut(place).vacate();
-        self.bury(place);
+        self.make_tombstone(place);
     }
 
-    /// Undoes [`List::page_out`]. Cursors have seen the entry or wait for it, so it does not count as a return.
+    /// Undoes [`List::page_out`]. Cursors have seen the entry or wait for it, so it does not count
+    /// as a return.
     pub(crate) fn page_in(&mut self, slot: Slot) {
         if self.find(slot.sequence).is_some() {
             self.reinsert(slot);
@@ -164,10 +174,12 @@ impl List {
             self.chunks[place.chunk].slots.insert(place.slot, slot);
             self.last = self.last.max(Some(slot.sequence));
         }
+
         if slot.packed.state() == State::Available {
             self.ready += 1;
-            self.returned
-                .extend(Some(slot.sequence).filter(|sequence| *sequence < self.fresh));
+            if slot.sequence < self.fresh {
+                self.returned.insert(slot.sequence);
+            }
         }
     }
 
@@ -182,26 +194,33 @@ impl List {
             .filter(|place| self.slot(*place).packed.state() == State::Available)
     }
 
-    /// The place for a number that is below others, in a chunk with room.
+    /// Returns where to insert a sequence number, after compacting or splitting a full chunk.
     fn place_for(&mut self, sequence: Sequence) -> Place {
         let Some(chunk) = self.chunk_of(sequence) else {
-            // Below all.
-            if self.chunks.front().is_none_or(|c| c.slots.len() >= CHUNK) {
+            // The entry precedes all others.
+            if self
+                .chunks
+                .front()
+                .is_none_or(|chunk| chunk.slots.len() >= CHUNK)
+            {
                 self.new_chunk(0);
             }
             return Place { chunk: 0, slot: 0 };
         };
+
         let slots = &mut self.chunks[chunk].slots;
         if slots.len() >= CHUNK {
-            slots.retain(|s| s.packed.state() != State::Gone);
+            slots.retain(Slot::is_live);
             self.chunks[chunk].dead = 0;
         }
+
         let at = self.chunks[chunk]
             .slots
-            .partition_point(|s| s.sequence < sequence);
+            .partition_point(|slot| slot.sequence < sequence);
         if self.chunks[chunk].slots.len() < CHUNK {
             return Place { chunk, slot: at };
         }
+
         if at == CHUNK {
             if self
                 .chunks
@@ -215,14 +234,16 @@ impl List {
                 slot: 0,
             };
         }
-        // What comes next probably belongs right behind it, so it is the last of its chunk.
+
+        // Split at the insertion point, because the next insertion probably follows this one.
         self.new_chunk(chunk + 1);
         let mut upper = core::mem::take(&mut self.chunks[chunk + 1].slots);
         upper.extend(self.chunks[chunk].slots.drain(at..));
-        let lives = upper.len();
+        let upper_len = upper.len();
         self.chunks[chunk + 1].slots = upper;
-        // Neither fits to the other, but a small one may fit to the neighbor on its other side.
-        self.join(chunk + 1, lives);
+
+        // The two halves are too large to merge again, but each may merge with its other neighbor.
+        self.join(chunk + 1, upper_len);
         self.join(chunk, at);
         self.place_for(sequence)
     }
@@ -232,17 +253,13 @@ impl List {
         self.returned.release_if(SortedSet::is_empty);
         self.restricted.release_if(SortedSet::is_empty);
         self.chunks.shrink_to_fit();
+
         if self.chunks.len() <= SHORT_CHUNKS {
             for chunk in &mut self.chunks {
                 // A copy, because the allocator may ignore a request to shrink by half.
                 if chunk.slots.capacity() > chunk.live() {
                     let mut slots = Vec::with_capacity(chunk.live());
-                    slots.extend(
-                        chunk
-                            .slots
-                            .iter()
-                            .filter(|slot| slot.packed.state() != State::Gone),
-                    );
+                    slots.extend(chunk.slots.iter().filter(|slot| slot.is_live()));
                     *chunk = Chunk { slots, dead: 0 };
                 }
             }
@@ -251,7 +268,7 @@ impl List {
 
     fn new_chunk(&mut self, at: usize) {
         let slots = self.spare.pop().unwrap_or_else(|| {
-            // The first chunk grows with the queue, for most queues hold little.
+            // The first chunk grows on demand, because most queues are short.
             Vec::with_capacity(if self.chunks.is_empty() { 4 } else { CHUNK })
         });
         self.chunks.insert(at, Chunk { slots, dead: 0 });
@@ -283,12 +300,13 @@ impl List {
         let Place { chunk, slot } = self.lower_bound(sequence);
         self.chunks
             .range(chunk.min(self.chunks.len())..)
-            .flat_map(|c| &c.slots)
+            .flat_map(|chunk| &chunk.slots)
             .skip(slot)
     }
 
-    /// Returns the first entry at or above `*from` that is ready, `also_shown` or still to come. Moves `*from` past the
-    /// others, at one of `steps` each, and returns `None` if those run out. From `below` on, entries may still be inserted.
+    /// Returns the first entry at or above `*from` that is ready, `also_shown` or still to come.
+    /// Moves `*from` past the others, at one of `steps` each, and returns `None` if those run out.
+    /// From `below` on, entries may still be inserted.
     pub(crate) fn visible(
         &self,
         from: &mut Sequence,
@@ -301,6 +319,7 @@ impl List {
             .pages
             .barrier_from(*from)
             .filter(|barrier| *barrier < below);
+
         loop {
             let Some(chunk) = self.chunks.get(place.chunk) else {
                 return Some(barrier.map_or(Seen::End, Seen::Paged));
@@ -312,11 +331,17 @@ impl List {
                 };
                 continue;
             };
+
+            if let Some(barrier) = barrier
+                && barrier <= slot.sequence
+            {
+                return Some(Seen::Paged(barrier));
+            }
+            if slot.sequence >= below {
+                return Some(Seen::Waits);
+            }
+
             match slot.packed.state() {
-                _ if barrier.is_some_and(|barrier| barrier <= slot.sequence) => {
-                    return barrier.map(Seen::Paged);
-                }
-                _ if slot.sequence >= below => return Some(Seen::Waits),
                 State::Available => return Some(Seen::Ready(slot.sequence, place)),
                 State::Staged => return Some(Seen::Waits),
                 _ if also_shown(slot) => return Some(Seen::Ready(slot.sequence, place)),
@@ -334,33 +359,31 @@ impl List {
     pub(crate) fn live(&self) -> impl Iterator<Item = &Slot> {
         self.chunks
             .iter()
-            .flat_map(|c| &c.slots)
-            .filter(|s| s.packed.state() != State::Gone)
+            .flat_map(|chunk| &chunk.slots)
+            .filter(|slot| slot.is_live())
     }
 
     /// The ready entry with the lowest number.
     pub(crate) fn peek_ready(&self) -> Option<&Slot> {
-        let first = self
-            .returned
-            .first()
+        if self.ready == 0 {
+            return None;
+        }
+
+        let behind_cursor = [self.returned.first(), self.restricted.first()];
+        let first = behind_cursor
             .into_iter()
-            .chain(self.restricted.first())
+            .flatten()
             .min()
             .unwrap_or(&self.fresh);
-        (self.ready > 0).then(|| {
-            self.from(*first)
-                .find(|slot| slot.packed.state() == State::Available)
-        })?
+        self.from(*first)
+            .find(|slot| slot.packed.state() == State::Available)
     }
 
-    /// A number that no live entry is below.
+    /// Returns a lower bound of the sequence numbers of all entries, including paged ones.
     pub(crate) fn floor(&self) -> Option<Sequence> {
-        self.chunks
-            .front()
-            .map(Chunk::first)
-            .into_iter()
-            .chain(self.pages.summaries().next().map(|page| page.first))
-            .min()
+        let resident = self.chunks.front().map(Chunk::first);
+        let paged = self.pages.summaries().next().map(|page| page.first);
+        resident.into_iter().chain(paged).min()
     }
 
     /// Returns whether an entry is ready, or a page may have one.
@@ -373,7 +396,7 @@ impl List {
         self.ready
     }
 
-    /// An entry became ready.
+    /// Counts and indexes an entry that has become ready.
     pub(crate) fn add_ready(&mut self, sequence: Sequence, restricted: bool) {
         self.ready += 1;
         self.returns.on_ready(sequence, self.ready);
@@ -387,7 +410,7 @@ impl List {
         }
     }
 
-    /// An entry is no longer ready.
+    /// Undoes [`List::add_ready`].
     pub(crate) fn remove_ready(&mut self, sequence: Sequence, restricted: bool) {
         self.ready -= 1;
         if sequence < self.fresh {
@@ -396,16 +419,18 @@ impl List {
             } else {
                 &mut self.returned
             };
-            let there = set.remove(&sequence);
-            debug_assert!(there, "a ready entry below the walk stands in a set");
+            let was_indexed = set.remove(&sequence);
+            debug_assert!(was_indexed, "a ready entry below the walk stands in a set");
         } else if sequence == self.fresh {
             self.fresh += 1;
             self.hint.slot += 1;
         }
     }
 
-    /// The first ready entry that `allowed` agrees to; it is asked for restricted ones from `*from` on only, and `*from`
-    /// becomes a number below which all of them are refused. `None` also if a page may have an earlier one.
+    /// Returns the first ready entry that is unrestricted or `allowed`, unless a page may have an
+    /// earlier one.
+    ///
+    /// Restricted entries are checked from `*from` on, and `*from` advances past the refused ones.
     pub(crate) fn first_ready(
         &mut self,
         from: &mut Sequence,
@@ -418,25 +443,31 @@ impl List {
                 .restricted
                 .range(*from..)
                 .copied()
-                .find(|s| allowed(*s));
+                .find(|sequence| allowed(*sequence));
             *from = restricted.unwrap_or(self.fresh);
         }
+
         if returned.is_some()
             && planted(Planted::ReturnToTail)
             && let Some(fresh) = self.next_fresh()
         {
             return Some(fresh);
         }
+
         let sequence = match (returned, restricted) {
             (Some(a), Some(b)) => a.min(b),
             (Some(a), None) | (None, Some(a)) => a,
             (None, None) => return self.next_fresh(),
         };
         let place = self.find(sequence).expect("a ready entry is in its list");
-        self.pages
+        if self
+            .pages
             .barrier()
-            .is_none_or(|barrier| sequence <= barrier)
-            .then_some((sequence, place))
+            .is_some_and(|barrier| barrier < sequence)
+        {
+            return None;
+        }
+        Some((sequence, place))
     }
 
     /// Whether there is a ready entry that anyone may get.
@@ -449,25 +480,26 @@ impl List {
         self.restricted.range(from..).copied()
     }
 
+    /// Advances `fresh` to the next ready entry, unless a page may have an earlier one.
     fn next_fresh(&mut self) -> Option<(Sequence, Place)> {
         if self.ready == (self.returned.len() + self.restricted.len()) as u64 {
             return None;
         }
+
         let mut place = self.hint;
         let known = self
             .chunks
             .get(place.chunk)
-            .and_then(|c| c.slots.get(place.slot));
-        if known.is_none_or(|s| s.sequence != self.fresh) {
+            .and_then(|chunk| chunk.slots.get(place.slot));
+        if known.is_none_or(|slot| slot.sequence != self.fresh) {
             place = self.lower_bound(self.fresh);
         }
+
         loop {
             match self.chunks[place.chunk].slots.get(place.slot) {
                 Some(slot) if slot.packed.state() == State::Available => {
-                    if let Some(barrier) = self
-                        .pages
-                        .barrier()
-                        .filter(|barrier| *barrier < slot.sequence)
+                    if let Some(barrier) = self.pages.barrier()
+                        && barrier < slot.sequence
                     {
                         self.fresh = self.fresh.max(barrier);
                         return None;
@@ -487,14 +519,15 @@ impl List {
         }
     }
 
-    /// The entry at `place` is gone: a tombstone from now on. Places are void afterwards.
-    pub(crate) fn bury(&mut self, place: Place) {
+    /// Turns a removed entry into a tombstone. Invalidates all places.
+    pub(crate) fn make_tombstone(&mut self, place: Place) {
         let chunk = &mut self.chunks[place.chunk];
         debug_assert_eq!(
             chunk.slots[place.slot].packed.state(),
             State::Gone,
             "only what is gone is buried"
         );
+
         chunk.dead += 1;
         let live = chunk.live();
         if live == 0 {
@@ -507,7 +540,8 @@ impl List {
     fn remove_chunk(&mut self, at: usize) {
         let mut chunk = self.chunks.remove(at).expect("the chunk is there");
         chunk.slots.clear();
-        // Enough for a depth that goes up and down, never much more than what lives.
+
+        // Spare chunks absorb a fluctuating depth, but must not far outnumber those in use.
         if chunk.slots.capacity() >= CHUNK || self.chunks.is_empty() {
             self.spare.push(chunk.slots);
         }
@@ -516,27 +550,30 @@ impl List {
         }
     }
 
-    /// Joins a chunk with a neighbor where what lives of both fits well into one, without tombstones. The last chunk grows,
-    /// and is left alone. So the chunks of a list are on average more than a third full, whatever goes in which order.
+    /// Merges a chunk with a neighbor if their live entries fit well into one. The last chunk still
+    /// grows, and is left alone. So chunks are on average over a third full, in whatever order
+    /// entries are removed.
     fn join(&mut self, at: usize, live: usize) {
         let last = self.chunks.len() - 1;
-        let fits = |other: usize| other < last && self.chunks[other].live() + live <= WELL_FILLED;
-        let left = if at == last {
+        if at == last {
             return;
-        } else if at > 0 && fits(at - 1) {
+        }
+
+        let fits = |other: usize| other < last && self.chunks[other].live() + live <= WELL_FILLED;
+        let left = if at > 0 && fits(at - 1) {
             at - 1
         } else if fits(at + 1) {
             at
         } else {
             return;
         };
+
         let mut right = core::mem::take(&mut self.chunks[left + 1].slots);
         let chunk = &mut self.chunks[left];
-        chunk.slots.retain(|s| s.packed.state() != State::Gone);
-        chunk
-            .slots
-            .extend(right.drain(..).filter(|s| s.packed.state() != State::Gone));
+        chunk.slots.retain(Slot::is_live);
+        chunk.slots.extend(right.drain(..).filter(Slot::is_live));
         chunk.dead = 0;
+
         self.chunks[left + 1].slots = right;
         self.remove_chunk(left + 1);
     }
@@ -563,13 +600,16 @@ impl List {
         if sequence < first {
             return None;
         }
+
         let mut low = 0;
         let mut high = self.chunks.len() - 1;
         let last = self.chunks[high].first();
         if sequence >= last {
             return Some(high);
         }
-        // Numbers are nearly evenly spread, so the first guess is nearly right: look there, then halve what is left.
+
+        // Sequence numbers are almost evenly spread, so try an interpolation before the binary
+        // search.
         let share = (sequence - first) as f64 / (last - first) as f64;
         let mut guess = ((share * high as f64) as usize).min(high - 1);
         for _ in 0..2 {
@@ -583,6 +623,7 @@ impl List {
                 return Some(guess);
             }
         }
+
         while high - low > 1 {
             let middle = low + (high - low) / 2;
             if self.chunks[middle].first() <= sequence {
@@ -594,7 +635,7 @@ impl List {
         Some(low)
     }
 
-    /// Checks the list against its own rules; a sentence if one is broken.
+    /// Checks the list's invariants, and describes a violation.
     pub(crate) fn audit(&self) -> Result<(), &'static str> {
         let mut previous = None;
         let mut ready = 0;
@@ -603,37 +644,33 @@ impl List {
             if chunk.slots.is_empty() {
                 return Err("a chunk is empty");
             }
-            if chunk.dead
-                != chunk
-                    .slots
-                    .iter()
-                    .filter(|s| s.packed.state() == State::Gone)
-                    .count()
-            {
+            let tombstones = chunk.slots.iter().filter(|slot| !slot.is_live()).count();
+            if chunk.dead != tombstones {
                 return Err("a chunk miscounts its tombstones");
             }
+
             for slot in &chunk.slots {
-                if previous.is_some_and(|p| p >= slot.sequence) {
+                if previous.is_some_and(|previous| previous >= slot.sequence) {
                     return Err("entries are out of order");
                 }
                 previous = Some(slot.sequence);
+
                 let is_ready = slot.packed.state() == State::Available;
                 let restricted = slot.packed.has(crate::slot::Flag::Restricted);
                 let in_returned = self.returned.contains(&slot.sequence);
                 let in_restricted = self.restricted.contains(&slot.sequence);
-                let below = slot.sequence < self.fresh;
-                if (in_returned, in_restricted)
-                    != (
-                        is_ready && below && !restricted,
-                        is_ready && below && restricted,
-                    )
+                let is_indexed = is_ready && slot.sequence < self.fresh;
+                if in_returned != (is_indexed && !restricted)
+                    || in_restricted != (is_indexed && restricted)
                 {
                     return Err("an entry stands in the wrong set");
                 }
+
                 ready += u64::from(is_ready);
                 in_sets += usize::from(in_returned) + usize::from(in_restricted);
             }
         }
+
         if ready != self.ready {
             return Err("the ready entries are miscounted");
         }
@@ -722,7 +759,7 @@ mod tests {
                 self.list.add_ready(sequence, false);
             }
             if transition.to == State::Gone {
-                self.list.bury(place);
+                self.list.make_tombstone(place);
                 self.model.remove(&sequence);
             } else {
                 self.model.insert(sequence, transition.to);
@@ -838,7 +875,8 @@ mod tests {
         }
     }
 
-    /// A few at a time, each into a chunk that is full or at its edge: chunks of one or two entries do not pile up.
+    /// A few at a time, each into a chunk that is full or at its edge: chunks of one or two entries
+    /// do not pile up.
     #[test]
     fn entries_that_come_one_by_one_into_full_chunks_leave_no_small_ones_behind() {
         for step in [1, 2, 63, 126, 127, 128, 129, 255] {

@@ -1,8 +1,10 @@
-//! Dispatch marks: which ranges of 256 numbers may have been dispatched, as the store knows it.
+//! Dispatch marks record which ranges of 256 sequence numbers may have been delivered, so that
+//! their entries are flagged as redelivered after a crash.
 //!
 //! A mark is durable before the first dispatch from its range; the next range is marked half-way
-//! through the current one, so that a steady flow waits for no flush of its own. A fast flow uses several ranges
-//! during one flush, so it marks further ahead. So does a flow that keeps waiting for its marks, because the store is slow.
+//! through the current one, so that a steady flow waits for no flush of its own. A fast flow uses
+//! several ranges during one flush, so it marks further ahead. So does a flow that keeps waiting
+//! for its marks, because the store is slow.
 
 mod single;
 
@@ -17,13 +19,14 @@ use crate::relocate::Relocations;
 use crate::slot::Slot;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
+use core::ops::Range;
 use packhorse_model::{Planted, QueueId, Sequence, SortedMap, planted};
 use packhorse_store::{Op, Ticket};
 use single::SingleMarks;
 
-/// Numbers in a range.
+/// Sequence numbers per range.
 const RANGE: u64 = 256;
-/// Most ranges that one mark covers, when as many entries are about to go at once.
+/// Maximum ranges that one mark covers.
 const RANGES_AT_ONCE: u64 = 16;
 
 /// The interval over which the rate of dispatch is measured.
@@ -44,33 +47,26 @@ struct Pace {
 }
 
 impl Pace {
-    /// Counts a range. Returns how many more to mark: those of a quarter of an interval, which outlasts most flushes, or
-    /// more while marks are late.
+    /// Counts a range. Returns how many more to mark: those of a quarter of an interval, which
+    /// outlasts most flushes, or more while marks are late.
     fn observe(&mut self, now_us: u64) -> u64 {
         let interval = (now_us / PACE_INTERVAL_US) as u32;
         if interval != self.interval {
-            let previous = if interval == self.interval.wrapping_add(1) {
-                self.current
-            } else {
-                0
-            };
-            let idle = interval
-                .wrapping_sub(self.interval)
-                .try_into()
-                .unwrap_or(u8::MAX);
-            *self = Pace {
-                interval,
-                current: 0,
-                previous,
-                lateness: self.lateness.saturating_sub(idle),
-                ..*self
-            };
+            let elapsed = interval.wrapping_sub(self.interval);
+            self.interval = interval;
+            self.previous = if elapsed == 1 { self.current } else { 0 };
+            self.current = 0;
+            self.lateness = self
+                .lateness
+                .saturating_sub(elapsed.try_into().unwrap_or(u8::MAX));
         }
+
         self.current = self.current.saturating_add(1);
         if core::mem::take(&mut self.is_late) {
             self.lateness = (self.lateness + LATENESS_STEP).min(MAX_LATENESS);
         }
-        // Every consumer waits for its first marks.
+
+        // Ignore two late marks, because every new consumer waits for its first ones.
         let lateness = self.lateness.saturating_sub(2 * LATENESS_STEP);
         u64::from(self.previous / 4)
             .max(lateness.into())
@@ -78,16 +74,22 @@ impl Pace {
     }
 }
 
+/// A mark that is written but not yet durable.
+#[derive(Debug)]
+struct PendingMark {
+    ticket: Ticket,
+    ranges: Range<u64>,
+}
+
 #[derive(Debug, Default)]
 struct Ranges {
-    /// Durably marked ranges, by number / 256, as runs from a first range to an exclusive end. Runs keep the table
-    /// small while one old entry stays in a busy queue.
+    /// Durably marked ranges, by number / 256, as runs from a first range to an exclusive end. Runs
+    /// keep the table small while one old entry stays in a busy queue.
     durable: SortedMap<u64, u64>,
-    /// Written and not yet durable: ticket, first range, ranges.
-    pending: VecDeque<(Ticket, u64, u64)>,
-    /// A durable range, to answer most questions without a search.
+    pending: VecDeque<PendingMark>,
+    /// Caches the durable range that was found last.
     current: Option<u64>,
-    /// The range whose successor was looked after.
+    /// The latest range from which the queue has marked ahead.
     ahead_of: Option<u64>,
     pace: Pace,
 }
@@ -109,8 +111,8 @@ impl Empty for Ranges {
 }
 
 impl Ranges {
-    /// Whether an entry may be dispatched as far as marks go.
-    fn cover(&mut self, sequence: Sequence) -> bool {
+    /// Returns whether a durable mark covers an entry.
+    fn covers(&mut self, sequence: Sequence) -> bool {
         let range = sequence / RANGE;
         if self.current == Some(range) {
             return true;
@@ -122,8 +124,9 @@ impl Ranges {
         false
     }
 
-    /// Marks the range of `sequence` in this turn's batch, unless that has been done, and as many after it as `soon`
-    /// entries need. `floor`: no entry lives below it. Answer: the mark is in this turn's batch.
+    /// Marks the range of `sequence` unless it has a mark, with further ranges for `soon` more
+    /// entries. Forgets the ranges below `floor`, which have no entries. Returns whether the mark
+    /// is in this turn's batch.
     fn write(
         &mut self,
         queue: QueueId,
@@ -139,13 +142,13 @@ impl Ranges {
         if self.is_durable(range) {
             return false;
         }
-        while self
-            .durable
-            .first_key_value()
-            .is_some_and(|(_, end)| *end <= floor / RANGE)
+
+        while let Some((_, &end)) = self.durable.first_key_value()
+            && end <= floor / RANGE
         {
             self.durable.pop_first();
         }
+
         let count = (soon / RANGE + 1).min(RANGES_AT_ONCE);
         let marked = if planted(Planted::LoseMark) {
             0
@@ -157,23 +160,32 @@ impl Ranges {
             first: range * RANGE,
             count: marked,
         });
-        self.pending.push_back((turn.ticket, range, count));
+        self.pending.push_back(PendingMark {
+            ticket: turn.ticket,
+            ranges: range..range + count,
+        });
         true
     }
 
     /// Returns whether `sequence`, dispatched now, is the first past the middle of its range.
     #[inline]
     fn passes_middle(&mut self, sequence: Sequence) -> bool {
-        sequence % RANGE >= RANGE / 2
-            && self.ahead_of.replace(sequence / RANGE) != Some(sequence / RANGE)
+        if sequence % RANGE < RANGE / 2 {
+            return false;
+        }
+
+        let range = sequence / RANGE;
+        let previous = self.ahead_of.replace(range);
+        previous != Some(range)
     }
 
-    /// Call this once per range. Returns the next number to mark, and how many after it will be needed soon.
-    /// `end` is the first number without an entry.
+    /// Call this once per range. Returns the next number to mark, and how many after it will be
+    /// needed soon. `end` is the first number without an entry.
     #[cold]
     fn look_ahead(&mut self, sequence: Sequence, end: Sequence, now_us: u64) -> (Sequence, u64) {
         let next = sequence / RANGE + 1;
         let lead = self.pace.observe(now_us);
+
         let mut soon = next..=(next + lead).min(end / RANGE);
         let unmarked =
             soon.find(|range| !self.is_durable(*range) && self.pending_in(*range).is_none());
@@ -181,12 +193,12 @@ impl Ranges {
         (first, (lead * RANGE).min(end.saturating_sub(first)))
     }
 
-    fn durable(&mut self, up_to: Ticket) {
-        while let Some(&(ticket, first, count)) = self.pending.front()
-            && ticket <= up_to
-        {
-            self.pending.pop_front();
-            let (mut first, mut end) = (first, first + count);
+    /// Merges the marks that have become durable into the runs of durable ranges.
+    fn on_durable(&mut self, up_to: Ticket) {
+        while let Some(mark) = self.pending.pop_front_if(|mark| mark.ticket <= up_to) {
+            let mut first = mark.ranges.start;
+            let mut end = mark.ranges.end;
+
             while let Some((&other, &other_end)) = self.durable.range(..=end).next_back()
                 && other_end >= first
             {
@@ -201,8 +213,8 @@ impl Ranges {
     fn pending_in(&self, range: u64) -> Option<Ticket> {
         self.pending
             .iter()
-            .find(|(_, first, count)| (*first..first + count).contains(&range))
-            .map(|mark| mark.0)
+            .find(|mark| mark.ranges.contains(&range))
+            .map(|mark| mark.ticket)
     }
 
     fn is_durable(&self, range: u64) -> bool {
@@ -214,7 +226,7 @@ impl Ranges {
 
     /// The lowest ticket waited for.
     fn awaits(&self) -> Option<Ticket> {
-        self.pending.front().map(|(ticket, ..)| *ticket)
+        self.pending.front().map(|mark| mark.ticket)
     }
 }
 
@@ -228,8 +240,8 @@ pub(crate) struct Marks {
 impl Marks {
     /// Returns whether a durable mark covers an entry.
     #[inline]
-    pub(crate) fn cover(&mut self, sequence: Sequence) -> bool {
-        self.ranges.cover(sequence)
+    pub(crate) fn covers(&mut self, sequence: Sequence) -> bool {
+        self.ranges.covers(sequence)
     }
 
     /// The lowest ticket waited for.
@@ -241,7 +253,7 @@ impl Marks {
     #[inline]
     pub(crate) fn on_durable(&mut self, up_to: Ticket) {
         if let Some(ranges) = self.ranges.allocated() {
-            ranges.durable(up_to);
+            ranges.on_durable(up_to);
         }
     }
 
@@ -266,8 +278,9 @@ impl Marks {
         turn: &mut Turn<'_>,
     ) {
         self.single = None;
-        // The store drops marks below its oldest entry, so a range that counts as marked here may not be marked there.
-        if self.cover(sequence) || self.ranges.pending_in(sequence / RANGE).is_some() {
+        // The store drops marks below its oldest entry, so a range that counts as marked here may
+        // not be marked there.
+        if self.covers(sequence) || self.ranges.pending_in(sequence / RANGE).is_some() {
             turn.batch.push(Op::DispatchMark {
                 queue,
                 first: sequence,
@@ -284,21 +297,28 @@ impl Marks {
         sequence: Sequence,
         turn: &mut Turn<'_>,
     ) {
-        if self.ranges.passes_middle(sequence)
-            && let (next, soon) =
-                self.ranges
-                    .look_ahead(sequence, entries.base.next_sequence(), turn.now.mono_us)
-            && entries.counts().of(State::Available) > 0
-            && !self.cover(next)
-            && self.mark_many(entries, next, soon.max(entries.consumers().credit()), turn)
-            && entries.counts().of(State::Available) >= next - sequence
-        {
-            // The backlog reaches into that range, and there may be no producer whose flush would carry the mark.
+        if !self.ranges.passes_middle(sequence) {
+            return;
+        }
+
+        let end = entries.base.next_sequence();
+        let (next, soon) = self.ranges.look_ahead(sequence, end, turn.now.mono_us);
+        let ready = entries.counts().of(State::Available);
+        if ready == 0 || self.covers(next) {
+            return;
+        }
+
+        let soon = soon.max(entries.consumers().credit());
+        let is_in_batch = self.mark_many(entries, next, soon, turn);
+        if is_in_batch && ready >= next - sequence {
+            // The backlog reaches into that range, and there may be no producer whose flush would
+            // carry the mark.
             turn.batch.require_flush();
         }
     }
 
-    /// Marks the range of an entry that a consumer is waiting for. Returns whether the mark is in this turn's batch.
+    /// Marks the range of an entry that a consumer is waiting for. Returns whether the mark is in
+    /// this turn's batch.
     pub(crate) fn mark(
         &mut self,
         entries: &IndexedEntries,
@@ -326,9 +346,10 @@ impl Marks {
         self.ranges.write(entries.id(), sequence, soon, floor, turn)
     }
 
-    /// Returns whether an operator or an overflow may remove a ready entry now. A crash can undo the removal after later
-    /// entries were delivered, so the entry needs a mark like a delivered one. If it has none, marks its range, and further
-    /// ones for the entries that will follow `soon`.
+    /// Returns whether an operator or an overflow may remove a ready entry now. A crash can undo
+    /// the removal after later entries were delivered, so the entry needs a mark like a delivered
+    /// one. If it has none, marks its range, and further ones for the entries that will follow
+    /// `soon`.
     pub(crate) fn may_leave(
         &mut self,
         entries: &IndexedEntries,
@@ -340,15 +361,17 @@ impl Marks {
             .base
             .history_of(slot)
             .is_some_and(|history| history.deliveries > 0);
-        if was_delivered || !slot.packed.persistent() || self.ranges.cover(slot.sequence) {
+        if was_delivered || !slot.packed.persistent() || self.ranges.covers(slot.sequence) {
             return true;
         }
+
         if self.mark_many(entries, slot.sequence, soon, turn) {
             turn.batch.require_flush();
         }
         false
     }
 
+    /// Replaces all marks with one for each entry whose delivery has no recorded outcome.
     pub(crate) fn clear(
         &mut self,
         entries: &Entries,
@@ -356,16 +379,18 @@ impl Marks {
         turn: &mut Turn<'_>,
     ) {
         if entries.id().is_transient()
-            || entries.counts().live().0 == 0
+            || entries.counts().live_count() == 0
             || planted(Planted::CountRestarts)
         {
             return;
         }
+
         turn.batch.push(Op::ClearMarks {
             queue: entries.id(),
         });
         let mut marks = core::mem::take(&mut self.ranges);
         self.single = None;
+
         for slot in entries
             .lists()
             .flat_map(List::live)
@@ -375,7 +400,7 @@ impl Marks {
                 State::Acquired | State::Removing => true,
                 // It is on its way to another queue, and a start returns it to this one.
                 State::Scheduled if relocations.contains(slot.packed.level(), slot.sequence) => {
-                    slot.packed.history != NONE || marks.cover(slot.sequence)
+                    slot.packed.history != NONE || marks.covers(slot.sequence)
                 }
                 _ => false,
             };
@@ -438,7 +463,7 @@ mod tests {
         assert_eq!(marks.durable.len(), 2);
         assert!(
             (0..=1_000)
-                .filter(|range| !marks.cover(range * RANGE))
+                .filter(|range| !marks.covers(range * RANGE))
                 .eq([0, 2, 1_000])
         );
     }

@@ -1,8 +1,8 @@
-//! Dispatch when not every consumer may get every message: selectors, groups, consumer priority, exclusive consumers
-//! and last values (`docs/decisions/0022-matching.md`).
+//! Dispatch when not every consumer may get every message: selectors, groups, consumer priority,
+//! exclusive consumers and last values (`docs/decisions/0022-matching.md`).
 //!
-//! A queue has a [`Matcher`] only while it uses one of these. Nothing here is stored: all of it follows from the ready
-//! entries and the attached consumers.
+//! A queue has a [`Matcher`] only while it uses one of these. Nothing here is stored: all of it
+//! follows from the ready entries and the attached consumers.
 
 mod cursor;
 mod dispatch;
@@ -44,6 +44,7 @@ use searches::Searches;
 /// Stands for a value or a group id. It is seeded and wide enough that collisions do not occur.
 type Digest = (u64, u64);
 
+/// The searches, indexes and groups with which a queue finds each consumer's next entry.
 #[derive(Debug, Default)]
 pub(crate) struct Matcher {
     log: ReadyLog,
@@ -91,31 +92,33 @@ impl Matcher {
     #[inline(never)]
     pub(crate) fn on_unready(&mut self, level: u8, sequence: Sequence, flags: HeadFlags) {
         let position = Position::new(level, sequence);
-        self.searches
-            .indexes_mut()
-            .for_each(|index| index.remove(position));
+        for index in self.searches.indexes_mut() {
+            index.remove(position);
+        }
         if let Some(last_values) = &mut self.last_values {
             last_values.index.remove(position);
         }
+
         if flags.has(HeadFlags::GROUPED) {
             self.grouped -= 1;
             self.groups.remove_entry(position);
         }
     }
 
+    /// Makes all searches and the last-value index revisit a position.
     pub(crate) fn recall(&mut self, level: u8, sequence: Sequence, depth: u64) {
         self.announce(Position::new(level, sequence), depth);
-        self.last_values
-            .iter_mut()
-            .for_each(|last_values| last_values.index.invalidate());
+        if let Some(last_values) = &mut self.last_values {
+            last_values.index.invalidate();
+        }
     }
 
     pub(crate) fn on_paged_out(&mut self, slot: &Slot, window: Window) {
         let position = Position::new(slot.packed.level(), slot.sequence);
         self.grouped -= u64::from(slot.packed.head().flags.has(HeadFlags::GROUPED));
-        self.searches
-            .indexes_mut()
-            .for_each(|index| index.page_out(position, window));
+        for index in self.searches.indexes_mut() {
+            index.page_out(position, window);
+        }
         if let Some(last_values) = &mut self.last_values {
             last_values.page_out(position, slot.packed.length() as u32);
         }
@@ -129,12 +132,12 @@ impl Matcher {
     /// Bodies have arrived, or with `None` the start of a large one.
     pub(crate) fn on_loaded(&mut self, load: Option<Load>) {
         self.members.resume_stalled();
-        self.searches
-            .indexes_mut()
-            .for_each(|index| index.on_loaded(load));
-        self.last_values
-            .iter_mut()
-            .for_each(|last_values| last_values.index.on_loaded(load));
+        for index in self.searches.indexes_mut() {
+            index.on_loaded(load);
+        }
+        if let Some(last_values) = &mut self.last_values {
+            last_values.index.on_loaded(load);
+        }
     }
 }
 
@@ -175,6 +178,10 @@ impl Matching {
             .is_none_or(|matcher| matcher.is_quiet_for(id))
     }
 
+    fn owner_of(&self, group: &str) -> Option<Owner> {
+        self.matcher.as_ref()?.groups.owner(self.seed.digest(group))
+    }
+
     pub(crate) fn has_groups(&self) -> bool {
         self.matcher
             .as_ref()
@@ -184,18 +191,23 @@ impl Matching {
     #[inline]
     pub(crate) fn is_matching(&self, exclusions: &Exclusions) -> bool {
         // Plain dispatch knows only of refusals among the entries that it has passed itself.
-        self.matcher.as_ref().is_some_and(|m| {
-            m.grouped > 0 || !m.members.are_alike() || m.is_gated() || !exclusions.is_empty()
+        self.matcher.as_ref().is_some_and(|matcher| {
+            matcher.grouped > 0
+                || !matcher.members.are_alike()
+                || matcher.is_gated()
+                || !exclusions.is_empty()
         })
     }
 
     /// Returns whether ready entries may be left over although a consumer has credit.
     pub(crate) fn is_selective(&self, exclusions: &Exclusions) -> bool {
-        let has_leftovers =
-            |m: &Matcher| m.members.with_selector() > 0 || m.groups.has_parked() || m.is_gated();
-        self.matcher
-            .as_deref()
-            .is_some_and(|matcher| has_leftovers(matcher) || !exclusions.is_empty())
+        let Some(matcher) = &self.matcher else {
+            return false;
+        };
+        matcher.members.with_selector() > 0
+            || matcher.groups.has_parked()
+            || matcher.is_gated()
+            || !exclusions.is_empty()
     }
 
     /// Must be called whenever an entry has become available.
@@ -233,7 +245,7 @@ impl Matching {
         position: Position,
         flags: HeadFlags,
     ) {
-        let depth = entries.counts().live().0;
+        let depth = entries.counts().live_count();
         let matcher = self.require_matcher(entries, consumers);
         matcher.announce(position, depth);
         matcher.grouped += u64::from(flags.has(HeadFlags::GROUPED));
@@ -261,6 +273,7 @@ impl Matching {
         let Some(matcher) = &mut self.matcher else {
             return;
         };
+
         let search = matcher.searches.share(options.selector.as_ref(), self.seed);
         matcher.members.add(id, index, options, search);
         matcher.has_news = true;
@@ -278,6 +291,7 @@ impl Matching {
         }
     }
 
+    /// Chooses the exclusive consumer. A new one takes the groups away from all others.
     fn elect_exclusive(&mut self, entries: &Entries) {
         let is_exclusive_queue = entries.policy().exclusive;
         let Some(Matcher {
@@ -286,17 +300,19 @@ impl Matching {
         else {
             return;
         };
-        if let Some(elected) = members
-            .elect(is_exclusive_queue)
-            .filter(|_| groups.len() > 0)
+
+        if let Some(elected) = members.elect(is_exclusive_queue)
+            && groups.len() > 0
         {
-            members
-                .iter()
-                .filter(|(id, _)| *id != elected)
-                .for_each(|(id, _)| groups.disown(Owner::Consumer(id)));
+            for (id, _) in members.iter() {
+                if id != elected {
+                    groups.disown(Owner::Consumer(id));
+                }
+            }
         }
     }
 
+    /// Returns the matcher, after creating it for the attached consumers if necessary.
     pub(crate) fn require_matcher(
         &mut self,
         entries: &Entries,
@@ -322,13 +338,14 @@ impl Matching {
 
 /// Selectors, groups and exclusive consumers.
 impl IndexedEntries {
-    /// Sets the seed under which group ids and property values are hashed. Call it before the first dispatch.
+    /// Sets the seed under which group ids and property values are hashed. Call it before the first
+    /// dispatch.
     pub fn set_seed(&mut self, seed: Seed) {
         self.matching_mut().seed = seed;
     }
 
-    /// Says, after [`crate::Input::Credit`], how much more credit will follow as soon as that is used. Consumers with a
-    /// lower priority wait for it.
+    /// Says, after [`crate::Input::Credit`], how much more credit will follow as soon as that is
+    /// used. Consumers with a lower priority wait for it.
     #[inline]
     pub fn expect_credit(&mut self, id: ConsumerId, further: u32) {
         if let Some(matcher) = &mut self.matching_mut().matcher {
@@ -352,38 +369,21 @@ impl IndexedEntries {
 
     /// Returns the consumer that gets the messages of a group.
     pub fn group_owner(&self, group: &str) -> Option<ConsumerId> {
-        self.matching()
-            .matcher
-            .as_ref()?
-            .groups
-            .owner(self.matching().seed.digest(group))?
-            .consumer()
+        self.matching().owner_of(group)?.consumer()
     }
 
     /// Returns the broker that a group has moved to.
     pub fn group_peer(&self, group: &str) -> Option<BrokerId> {
-        self.matching()
-            .matcher
-            .as_ref()?
-            .groups
-            .owner(self.matching().seed.digest(group))?
-            .peer()
+        self.matching().owner_of(group)?.peer()
     }
 
     /// Returns the statistics of selectors, groups and last values.
     pub fn matching_stats(&self) -> MatchingStats {
         let counts = self.counts().with_totals();
+        let matcher = self.matching().matcher.as_deref();
         MatchingStats {
-            selector_consumers: self
-                .matching()
-                .matcher
-                .as_ref()
-                .map_or(0, |matcher| matcher.members.with_selector()),
-            groups: self
-                .matching()
-                .matcher
-                .as_ref()
-                .map_or(0, |matcher| matcher.groups.len() as u64),
+            selector_consumers: matcher.map_or(0, |matcher| matcher.members.with_selector()),
+            groups: matcher.map_or(0, |matcher| matcher.groups.len() as u64),
             examined_total: counts.examined,
             superseded_total: counts.superseded,
         }

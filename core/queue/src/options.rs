@@ -11,7 +11,8 @@ pub struct ConsumerOptions {
     pub selector: Option<Arc<Selector>>,
     /// The consumer gets a message only if no consumer with a higher priority can take it.
     pub priority: i32,
-    /// While exclusive consumers are attached, one of them gets messages, and all other consumers wait.
+    /// While exclusive consumers are attached, one of them gets messages, and all other consumers
+    /// wait.
     pub exclusive: bool,
     /// A browser also sees the entries that are moving to another broker.
     pub sees_moving: bool,

@@ -1,7 +1,8 @@
 //! Keeps most entries of a deep queue in the store only (`docs/decisions/0030-queue-paging.md`).
 //!
-//! A *paged* entry is ready or delayed, has no slot, and is counted in a [`Page`] of its level. A reader that reaches a
-//! page which may have a ready entry asks for it and waits, so no entry is overtaken.
+//! A *paged* entry is ready or delayed, has no slot, and is counted in a [`Page`] of its level. A
+//! reader that reaches a page which may have a ready entry asks for it and waits, so no entry is
+//! overtaken.
 
 mod page_in;
 mod page_out;
@@ -21,7 +22,7 @@ use crate::timers::Timers;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use packhorse_model::{Sequence, SortedMap, SortedSet};
-use packhorse_store::{LoadEntries, RecoveredPage, Ticket};
+use packhorse_store::{LoadEntries, RecoveredPage, Summary, Ticket};
 use page_out::Sweep;
 use pages::Page;
 use sequences::SequenceSet;
@@ -45,7 +46,8 @@ impl Window {
         }
     }
 
-    /// The depth above which a queue begins to page. For fewer entries, a page takes more memory than it frees.
+    /// The depth above which a queue begins to page. For fewer entries, a page takes more memory
+    /// than it frees.
     #[inline]
     pub(crate) fn threshold(self) -> u64 {
         self.entries.max(self.page_entries / 128)
@@ -62,10 +64,29 @@ impl Window {
     }
 }
 
+/// A page whose timer has run out. Those with delayed entries sort first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct OverduePage {
+    only_expires: bool,
+    last: Sequence,
+    level: u8,
+}
+
+impl OverduePage {
+    fn of(summary: &Summary) -> OverduePage {
+        OverduePage {
+            only_expires: summary.delayed == 0,
+            last: summary.last,
+            level: summary.level,
+        }
+    }
+}
+
 /// Exists while a queue exceeds its window, or has paged or pinned entries.
 #[derive(Debug, Default)]
 pub(crate) struct Pager {
-    /// The paged entries of all levels. The store may also return resident entries and ones that are gone.
+    /// The paged entries of all levels. The store may also return resident entries and ones that
+    /// are gone.
     paged: SequenceSet,
     count: u64,
     bytes: u64,
@@ -73,8 +94,7 @@ pub(crate) struct Pager {
     wanted: Lazy<VecDeque<(u8, Sequence)>>,
     /// Paged entries that must be loaded although no reader waits.
     needed: Lazy<SortedSet<Sequence>>,
-    /// Pages whose timer has run out: whether that is only for expiry, their last sequence number and their level.
-    overdue: Lazy<SortedSet<(bool, Sequence, u8)>>,
+    overdue: Lazy<SortedSet<OverduePage>>,
     loading: Option<LoadEntries>,
     /// Entries that stay in memory, by the token of the operation that uses them.
     pins: Lazy<SortedMap<u64, SequenceSet>>,
@@ -161,12 +181,12 @@ impl Pager {
     }
 
     pub(crate) fn unpin(&mut self, token: u64) {
-        self.left = self
-            .left
-            .saturating_sub(self.pins.remove(&token).map_or(0, |pinned| pinned.len()));
+        if let Some(pinned) = self.pins.remove(&token) {
+            self.left = self.left.saturating_sub(pinned.len());
+        }
     }
 
-    /// Has an entry loaded if it is paged.
+    /// Requests the load of an entry if it is paged.
     pub(crate) fn need(&mut self, sequence: Sequence) {
         if self.contains(sequence) {
             self.needed.insert(sequence);
@@ -190,18 +210,18 @@ impl Pager {
 
     /// Returns whether the delay of a paged entry may have ended.
     pub(crate) fn has_due_pages(&self) -> bool {
-        matches!(self.overdue.first(), Some((false, ..)))
+        self.overdue.first().is_some_and(|page| !page.only_expires)
     }
 
     pub(crate) fn audit(&self, entries: &Entries) -> Result<(), &'static str> {
         let lists = || entries.lists();
-        let pages = lists().flat_map(|list| list.pages.summaries());
-        let sums = pages.fold((0, 0), |(count, bytes), page| {
-            (count + page.count, bytes + page.bytes)
-        });
-        if sums != self.totals() || sums.0 != self.paged.len() {
+        let pages = || lists().flat_map(|list| list.pages.summaries());
+        let count: u64 = pages().map(|page| page.count).sum();
+        let bytes: u64 = pages().map(|page| page.bytes).sum();
+        if (count, bytes) != self.totals() || count != self.paged.len() {
             return Err("the paged entries are miscounted");
         }
+
         if !lists().all(|list| {
             list.pages
                 .summaries()
@@ -209,7 +229,8 @@ impl Pager {
         }) {
             return Err("pages overlap");
         }
-        if sums.0 > 0
+
+        if count > 0
             && lists()
                 .flat_map(|list| list.live())
                 .any(|slot| self.contains(slot.sequence))
@@ -220,7 +241,8 @@ impl Pager {
     }
 }
 
-/// Moves entries between their lists and their pages. Their timers and the matcher's indexes move with them.
+/// Moves entries between their lists and their pages. Their timers and the matcher's indexes move
+/// with them.
 pub(crate) struct Paging<'a> {
     pub(crate) pager: &'a mut Lazy<Pager>,
     pub(crate) entries: &'a mut Entries,
@@ -232,14 +254,9 @@ pub(crate) struct Paging<'a> {
 impl Paging<'_> {
     /// Follows the end of the first delay or time to live in a page.
     pub(crate) fn on_page_timer(&mut self, level: u8, last: Sequence, turn: &Turn<'_>) {
-        let page = self.take_page(level, last);
-        self.put_page(
-            Page {
-                is_overdue: true,
-                ..page
-            },
-            turn,
-        );
+        let mut page = self.take_page(level, last);
+        page.is_overdue = true;
+        self.put_page(page, turn);
     }
 
     fn take_page(&mut self, level: u8, last: Sequence) -> Page {
@@ -247,10 +264,9 @@ impl Paging<'_> {
         if let Some(timer) = page.timer() {
             self.timers.remove_page(timer);
         }
+
         let pager = &mut **self.pager;
-        pager
-            .overdue
-            .remove(&(page.summary.delayed == 0, last, level));
+        pager.overdue.remove(&OverduePage::of(&page.summary));
         pager.count -= page.summary.count;
         pager.bytes -= page.summary.bytes;
         page
@@ -261,11 +277,10 @@ impl Paging<'_> {
         let pager = &mut **self.pager;
         pager.count += summary.count;
         pager.bytes += summary.bytes;
-        pager.overdue.extend(page.is_overdue.then_some((
-            summary.delayed == 0,
-            summary.last,
-            summary.level,
-        )));
+        if page.is_overdue {
+            pager.overdue.insert(OverduePage::of(&summary));
+        }
+
         self.entries.list_mut(summary.level).pages.insert(page);
         if let Some(timer) = page.timer() {
             self.timers.add_page(timer, turn);
@@ -278,14 +293,15 @@ impl Paging<'_> {
     fn recall_cursors(&mut self, level: u8, sequence: Sequence) {
         self.entries.list_mut(level).announce(sequence);
         if let Some(matcher) = self.matching.matcher_mut() {
-            matcher.recall(level, sequence, self.entries.counts().live().0);
+            matcher.recall(level, sequence, self.entries.counts().live_count());
         }
     }
 
     pub(crate) fn recover_page(&mut self, page: RecoveredPage, joined: u64, turn: &Turn<'_>) {
-        page.sequences
-            .into_iter()
-            .for_each(|range| self.pager.paged.insert(range));
+        for range in page.sequences {
+            self.pager.paged.insert(range);
+        }
+
         for mut summary in page.levels.into_iter().filter(|summary| summary.count > 0) {
             if !self.entries.runs_timers() || summary.last_due_ms <= turn.broker_ms {
                 summary.delayed = 0;
@@ -296,29 +312,9 @@ impl Paging<'_> {
             }
             summary.delayed = summary.delayed.min(summary.count);
             self.entries.recover_summary(&summary);
-            while let Some(other) = self
-                .entries
-                .ensure_list(summary.level)
-                .pages
-                .at_or_after(summary.first)
-                .copied()
-                && other.summary.first <= summary.last
-            {
-                summary.merge(&self.take_page(summary.level, other.summary.last).summary);
-            }
-            let joins = |page: &&Page| {
-                page.summary.count + summary.count <= joined && page.timer().is_none()
-            };
-            if let Some(before) = self
-                .entries
-                .list(summary.level)
-                .pages
-                .before(summary.first)
-                .filter(joins)
-                && summary.first_due_ms.min(summary.expires_ms) == u64::MAX
-            {
-                summary.merge(&self.take_page(summary.level, before.summary.last).summary);
-            }
+
+            self.absorb_overlapping(&mut summary);
+            self.absorb_preceding(&mut summary, joined);
             self.put_page(
                 Page {
                     summary,
@@ -327,6 +323,31 @@ impl Paging<'_> {
                 },
                 turn,
             );
+        }
+    }
+
+    /// Merges the pages that overlap a recovered one into it, because pages must be disjoint.
+    fn absorb_overlapping(&mut self, summary: &mut Summary) {
+        loop {
+            let pages = &self.entries.ensure_list(summary.level).pages;
+            let last = match pages.at_or_after(summary.first) {
+                Some(other) if other.summary.first <= summary.last => other.summary.last,
+                _ => return,
+            };
+            summary.merge(&self.take_page(summary.level, last).summary);
+        }
+    }
+
+    /// Merges the preceding page into a recovered one, if neither has a timer and together they
+    /// have at most `max_entries`.
+    fn absorb_preceding(&mut self, summary: &mut Summary, max_entries: u64) {
+        let pages = &self.entries.list(summary.level).pages;
+        if let Some(before) = pages.before(summary.first)
+            && before.summary.count + summary.count <= max_entries
+            && before.timer().is_none()
+            && summary.first_due_ms.min(summary.expires_ms) == u64::MAX
+        {
+            summary.merge(&self.take_page(summary.level, before.summary.last).summary);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Faults planted in dispatch, for tests of the harnesses (`packhorse_model::Planted`). In a build without the feature each of
-//! these does nothing, and nothing of it is left.
+//! The [planted faults](packhorse_model::Planted) of dispatch. Without the feature `planted`, they
+//! compile to nothing.
 
 use crate::entry::State;
 use crate::indexed::IndexedEntries;
@@ -9,7 +9,7 @@ use crate::slot::Flag;
 use alloc::vec::Vec;
 use packhorse_model::{Planted, Sequence, planted};
 
-/// Earlier deliveries as the consumer is told.
+/// Returns the delivery count to report, which the fault resets to 0.
 #[inline]
 pub(crate) fn hide_redelivery(deliveries: u32) -> u32 {
     if deliveries > 0 && planted(Planted::RedeliverUnflagged) {
@@ -19,7 +19,8 @@ pub(crate) fn hide_redelivery(deliveries: u32) -> u32 {
     }
 }
 
-/// The entry to hand out, or its neighbor, if that may go to anyone and somebody is there for both.
+/// Returns the entry to deliver. The fault picks the next one instead, if it is unrestricted and
+/// there is credit for both.
 #[inline]
 pub(crate) fn swap_messages(
     entries: &IndexedEntries,
@@ -39,7 +40,7 @@ pub(crate) fn swap_messages(
     place
 }
 
-/// The last delivery once more, if its consumer has credit for it: how often.
+/// Repeats the latest delivery if its consumer has credit. Returns the number of repeats.
 #[inline]
 pub(crate) fn deliver_twice(
     entries: &mut IndexedEntries,
@@ -54,14 +55,14 @@ pub(crate) fn deliver_twice(
             .find(|effect| matches!(effect, Effect::Deliver(_)))
             .cloned()
     {
-        entries.consumers_mut().took(index);
+        entries.consumers_mut().use_credit(index);
         out.push(last);
         return 1;
     }
     0
 }
 
-/// The last delivery to somebody else as well, if anybody else has credit.
+/// Copies the latest delivery to another consumer that has credit.
 #[inline]
 pub(crate) fn deliver_to_two(entries: &mut IndexedEntries, index: u32, out: &mut Vec<Effect>) {
     if planted(Planted::DeliverToTwo)
@@ -75,7 +76,7 @@ pub(crate) fn deliver_to_two(entries: &mut IndexedEntries, index: u32, out: &mut
             consumer: entries.consumers().get(other).id,
             ..*last
         };
-        entries.consumers_mut().took(other);
+        entries.consumers_mut().use_credit(other);
         out.push(Effect::Deliver(second));
     }
 }

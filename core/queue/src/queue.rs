@@ -1,6 +1,5 @@
-//! The queue as a value: it holds the entries and their owners, and decides which owner is called when.
-//!
-//! Must not know: protocols, shards, where bodies are, or the state inside an owner.
+//! The public interface of a queue. It holds the entries and the owner of each feature, and decides
+//! which owner is called when.
 
 use crate::backlog::BacklogView;
 use crate::browse::{Browsers, Browsing};
@@ -23,7 +22,6 @@ use crate::lanes::{
 };
 use crate::latency::Latency;
 use crate::limits::{Limit, OpenWork};
-use crate::list::List;
 use crate::marks::Marks;
 use crate::matching::{Contents, MatchingStats, Merge, NoContents, supersede};
 use crate::operator::{Commands, MoveKind};
@@ -54,7 +52,8 @@ use packhorse_store::{
 ///
 /// # Layers
 ///
-/// A queue keeps its entries in three layers. Each contains the next, and none knows the ones before it.
+/// A queue keeps its entries in three layers. Each contains the next, and none knows the ones
+/// before it.
 ///
 /// | layer | holds |
 /// |---|---|
@@ -62,33 +61,40 @@ use packhorse_store::{
 /// | [`Entries`] | lists, sequence numbers, histories, identity and settings |
 /// | [`Capacity`](crate::Capacity) | counts and limits |
 ///
-/// The queue itself adds the owners that act on the entries: marks, suspects, transactions, duplicates, relocations,
-/// operators' commands, browsers and lanes. Each has private state, and borrows only what it needs for one call.
+/// The queue itself adds the owners that act on the entries: marks, suspects, transactions,
+/// duplicates, relocations, operators' commands, browsers and lanes. Each has private state, and
+/// borrows only what it needs for one call.
 ///
 /// # Kinds of methods
 ///
-/// - **A. Settings and recovery**, such as [`set_policy`](Self::set_policy) and [`recover_lane`](Self::recover_lane).
-/// - **B. Inputs** say what has happened: [`handle`](Self::handle), the answers [`on_page_loaded`](Self::on_page_loaded)
-///   and [`on_prefix_loaded`](Self::on_prefix_loaded), calls for lanes such as [`arrive`](Self::arrive), and operators'
-///   commands such as [`delete_entry`](Self::delete_entry).
-/// - **C. Dispatch**: [`dispatch_with`](Self::dispatch_with) does the work that inputs have left, within a budget, and
-///   gives entries to consumers.
-/// - **D. Polling** tells what the queue needs next, such as [`take_page_load`](Self::take_page_load) and
-///   [`awaits`](Self::awaits).
-/// - **E. Memory**: [`spill`](Self::spill), [`vacate`](Self::vacate) and [`shrink_to_fit`](Self::shrink_to_fit).
+/// - **A. Settings and recovery**, such as [`set_policy`](Self::set_policy) and
+///   [`recover_lane`](Self::recover_lane).
+/// - **B. Inputs** say what has happened: [`handle`](Self::handle), the answers
+///   [`on_page_loaded`](Self::on_page_loaded) and [`on_prefix_loaded`](Self::on_prefix_loaded),
+///   calls for lanes such as [`arrive`](Self::arrive), and operators' commands such as
+///   [`delete_entry`](Self::delete_entry).
+/// - **C. Dispatch**: [`dispatch_with`](Self::dispatch_with) does the work that inputs have left,
+///   within a budget, and gives entries to consumers.
+/// - **D. Polling** tells what the queue needs next, such as
+///   [`take_page_load`](Self::take_page_load) and [`awaits`](Self::awaits).
+/// - **E. Memory**: [`spill`](Self::spill), [`vacate`](Self::vacate) and
+///   [`shrink_to_fit`](Self::shrink_to_fit).
 /// - **F. Queries**, such as [`stats`](Self::stats), change no entry and may be called at any time.
 ///
 /// # Calling order
 ///
-/// After a start, pass the entries ([`Input::Recovered`], [`Queue::recover_page`]), then the branches in doubt
-/// and the lanes, and last the back-offs. Then, in each turn that concerns the queue:
+/// After a start, pass the entries ([`Input::Recovered`], [`Queue::recover_page`]), then the
+/// branches in doubt and the lanes, and last the back-offs. Then, in each turn that concerns the
+/// queue:
 ///
 /// 1. Pass the inputs (B).
-/// 2. Dispatch (C). Do so again in the next turn if it returns true, and at [`next_deadline`](Self::next_deadline).
+/// 2. Dispatch (C). Do so again in the next turn if it returns true, and at
+///    [`next_deadline`](Self::next_deadline).
 /// 3. Run the [`Effect`]s of both steps.
-/// 4. With a paged store, call [`page_out`](Self::page_out) and [`take_page_load`](Self::take_page_load).
-/// 5. If the queue [`waits`](Self::waits), pass [`Input::Durable`] once the ticket that it [`awaits`](Self::awaits) is
-///    durable.
+/// 4. With a paged store, call [`page_out`](Self::page_out) and
+///    [`take_page_load`](Self::take_page_load).
+/// 5. If the queue [`waits`](Self::waits), pass [`Input::Durable`] once the ticket that it
+///    [`awaits`](Self::awaits) is durable.
 #[derive(Debug)]
 pub struct Queue {
     entries: IndexedEntries,
@@ -110,15 +116,19 @@ const _: () = assert!(size_of::<Queue>() <= 312, "an empty queue must stay small
 
 impl<'a> From<&'a mut Queue> for crate::KnownIds<'a> {
     fn from(queue: &'a mut Queue) -> Self {
-        Self(queue.entries.id(), &mut queue.duplicates)
+        Self {
+            queue: queue.entries.id(),
+            duplicates: &mut queue.duplicates,
+        }
     }
 }
 
 impl Queue {
     // Creation and settings.
 
-    /// Returns an empty queue. The sequence numbers from `next` up to `reserved` must be durably reserved for it.
-    /// With `dead_letters`, delivery limits do not apply and nothing moves on to another dead-letter queue.
+    /// Returns an empty queue. The sequence numbers from `next` up to `reserved` must be durably
+    /// reserved for it. With `dead_letters`, delivery limits do not apply and nothing moves on to
+    /// another dead-letter queue.
     pub fn new(
         id: QueueId,
         name: QueueName,
@@ -174,7 +184,8 @@ impl Queue {
         self.entries.base.dead_letters()
     }
 
-    /// Replaces the settings in force, without writing a record. Messages keep the times that they have.
+    /// Replaces the settings in force, without writing a record. Messages keep the times that they
+    /// have.
     pub fn set_policy(&mut self, policy: Arc<Policy>) {
         self.configure(Setting::Policy(policy));
     }
@@ -184,7 +195,8 @@ impl Queue {
         self.configure(Setting::DeadLetters(dead_letters));
     }
 
-    /// Makes the queue one that fans out, or an ordinary one. Delays, expiry and overflow are then left to its targets.
+    /// Makes the queue one that fans out, or an ordinary one. Delays, expiry and overflow are then
+    /// left to its targets.
     pub fn set_fans_out(&mut self, fans_out: bool) {
         self.configure(Setting::FansOut(fans_out));
     }
@@ -206,11 +218,13 @@ impl Queue {
         }
     }
 
-    /// Gives a consumer or browser its options, directly after it has subscribed. A browser uses only the selector.
+    /// Gives a consumer or browser its options, directly after it has subscribed. A browser uses
+    /// only the selector.
     pub fn set_consumer_options(&mut self, id: ConsumerId, options: ConsumerOptions) {
         if options == ConsumerOptions::default() {
             return;
         }
+
         let Some(index) = self.entries.consumers().index(id) else {
             return self.browsers.set_options(id, options);
         };
@@ -223,13 +237,15 @@ impl Queue {
         self.entries.set_passive(id, passive);
     }
 
-    /// Sets the seed under which group ids and property values are hashed. Call it before the first dispatch.
+    /// Sets the seed under which group ids and property values are hashed. Call it before the first
+    /// dispatch.
     #[inline]
     pub fn set_seed(&mut self, seed: Seed) {
         self.entries.set_seed(seed);
     }
 
-    /// Says whether the queue fans out to a quorum queue, and so must persist all of its messages too.
+    /// Says whether the queue fans out to a quorum queue, and so must persist all of its messages
+    /// too.
     #[inline]
     pub fn set_feeds_quorum_queue(&mut self, feeds_quorum_queue: bool) {
         self.entries.base.set_feeds_quorum_queue(feeds_quorum_queue);
@@ -241,7 +257,8 @@ impl Queue {
         self.entries.base.apply_durability(head);
     }
 
-    /// Gives a newly published message the queue's delay and time to live, where it has none of its own.
+    /// Gives a newly published message the queue's delay and time to live, where it has none of its
+    /// own.
     #[inline]
     pub fn apply_default_times(&self, head: &mut Head) {
         self.entries.base.apply_default_times(head);
@@ -270,7 +287,8 @@ impl Queue {
         self.entries.recover_page(page, turn);
     }
 
-    /// As [`Self::recover_page`], but joins pages without timers that have at most `joined` entries together.
+    /// As [`Self::recover_page`], but joins pages without timers that have at most `joined` entries
+    /// together.
     #[inline]
     pub fn recover_joined_page(&mut self, page: RecoveredPage, joined: u64, turn: &Turn<'_>) {
         self.entries.recover_joined_page(page, joined, turn);
@@ -314,22 +332,19 @@ impl Queue {
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) {
-        let letter = entry
-            .overlay
-            .as_mut()
-            .filter(|overlay| overlay.leaves())
-            .and_then(|o| o.dead_letter.take());
+        let letter = match &mut entry.overlay {
+            Some(overlay) if overlay.leaves() => overlay.dead_letter.take(),
+            _ => None,
+        };
         let blame = entry.suspect;
         let slot = self.entries.recover_entry(entry);
         if let Some(blame) = blame {
             self.suspects.recover(&mut self.entries.base, &slot, blame);
         }
+
         if let Some(letter) = letter {
-            self.relocations.resume_dead_letter(
-                &mut Context::new(&mut self.entries, turn, out),
-                &slot,
-                *letter,
-            );
+            let cx = &mut Context::new(&mut self.entries, turn, out);
+            self.relocations.resume_dead_letter(cx, &slot, *letter);
         } else if slot.packed.is_timed() {
             self.entries
                 .start_timers(slot.packed.level(), slot.sequence, turn);
@@ -353,6 +368,8 @@ impl Queue {
                     self.parts(turn, out).parts_durable(up_to);
                 }
             }
+
+            // Consumers.
             Input::Subscribe {
                 consumer,
                 pre_settled,
@@ -368,7 +385,8 @@ impl Queue {
                     oldest_is_back: false,
                 },
             ),
-            // Only a lost consumer's oldest delivery uses an attempt, so none counts as the oldest here.
+            // Only a lost consumer's oldest delivery uses an attempt, so none counts as the oldest
+            // here.
             Input::Evict { consumer } => self.unsubscribe(
                 consumer,
                 Leaving {
@@ -377,7 +395,9 @@ impl Queue {
                 },
             ),
             Input::Credit { consumer, limit } => {
-                if self.browsers.len() == 0 || !self.browsers.set_limit(consumer, limit) {
+                let is_browser =
+                    self.browsers.len() > 0 && self.browsers.set_limit(consumer, limit);
+                if !is_browser {
                     self.entries.consumers_mut().set_limit(consumer, limit);
                     self.entries.expect_credit(consumer, 0);
                 }
@@ -385,28 +405,34 @@ impl Queue {
             Input::BlockedCredit { consumer, credit } => {
                 self.entries.consumers_mut().set_blocked(consumer, credit)
             }
-            Input::Settle { key, outcome } => {
-                return Answer::Settled(self.settlement(turn, out).settle(key, outcome));
-            }
+
             Input::MarkExactly { consumer } => {
                 self.entries.consumers_mut().set_marks_exactly(consumer)
             }
             Input::Retain { consumer } => self.entries.consumers_mut().set_retains(consumer),
+
+            // Deliveries.
+            Input::Settle { key, outcome } => {
+                return Answer::Settled(self.settlement(turn, out).settle(key, outcome));
+            }
             Input::Redelivered { key } => self.settlement(turn, out).count_redelivery(key),
             Input::Expire { key } => self.settlement(turn, out).expire_delivery(key),
             Input::Unreadable { key } => {
                 return Answer::Settled(self.settlement(turn, out).unreadable(key));
             }
+
+            // Data from the store.
             Input::Loaded { buffer, loaded } => {
                 let skip = |sequence| {
-                    self.browsers
-                        .allocated()
-                        .into_iter()
-                        .for_each(|all| all.skip(loaded.load.level, sequence))
+                    if let Some(browsers) = self.browsers.allocated() {
+                        browsers.skip(loaded.load.level, sequence);
+                    }
                 };
                 self.entries.on_loaded(buffer, loaded, skip, turn, out);
             }
             Input::Recovered(entry) => self.on_recovered(*entry, turn, out),
+
+            // Moves between queues.
             Input::Reserve {
                 head,
                 content,
@@ -447,25 +473,21 @@ impl Queue {
                     .end_reservation(level, sequence, Event::Abandon, turn)
             }
             Input::Relocate { key, to, stored } => {
-                let cause = self.relocations.relocate(
-                    &mut Context::new(&mut self.entries, turn, out),
-                    key,
-                    to,
-                    stored,
-                );
+                let cx = &mut Context::new(&mut self.entries, turn, out);
+                let cause = self.relocations.relocate(cx, key, to, stored);
                 if let Some(Cause::Move { token, .. }) = cause {
                     self.commands.move_answered(token, true);
                 }
                 return Answer::Settled(cause.is_some());
             }
             Input::RelocateFailed { key } => {
-                if let Some(token) = self
-                    .relocations
-                    .postpone(&mut Context::new(&mut self.entries, turn, out), key)
-                {
+                let cx = &mut Context::new(&mut self.entries, turn, out);
+                if let Some(token) = self.relocations.postpone(cx, key) {
                     self.commands.move_answered(token, false);
                 }
             }
+
+            // Operators' commands.
             Input::Purge { token } => {
                 self.commands.begin_purge(&self.entries.base, token);
                 self.has_pending_work = true;
@@ -481,6 +503,8 @@ impl Queue {
                     .begin_move(token, below, count, MoveKind::Plain { strip_ttl });
                 self.has_pending_work = true;
             }
+
+            // Transactions.
             Input::StageEnqueue {
                 txn,
                 head,
@@ -520,11 +544,14 @@ impl Queue {
                     .apply(txn, operations, resolution, buffers);
                 self.has_pending_work |= self.transactions.has_decided();
             }
+            Input::RecoveredOp(op) => self.parts(turn, out).recovered_op(*op),
             Input::DropRefused { txn, operations } => {
                 let rolled_back = self.parts(turn, out).drop_refused(txn, operations);
                 self.has_pending_work |= self.transactions.has_decided();
                 return Answer::Settled(rolled_back);
             }
+
+            // Duplicate detection.
             Input::OpenProducer {
                 producer,
                 lowest,
@@ -552,24 +579,11 @@ impl Queue {
             } => self
                 .duplicates
                 .identify(self.entries.id(), &identity, persistent, turn),
-            Input::RecoveredId(id, at_ms) => self.duplicates.ids.take(id, at_ms),
+            Input::RecoveredId(id, at_ms) => self.duplicates.ids.record(id, at_ms),
             Input::RecoveredProducer(producer) => self.duplicates.recover_producer(*producer),
-            Input::RecoveredOp(op) => self.parts(turn, out).recovered_op(*op),
-            Input::Delete => {
-                self.transactions.discard_files(out);
-                self.entries
-                    .timers()
-                    .delete_backoffs(&self.entries.base, turn);
-                self.entries
-                    .timers()
-                    .commits
-                    .delete_all(self.entries.id(), turn.batch);
-                if self.entries.base.is_registered() {
-                    turn.batch.push(Op::QueueDelete {
-                        id: self.entries.id(),
-                    });
-                }
-            }
+
+            // The queue itself.
+            Input::Delete => self.delete(turn, out),
             Input::Settings(settings) => {
                 self.configure(Setting::Own(settings.clone()));
                 turn.batch.push(Op::QueueChange {
@@ -581,19 +595,21 @@ impl Queue {
         Answer::Nothing
     }
 
-    /// Takes the store's answer. Returns how many entries it lacks, which means that the store is damaged.
+    /// Takes the store's answer. Returns how many entries it lacks, which means that the store is
+    /// damaged.
     pub fn on_page_loaded(&mut self, loaded: LoadedEntries, turn: &mut Turn<'_>) -> u64 {
         let Some(missing) = self.entries.paging().on_loaded(loaded, turn) else {
             return 0;
         };
-        self.commands
-            .allocated()
-            .into_iter()
-            .for_each(Commands::restart_purge_of_delayed);
+
+        if let Some(commands) = self.commands.allocated() {
+            commands.restart_purge_of_delayed();
+        }
         missing
     }
 
-    /// Continues after [`Contents::inspect`] has read the start of a large message. An unreadable one is set aside.
+    /// Continues after [`Contents::inspect`] has read the start of a large message. An unreadable
+    /// one is set aside.
     pub fn on_prefix_loaded(
         &mut self,
         sequence: Sequence,
@@ -601,15 +617,14 @@ impl Queue {
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) {
-        match self.entries.find_live(sequence).filter(|_| !readable) {
-            Some((level, place, State::Available)) => {
-                self.entries.set_aside(level, place, turn, out)
+        if !readable && let Some((level, place, state)) = self.entries.find_live(sequence) {
+            match state {
+                State::Available => self.entries.set_aside(level, place, turn, out),
+                State::Acquired | State::Moving => self.browsers.skip(level, sequence),
+                _ => {}
             }
-            Some((level, _, State::Acquired | State::Moving)) => {
-                self.browsers.skip(level, sequence)
-            }
-            _ => {}
         }
+
         if let Some(matcher) = self.entries.matching_mut().matcher_mut() {
             matcher.on_loaded(None);
         }
@@ -630,8 +645,9 @@ impl Queue {
         self.entries.base.set_durable(up_to);
         self.marks.on_durable(up_to);
         self.entries.show_staged(|ticket| ticket <= up_to, turn);
+
         while let Some((level, place)) = self.entries.base.pop_held() {
-            // It came home over a lane.
+            // A held entry is staged if it has come back over a lane to its original position.
             if self.entries.slot(level, place).packed.state() == State::Staged {
                 self.entries
                     .transition_or_panic(level, place, Event::Durable, turn);
@@ -643,11 +659,22 @@ impl Queue {
         }
     }
 
+    fn delete(&self, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
+        let id = self.id();
+        self.transactions.discard_files(out);
+
+        let timers = self.entries.timers();
+        timers.delete_backoffs(&self.entries.base, turn);
+        timers.commits.delete_all(id, turn.batch);
+
+        if self.entries.base.is_registered() {
+            turn.batch.push(Op::QueueDelete { id });
+        }
+    }
+
     fn unsubscribe(&mut self, consumer: ConsumerId, leaving: Leaving) {
-        if self
-            .browsers
-            .allocated()
-            .is_some_and(|browsers| browsers.remove(consumer))
+        if let Some(browsers) = self.browsers.allocated()
+            && browsers.remove(consumer)
         {
             self.has_pending_work = self.compute_pending_work();
         } else {
@@ -657,8 +684,9 @@ impl Queue {
 
     // Dispatch.
 
-    /// Returns abandoned deliveries, does the pending work, and gives entries to consumers, until `budget` entries
-    /// were touched. Returns whether more can be done at once; then call it again in the next turn.
+    /// Returns abandoned deliveries, does the pending work, and gives entries to consumers, until
+    /// `budget` entries were touched. Returns whether more can be done at once; then call it again
+    /// in the next turn.
     pub fn dispatch(&mut self, turn: &mut Turn<'_>, budget: u32, out: &mut Vec<Effect>) -> bool {
         self.dispatch_with(&mut NoContents, turn, budget, out)
     }
@@ -676,6 +704,7 @@ impl Queue {
             // What was handed to the store before this turn counts as durable.
             self.on_durable(Ticket(turn.ticket.0 - 1), turn);
         }
+
         if self.suspects.any() {
             self.suspects.before_dispatch(
                 &mut Context::new(&mut self.entries, turn, out),
@@ -685,11 +714,13 @@ impl Queue {
         if let Some(relocations) = self.relocations.allocated() {
             relocations.retry_dead_letters(&mut Context::new(&mut self.entries, turn, out));
         }
+
         if self.entries.consumers().leaving().is_some()
             && !self.settlement(turn, out).return_abandoned(&mut work)
         {
             return true;
         }
+
         let mut more = false;
         // Waiting consumers get their messages before any is dropped or superseded.
         let trims_last = self.has_pending_work && self.backlog_view().may_have_demand();
@@ -733,14 +764,19 @@ impl Queue {
                 return more || !self.entries.is_matching();
             }
         }
-        !self.paused && self.dispatcher(turn, out).take_turns(work) || more
+
+        if !self.paused {
+            more |= self.dispatcher(turn, out).take_turns(work);
+        }
+        more
     }
 
-    /// Runs, in this order: decided transactions, timers, last values, operators' commands, overflow and browsers.
-    /// With `trims_last`, overflow and new last values are left to [`Queue::trim_backlog`].
+    /// Runs, in this order: decided transactions, timers, last values, operators' commands,
+    /// overflow and browsers. With `trims_last`, overflow and new last values are left to
+    /// [`Queue::trim_backlog`].
     ///
-    /// Breaks if consumers must wait, either for the rest of this work or for an answer that wakes the queue. In both
-    /// variants, the value says whether more can be done at once.
+    /// Breaks if consumers must wait, either for the rest of this work or for an answer that wakes
+    /// the queue. In both variants, the value says whether more can be done at once.
     #[cold]
     fn run_pending_work(
         &mut self,
@@ -829,7 +865,8 @@ impl Queue {
         .min()
     }
 
-    /// Returns whether [`Queue::awaits`] has a ticket. It is cheaper, because it is called after each message.
+    /// Returns whether [`Queue::awaits`] has a ticket. It is cheaper, because it is called after
+    /// each message.
     #[inline]
     pub fn waits(&self) -> bool {
         self.entries.base.awaits_any_ticket()
@@ -878,13 +915,15 @@ impl Queue {
         self.entries.unpaged()
     }
 
-    /// Returns the number of ready and scheduled entries in memory, which is what a [`crate::Window`] limits.
+    /// Returns the number of ready and scheduled entries in memory, which is what a
+    /// [`crate::Window`] limits.
     #[inline]
     pub fn resident(&self) -> u64 {
         self.entries.resident()
     }
 
-    /// Returns the first paged entry at or above `from`. Methods that list or name entries see only resident ones.
+    /// Returns the first paged entry at or above `from`. Methods that list or name entries see only
+    /// resident ones.
     #[inline]
     pub fn first_paged(&self, from: Sequence) -> Option<Sequence> {
         self.entries.first_paged(from)
@@ -944,15 +983,15 @@ impl Queue {
 
     #[inline(never)]
     fn sweep(&mut self, window: Window, turn: &mut Turn<'_>) -> bool {
-        let is_in_use = |entries: &Entries,
-                         &Slot {
-                             sequence,
-                             ref packed,
-                         }: &Slot| {
-            packed.state() == State::Scheduled
-                && self.relocations.contains(packed.level(), sequence)
+        let is_in_use = |entries: &Entries, slot: &Slot| {
+            let Slot {
+                sequence,
+                ref packed,
+            } = *slot;
+            (packed.state() == State::Scheduled
+                && self.relocations.contains(packed.level(), sequence))
                 || self.suspects.is_suspect(entries, sequence, packed.history)
-                || packed.history != NONE && self.lanes.handover_of(sequence).is_some()
+                || (packed.history != NONE && self.lanes.handover_of(sequence).is_some())
         };
         self.entries.paging().sweep(window, &is_in_use, turn)
     }
@@ -961,29 +1000,25 @@ impl Queue {
 
     /// Stores a message and raises the lane's floor in the same batch. Ignores the queue's limits.
     ///
-    /// A message that comes home while its entry is still moving proves that the peer stored it, which ends that handover.
+    /// A message that comes home while its entry is still moving proves that the peer stored it,
+    /// which ends that handover.
     pub fn arrive(&mut self, arrival: Arrival, turn: &mut Turn<'_>) -> Arrived {
-        let Queue {
-            lanes,
-            entries,
-            marks,
-            transactions,
-            ..
-        } = self;
-        Arrivals {
-            lanes,
-            entries,
-            marks,
+        let mut arrivals = Arrivals {
+            lanes: &mut self.lanes,
+            entries: &mut self.entries,
+            marks: &mut self.marks,
             turn,
-            first_drawn: transactions.first_drawn(),
-        }
-        .arrive(arrival)
+            first_drawn: self.transactions.first_drawn(),
+        };
+        arrivals.arrive(arrival)
     }
 
-    /// Makes `eligible` entries `Moving` in queue order, appends them to `departed` and writes [`packhorse_store::LaneOp::Leave`].
+    /// Makes `eligible` entries `Moving` in queue order, appends them to `departed` and writes
+    /// [`packhorse_store::LaneOp::Leave`].
     ///
-    /// Returns what is left. [`Backlog::Ready`] with an unused allowance means that the next entry waits for its body or for
-    /// unfinished work of [`Queue::dispatch`]; call again after the next dispatch.
+    /// Returns what is left. [`Backlog::Ready`] with an unused allowance means that the next entry
+    /// waits for its body or for unfinished work of [`Queue::dispatch`]; call again after the next
+    /// dispatch.
     pub fn leave(
         &mut self,
         departure: Departure,
@@ -997,7 +1032,8 @@ impl Queue {
             .leave(departure, cursor, eligible, departed)
     }
 
-    /// As [`Queue::leave`], within the [demand](Queue::set_peer_demand) of the lane's peer. Returns the entries.
+    /// As [`Queue::leave`], within the [demand](Queue::set_peer_demand) of the lane's peer. Returns
+    /// the entries.
     pub fn leave_matching(
         &mut self,
         departure: Departure,
@@ -1008,16 +1044,14 @@ impl Queue {
         out: &mut Vec<Effect>,
     ) -> Vec<Departed> {
         let mut departed = Vec::new();
-        if !self.entries.matching().restricts(departure.lane.peer) {
+        let peer = departure.lane.peer;
+        if !self.entries.matching().restricts(peer) {
             self.leave(departure, cursor, eligible, &mut departed, turn, out);
-        } else if let Some(mut merge) = Merge::begin(
-            &mut self.entries,
-            departure.lane.peer,
-            cursor,
-            eligible,
-            contents,
-            turn,
-        ) {
+            return departed;
+        }
+
+        let merge = Merge::begin(&mut self.entries, peer, cursor, eligible, contents, turn);
+        if let Some(mut merge) = merge {
             self.departures(turn, out)
                 .leave_each(departure, &mut departed, |entries, _, out| {
                     merge.next(entries, out)
@@ -1038,7 +1072,8 @@ impl Queue {
             .leave_delayed(departure, eligible)
     }
 
-    /// As [`Queue::leave`], for entries that came over lanes, the newest first. Each call looks at all of them.
+    /// As [`Queue::leave`], for entries that came over lanes, the newest first. Each call looks at
+    /// all of them.
     pub fn leave_newest(
         &mut self,
         departure: Departure,
@@ -1049,7 +1084,8 @@ impl Queue {
         self.departures(turn, out).leave_newest(departure, eligible)
     }
 
-    /// Returns whether a ready entry is `eligible`, which is called with its sequence number, length and origin.
+    /// Returns whether a ready entry is `eligible`, which is called with its sequence number,
+    /// length and origin.
     pub fn backlog(
         &mut self,
         cursor: &mut LaneCursor,
@@ -1058,7 +1094,8 @@ impl Queue {
         cursor.backlog(&mut self.entries, eligible)
     }
 
-    /// As [`Queue::backlog`], within the peer's demand. [`Backlog::Ready`] may also mean that the next dispatch will tell.
+    /// As [`Queue::backlog`], within the peer's demand. [`Backlog::Ready`] may also mean that the
+    /// next dispatch will tell.
     pub fn backlog_matching(
         &mut self,
         peer: BrokerId,
@@ -1071,10 +1108,14 @@ impl Queue {
         if !self.entries.matching().restricts(peer) {
             return self.backlog(cursor, eligible);
         }
+
         let merge = Merge::begin(&mut self.entries, peer, cursor, eligible, contents, turn);
-        merge
-            .and_then(|mut merge| merge.next(&mut self.entries, out).err())
-            .unwrap_or(Backlog::Ready)
+        if let Some(mut merge) = merge
+            && let Err(backlog) = merge.next(&mut self.entries, out)
+        {
+            return backlog;
+        }
+        Backlog::Ready
     }
 
     /// Removes the entries that the peer has stored under these numbers. Does not force a flush.
@@ -1101,7 +1142,7 @@ impl Queue {
     ) -> Vec<Sequence> {
         let cx = &mut Context::new(&mut self.entries, turn, out);
         self.lanes
-            .reclaim(cx, &mut self.relocations, (lane, epoch, numbers), how)
+            .reclaim(cx, &mut self.relocations, lane, epoch, numbers, how)
     }
 
     /// The unanswered handovers of a lane with their epochs, ascending.
@@ -1119,14 +1160,16 @@ impl Queue {
         self.lanes.moving_on(lane)
     }
 
-    /// Returns the credit of the consumers by selector, where the empty selector matches all. `None` means that any
-    /// message can use any credit. With `prefetches`, a selector that no ready message matches has at least one.
+    /// Returns the credit of the consumers by selector, where the empty selector matches all.
+    /// `None` means that any message can use any credit. With `prefetches`, a selector that no
+    /// ready message matches has at least one.
     pub fn selector_demand(&self, prefetches: bool) -> Option<BTreeMap<&str, u64>> {
-        self.has_selector_demand().then(|| {
-            self.entries
-                .matching()
-                .selector_demand(&self.entries, prefetches)
-        })?
+        if !self.has_selector_demand() {
+            return None;
+        }
+        self.entries
+            .matching()
+            .selector_demand(&self.entries, prefetches)
     }
 
     /// Returns whether [`Queue::selector_demand`] has an answer.
@@ -1140,7 +1183,8 @@ impl Queue {
         self.entries.base.origin_of(sequence)
     }
 
-    /// Says how many messages consumers on other nodes have asked for. Dispatch again after setting it to 0.
+    /// Says how many messages consumers on other nodes have asked for. Dispatch again after setting
+    /// it to 0.
     #[inline]
     pub fn set_peer_credit(&mut self, credit: u32) {
         self.entries.base.set_peer_credit(credit);
@@ -1152,8 +1196,9 @@ impl Queue {
         self.entries.base.peer_credit()
     }
 
-    /// Restricts what [`Queue::leave_matching`] gives a peer to these selectors, each up to its credit, and to groups that
-    /// nobody else owns. An empty list lifts that. `is_confirmed` says that nothing is on its way to the peer.
+    /// Restricts what [`Queue::leave_matching`] gives a peer to these selectors, each up to its
+    /// credit, and to groups that nobody else owns. An empty list lifts that. `is_confirmed` says
+    /// that nothing is on its way to the peer.
     #[inline]
     pub fn set_peer_demand(
         &mut self,
@@ -1184,7 +1229,8 @@ impl Queue {
         self.entries.group_peer(group)
     }
 
-    /// Returns since when a peer has owned groups whose consumers have left, in monotonic milliseconds.
+    /// Returns since when a peer has owned groups whose consumers have left, in monotonic
+    /// milliseconds.
     #[inline]
     pub fn orphaned_groups_ms(&self, id: BrokerId) -> Option<u64> {
         self.entries.orphaned_groups_ms(id)
@@ -1204,14 +1250,16 @@ impl Queue {
 
     // Fan-out to subscriptions.
 
-    /// Makes the entries of earlier batches ready without waiting for their flush. That is safe because their
-    /// persistent copies wait for a later one, and it lets a busy topic catch up with its publishers.
+    /// Makes the entries of earlier batches ready without waiting for their flush. That is safe
+    /// because their persistent copies wait for a later one, and it lets a busy topic catch up with
+    /// its publishers.
     #[inline]
     pub fn release_submitted(&mut self, turn: &mut Turn<'_>) {
         self.entries.release_submitted(turn);
     }
 
-    /// Returns the oldest ready entry. If its body is not resident, requests that and returns `None`.
+    /// Returns the oldest ready entry. If its body is not resident, requests that and returns
+    /// `None`.
     #[inline]
     pub fn next_to_pass_on(
         &mut self,
@@ -1221,7 +1269,8 @@ impl Queue {
         self.entries.next_to_pass_on(turn, out)
     }
 
-    /// Removes the entry that [`Queue::next_to_pass_on`] returned. Its copies must be in the turn's batch already.
+    /// Removes the entry that [`Queue::next_to_pass_on`] returned. Its copies must be in the turn's
+    /// batch already.
     #[inline]
     pub fn remove_passed_on(&mut self, level: u8, sequence: Sequence, turn: &mut Turn<'_>) {
         self.entries.remove_passed_on(level, sequence, turn);
@@ -1233,7 +1282,8 @@ impl Queue {
         self.entries.base.capacity.set_downstream(occupancy);
     }
 
-    /// Returns whether this queue is full and a target with these messages and bytes is its fullest.
+    /// Returns whether this queue is full and a target with these messages and bytes is its
+    /// fullest.
     #[inline]
     pub fn is_filled_by(&self, occupancy: (u64, u64)) -> bool {
         self.entries.base.capacity.is_filled_by(occupancy)
@@ -1241,28 +1291,32 @@ impl Queue {
 
     // Operators' commands and shutdown.
 
-    /// Returns whether these entries may be deleted or moved now. If not, ask again when the turn's batch is durable.
+    /// Returns whether these entries may be deleted or moved now. If not, ask again when the turn's
+    /// batch is durable.
     ///
-    /// A crash can undo a removal after later entries were delivered, so the entries need a dispatch mark first.
-    /// A mark also flags their neighbors as redelivered after a restart, so a queue that delivers nothing gets none.
+    /// A crash can undo a removal after later entries were delivered, so the entries need a
+    /// dispatch mark first. A mark also flags their neighbors as redelivered after a restart, so a
+    /// queue that delivers nothing gets none.
     pub fn prepare_removal(&mut self, sequences: &[Sequence], turn: &mut Turn<'_>) -> bool {
         self.paused
             || self.entries.consumers().len() == 0
             || self.marks.prepare_removal(&self.entries, sequences, turn)
     }
 
-    /// Deletes an entry, unless a consumer, a transaction, a lane or a move has it. Returns whether it did.
+    /// Deletes an entry, unless a consumer, a transaction, a lane or a move has it. Returns whether
+    /// it did.
     pub fn delete_entry(&mut self, sequence: Sequence, turn: &mut Turn<'_>) -> bool {
         let Some((level, place, State::Available | State::Scheduled | State::Damaged)) =
             self.entries.find_live(sequence)
         else {
             return false;
         };
-        if self.relocations.contains(level, sequence)
-            && self.relocations.reason(level, sequence).is_none()
-        {
+        let is_being_moved = self.relocations.contains(level, sequence)
+            && self.relocations.reason(level, sequence).is_none();
+        if is_being_moved {
             return false;
         }
+
         self.relocations.discard(
             &mut self.entries,
             level,
@@ -1273,7 +1327,8 @@ impl Queue {
         true
     }
 
-    /// As [`crate::Input::Move`], for those of the given entries that are ready. Call [`Queue::prepare_removal`] first.
+    /// As [`crate::Input::Move`], for those of the given entries that are ready. Call
+    /// [`Queue::prepare_removal`] first.
     pub fn move_entries(
         &mut self,
         token: u64,
@@ -1284,6 +1339,7 @@ impl Queue {
     ) {
         self.commands.begin_move(token, 0, 0, kind);
         self.has_pending_work = true;
+
         let cx = &mut Context::new(&mut self.entries, turn, out);
         for &sequence in sequences {
             if let Some((level, place, State::Available)) = cx.entries.find_live(sequence) {
@@ -1294,7 +1350,8 @@ impl Queue {
         }
     }
 
-    /// Returns how many entries a purge has removed, unless it has ended. With `stop`, it removes no more.
+    /// Returns how many entries a purge has removed, unless it has ended. With `stop`, it removes
+    /// no more.
     pub fn purge_progress(&mut self, token: u64, stop: bool) -> Option<u64> {
         self.commands.allocated()?.purge_progress(token, stop)
     }
@@ -1304,15 +1361,16 @@ impl Queue {
         self.commands.purges()
     }
 
-    /// Stops charging attempts for rollbacks, because the broker is about to end all open transactions.
+    /// Stops charging attempts for rollbacks, because the broker is about to end all open
+    /// transactions.
     pub fn excuse_rollbacks(&mut self) {
         if self.entries.consumers().len() > 0 || !self.transactions.is_empty() {
             self.transactions.excuse_rollbacks();
         }
     }
 
-    /// Ends the marks of this run, so that the start after a graceful shutdown flags only entries whose delivery has no
-    /// recorded outcome. Any later dispatch writes a new mark first.
+    /// Ends the marks of this run, so that the start after a graceful shutdown flags only entries
+    /// whose delivery has no recorded outcome. Any later dispatch writes a new mark first.
     pub fn clear_marks(&mut self, turn: &mut Turn<'_>) {
         self.marks
             .clear(&self.entries.base, &self.relocations, turn);
@@ -1338,7 +1396,8 @@ impl Queue {
         self.entries.base.capacity.on_full()
     }
 
-    /// Returns the limit that a message of `length` bytes would exceed by more than a factor of two.
+    /// Returns the limit that a message of `length` bytes would exceed by more than a factor of
+    /// two.
     #[inline]
     pub fn exceeds_ceiling(&self, length: u64) -> Option<Limit> {
         self.entries.base.capacity.exceeds_ceiling(length)
@@ -1350,13 +1409,15 @@ impl Queue {
         self.entries.base.capacity.never_fits(length)
     }
 
-    /// Returns how many more messages, and how many more bytes, fit within twice the limits. `None` means no limit.
+    /// Returns how many more messages, and how many more bytes, fit within twice the limits. `None`
+    /// means no limit.
     #[inline]
     pub fn free_below_ceiling(&self) -> (Option<u64>, Option<u64>) {
         self.entries.base.capacity.free_below_ceiling()
     }
 
-    /// Returns how many more messages, and how many more bytes, fit within the limits. `None` means no limit.
+    /// Returns how many more messages, and how many more bytes, fit within the limits. `None` means
+    /// no limit.
     #[inline]
     pub fn free_capacity(&self) -> (Option<u64>, Option<u64>) {
         self.entries.base.capacity.free_capacity()
@@ -1412,8 +1473,9 @@ impl Queue {
 
     // Memory.
 
-    /// Returns an entry's head and body if `buffer`, which the shard is about to evict, has the only copy. The caller
-    /// must then write a volatile `Enqueue` in the turn's batch, because the entry now counts as stored.
+    /// Returns an entry's head and body if `buffer`, which the shard is about to evict, has the
+    /// only copy. The caller must then write a volatile `Enqueue` in the turn's batch, because the
+    /// entry now counts as stored.
     pub fn spill(
         &mut self,
         level: u8,
@@ -1423,18 +1485,21 @@ impl Queue {
         let Some(place) = self.entries.find(level, sequence) else {
             return self.transactions.spill_ending(sequence, buffer);
         };
+
         let packed = &mut self.entries.slot_mut(level, place).packed;
         let body = packed.only_copy_in(buffer)?;
         packed.set(Flag::Stored, true);
         let head = packed.head();
+
         if let Some(pager) = self.entries.pager_mut() {
             pager.on_spilled();
         }
         Some((head, body))
     }
 
-    /// Replaces an entry's body by a `copy` if `buffer` has the only one. Returns false if the entry may still need
-    /// the buffer, because a relocation or a commit in progress refers to it too.
+    /// Replaces an entry's body by a `copy` if `buffer` has the only one. Returns false if the
+    /// entry may still need the buffer, because a relocation or a commit in progress refers to it
+    /// too.
     pub fn vacate(
         &mut self,
         level: u8,
@@ -1448,14 +1513,11 @@ impl Queue {
         if self.relocations.contains(level, sequence) {
             return false;
         }
+
         let packed = &mut self.entries.slot_mut(level, place).packed;
         if let Some(body) = packed.only_copy_in(buffer) {
-            let Resident {
-                buffer,
-                offset,
-                length,
-            } = copy(body);
-            packed.place(buffer, offset, length);
+            let copied = copy(body);
+            packed.place(copied.buffer, copied.offset, copied.length);
         }
         true
     }
@@ -1474,10 +1536,9 @@ impl Queue {
 
     /// Forgets the older half of the duplicate ids.
     pub fn forget_half_of_ids(&mut self) {
-        self.duplicates
-            .allocated()
-            .into_iter()
-            .for_each(|duplicates| duplicates.ids.forget_half());
+        if let Some(duplicates) = self.duplicates.allocated() {
+            duplicates.ids.forget_half();
+        }
     }
 
     /// Frees memory that is kept for reuse. Call it when the queue has been idle for a while.
@@ -1487,13 +1548,12 @@ impl Queue {
         self.transactions
             .release_if(|transactions| transactions.is_empty());
         self.lanes.release_if(|lanes| lanes.is_empty());
+
         if is_empty && self.entries.consumers().len() == 0 {
             self.marks.release_memory();
         }
-        if self
-            .relocations
-            .allocated()
-            .is_some_and(|relocations| relocations.prepare_release(is_empty))
+        if let Some(relocations) = self.relocations.allocated()
+            && relocations.prepare_release(is_empty)
         {
             self.relocations = Lazy::default();
         }
@@ -1505,22 +1565,13 @@ impl Queue {
 
     /// Returns the queue's statistics.
     pub fn stats(&self) -> Stats {
-        let lists = || self.entries.base.lists();
-        // A delayed entry has no age yet, and may stand before older ones.
-        let ready = lists()
-            .filter(|_| self.entries.timers().has_delayed())
-            .filter_map(List::peek_ready);
-        let paged = lists().filter_map(|list| list.pages.arrived_ms());
-        let oldest = lists()
-            .filter_map(|l| l.live().find(|s| s.packed.state() != State::Staged))
-            .chain(ready);
         let (prepared_in, prepared_out) = self.transactions.prepared_counts();
         Stats {
             prepared_in,
             prepared_out,
             consumers: (self.entries.consumers().len() + self.browsers.len()) as u64,
             credit: self.entries.consumers().credit() + self.browsers.credit(),
-            oldest_arrived_ms: oldest.map(|s| s.packed.arrived_ms).chain(paged).min(),
+            oldest_arrived_ms: self.entries.oldest_arrived_ms(),
             ..self.entries.counts().with_totals().stats()
         }
     }
@@ -1537,7 +1588,8 @@ impl Queue {
         self.entries.matching_stats()
     }
 
-    /// Returns the totals of enqueued and acknowledged messages, unless consumers have nothing to do.
+    /// Returns the totals of enqueued and acknowledged messages, unless consumers have nothing to
+    /// do.
     #[inline]
     pub fn totals_during_backlog(&self) -> Option<(u64, u64)> {
         self.entries.base.capacity.totals_during_backlog()
@@ -1560,8 +1612,8 @@ impl Queue {
         self.entries.counts().of(State::Available)
     }
 
-    /// Returns the credit of each of `producers`, whose messages average `mean_bytes`. It is at least one, or `None`
-    /// until the queue has capacity.
+    /// Returns the credit of each of `producers`, whose messages average `mean_bytes`. It is at
+    /// least one, or `None` until the queue has capacity.
     pub fn share(&self, producers: u64, mean_bytes: u64) -> Option<u64> {
         self.entries.base.capacity.credit_share(
             producers,
@@ -1587,15 +1639,17 @@ impl Queue {
             .unwrap_or(self.entries.base.next_sequence())
     }
 
-    /// Returns whether the queue has no messages, consumers, browsers, transactions or running operations.
+    /// Returns whether the queue has no messages, consumers, browsers, transactions or running
+    /// operations.
     pub fn is_unused(&self) -> bool {
-        self.entries.counts().live().0 == 0
+        self.entries.counts().live_count() == 0
             && self.entries.consumers().len() + self.browsers.len() == 0
             && self.transactions().next().is_none()
             && self.commands.is_empty()
     }
 
-    /// Returns whether deleting the queue now would interrupt a transaction, a dead letter or an operator's command.
+    /// Returns whether deleting the queue now would interrupt a transaction, a dead letter or an
+    /// operator's command.
     pub fn has_work_in_progress(&self) -> bool {
         self.entries.counts().of(State::Removing) > 0
             || self.transactions().next().is_some()
@@ -1610,13 +1664,15 @@ impl Queue {
             .map_or(0, |duplicates| duplicates.ids.known(now_ms))
     }
 
-    /// Checks the invariants by visiting every entry, and describes a violation. For tests and simulations.
+    /// Checks the invariants by visiting every entry, and describes a violation. For tests and
+    /// simulations.
     pub fn audit(&self) -> Result<(), &'static str> {
         let staged = self
             .transactions
             .audit(&self.entries.base, &self.duplicates)?;
         let relocating = self.relocations.audit(&self.entries.base)?;
         self.entries.audit_indexes(staged, relocating)?;
+
         if self.waits() != self.awaits().is_some() {
             return Err("whether it waits is not what it waits for");
         }
@@ -1636,8 +1692,8 @@ impl Queue {
         }
     }
 
-    /// Returns whether a drain is complete: nothing that the consumer could get is ready, or about to be loaded or
-    /// returned.
+    /// Returns whether a drain is complete: nothing that the consumer could get is ready, or about
+    /// to be loaded or returned.
     pub fn quiet_for(&self, consumer: ConsumerId) -> bool {
         if self.entries.consumers().leaving().is_some()
             || self.transactions.has_decided()
@@ -1646,10 +1702,12 @@ impl Queue {
         {
             return false;
         }
-        if self.ready() == 0 || self.paused && self.entries.consumers().index(consumer).is_some() {
+        if self.ready() == 0 {
             return true;
         }
+
         match self.entries.consumers().index(consumer) {
+            Some(_) if self.paused => true,
             Some(index) => self.entries.has_nothing_for(consumer, index),
             None => self.browsers.quiet(consumer),
         }
@@ -1692,7 +1750,8 @@ impl Queue {
         self.entries.has_groups()
     }
 
-    /// Returns whether consumers are matched with messages, rather than taking turns for the first one.
+    /// Returns whether consumers are matched with messages, rather than taking turns for the first
+    /// one.
     #[inline]
     pub fn is_matching(&self) -> bool {
         self.entries.is_matching()
@@ -1704,7 +1763,8 @@ impl Queue {
         self.entries.has_refused(consumer, entry)
     }
 
-    /// Returns the number of ready entries if consumers have refused them all or take only some, and otherwise 0.
+    /// Returns the number of ready entries if consumers have refused them all or take only some,
+    /// and otherwise 0.
     #[inline]
     pub fn unwanted(&self) -> u64 {
         self.entries.unwanted()
@@ -1724,7 +1784,8 @@ impl Queue {
         self.entries.entries(from)
     }
 
-    /// Returns the lowest sequence number among the ready entries, or a lower bound if that entry may be paged.
+    /// Returns the lowest sequence number among the ready entries, or a lower bound if that entry
+    /// may be paged.
     #[inline]
     pub fn first_ready(&mut self) -> Option<Sequence> {
         self.entries.first_ready()
@@ -1742,7 +1803,8 @@ impl Queue {
         self.entries.base.past(key)
     }
 
-    /// Returns the broker time at which an entry's delay or back-off ends, or `None` if it waits for neither.
+    /// Returns the broker time at which an entry's delay or back-off ends, or `None` if it waits
+    /// for neither.
     #[inline]
     pub fn due_ms(&self, level: u8, sequence: Sequence) -> Option<u64> {
         self.entries.due_ms(level, sequence)
@@ -1754,7 +1816,8 @@ impl Queue {
         self.entries.next_due_ms()
     }
 
-    /// Returns when the oldest unsettled delivery began, in milliseconds of broker time. Visits every consumer.
+    /// Returns when the oldest unsettled delivery began, in milliseconds of broker time. Visits
+    /// every consumer.
     #[inline]
     pub fn oldest_acquired_ms(&self) -> Option<u64> {
         self.entries.oldest_acquired_ms()
@@ -1789,15 +1852,16 @@ impl Queue {
         self.relocations.expiry_queue().blocked()
     }
 
-    /// Returns whether deleting the queue now could lose a dead letter whose sequence number is below `below`. Letters
-    /// that wait for a full target do not count.
+    /// Returns whether deleting the queue now could lose a dead letter whose sequence number is
+    /// below `below`. Letters that wait for a full target do not count.
     pub fn has_dead_letters_below(&self, below: Sequence) -> bool {
         // A committed transaction may have rejected entries.
         self.transactions.is_ending_part(&self.entries.base)
             || self.relocations.has_dead_letters_below(below)
     }
 
-    /// Sets the annotations of the overlay that an entry on its way to another queue is stored with there.
+    /// Sets the annotations of the overlay that an entry on its way to another queue is stored with
+    /// there.
     pub fn annotate_relocation(&mut self, key: DeliveryKey, annotations: bytes::Bytes) {
         if let Some(relocations) = self.relocations.allocated() {
             relocations.annotate(key, annotations);
@@ -1821,14 +1885,16 @@ impl Queue {
         self.transactions.undecided()
     }
 
-    /// Returns the prepared transactions, which are in doubt. No record names a part in a transient queue.
+    /// Returns the prepared transactions, which are in doubt. No record names a part in a transient
+    /// queue.
     pub fn prepared(&self) -> impl Iterator<Item = TxnId> + '_ {
         self.transactions
             .prepared()
             .filter(|_| !self.entries.id().is_transient())
     }
 
-    /// Returns whether a transaction is in doubt here, so that the queue must not be deleted or emptied as a whole.
+    /// Returns whether a transaction is in doubt here, so that the queue must not be deleted or
+    /// emptied as a whole.
     pub fn in_doubt(&self) -> bool {
         self.prepared().next().is_some()
     }
@@ -1848,7 +1914,8 @@ impl Queue {
         self.transactions.has_consumed(txn)
     }
 
-    /// Lists what an undecided transaction adds here, then what it removes: up to `max` items from index `from`.
+    /// Lists what an undecided transaction adds here, then what it removes: up to `max` items from
+    /// index `from`.
     pub fn part(&self, txn: TxnId, from: usize, max: usize) -> Vec<PartItem> {
         self.transactions.part(&self.entries.base, txn, from, max)
     }
@@ -1858,7 +1925,8 @@ impl Queue {
         self.transactions.settled_in(sequence)
     }
 
-    /// Sums up the open transactions, as seen by a message of `length` bytes. Visits every undecided transaction.
+    /// Sums up the open transactions, as seen by a message of `length` bytes. Visits every
+    /// undecided transaction.
     pub fn open_work(&self, length: u64) -> OpenWork {
         self.transactions
             .open_work(&self.entries.base.capacity, length)
@@ -1887,16 +1955,10 @@ impl Queue {
         turn: &'a mut Turn<'t>,
         out: &'a mut Vec<Effect>,
     ) -> Dispatcher<'a, 't> {
-        let Queue {
-            entries,
-            marks,
-            suspects,
-            ..
-        } = self;
         Dispatcher {
-            cx: Context { entries, turn, out },
-            marks,
-            suspects,
+            cx: Context::new(&mut self.entries, turn, out),
+            marks: &mut self.marks,
+            suspects: &mut self.suspects,
         }
     }
 
@@ -1906,16 +1968,10 @@ impl Queue {
         turn: &'a mut Turn<'t>,
         out: &'a mut Vec<Effect>,
     ) -> Settlement<'a, 't> {
-        let Queue {
-            entries,
-            suspects,
-            relocations,
-            ..
-        } = self;
         Settlement {
-            cx: Context { entries, turn, out },
-            suspects,
-            relocations,
+            cx: Context::new(&mut self.entries, turn, out),
+            suspects: &mut self.suspects,
+            relocations: &mut self.relocations,
         }
     }
 
@@ -1925,20 +1981,12 @@ impl Queue {
         turn: &'a mut Turn<'t>,
         out: &'a mut Vec<Effect>,
     ) -> Parts<'a, 't> {
-        let Queue {
-            transactions,
-            entries,
-            duplicates,
-            suspects,
-            relocations,
-            ..
-        } = self;
         Parts {
-            cx: Context { entries, turn, out },
-            transactions,
-            duplicates,
-            suspects,
-            relocations,
+            cx: Context::new(&mut self.entries, turn, out),
+            transactions: &mut self.transactions,
+            duplicates: &mut self.duplicates,
+            suspects: &mut self.suspects,
+            relocations: &mut self.relocations,
         }
     }
 
@@ -1947,13 +1995,15 @@ impl Queue {
         turn: &'a mut Turn<'t>,
         out: &'a mut Vec<Effect>,
     ) -> Departures<'a, 't> {
-        // Entries that are about to become ready again must not be overtaken, and expired ones must stay.
+        // Entries that are about to become ready again must not be overtaken, and expired ones must
+        // stay.
         let is_blocked = self.paused
             || self.entries.consumers().leaving().is_some()
             || self.transactions.is_ending_part(&self.entries.base)
             || self.commands.move_is_open()
             || self.awaits_superseding()
             || self.entries.timers().is_due(turn);
+
         Departures {
             lanes: &mut self.lanes,
             cx: Context::new(&mut self.entries, turn, out),
@@ -1996,7 +2046,8 @@ impl Queue {
         }
     }
 
-    /// Says, after [`crate::Input::Credit`], how much more credit will follow as soon as that is used.
+    /// Says, after [`crate::Input::Credit`], how much more credit will follow as soon as that is
+    /// used.
     #[inline]
     pub fn expect_credit(&mut self, id: ConsumerId, further: u32) {
         if self.entries.consumers().len() > 0 {
@@ -2005,8 +2056,8 @@ impl Queue {
         self.entries.expect_credit(id, further);
     }
 
-    /// Returns the limit for which a published message must be rejected, if any. `body_length` is called only for a
-    /// queue that limits the bodies of its ready messages.
+    /// Returns the limit for which a published message must be rejected, if any. `body_length` is
+    /// called only for a queue that limits the bodies of its ready messages.
     pub fn refuses_publish(
         &self,
         head: &Head,
@@ -2018,12 +2069,14 @@ impl Queue {
             .refuses_publish(head, length, body_length, is_transacted)
     }
 
-    /// Returns how many more messages of `mean_bytes` the queue takes, if it rejects by its ready messages.
+    /// Returns how many more messages of `mean_bytes` the queue takes, if it rejects by its ready
+    /// messages.
     pub fn free_for_backlog(&self, mean_bytes: u64) -> Option<u64> {
         self.backlog_view().free_for_backlog(mean_bytes)
     }
 
-    /// Returns whether consumers on other nodes were waiting before the ready values arrived, and so get all of them.
+    /// Returns whether consumers on other nodes were waiting before the ready values arrived, and
+    /// so get all of them.
     fn passes_values_to_peers(&self) -> bool {
         self.entries.base.peer_credit() > 0 && self.entries.matching().passes_values()
     }
@@ -2033,7 +2086,8 @@ impl Queue {
         self.entries.matching().may_supersede() && !self.passes_values_to_peers()
     }
 
-    /// Applies expiry, last values and limits to what the consumers have left. Returns whether more can be done at once.
+    /// Applies expiry, last values and limits to what the consumers have left. Returns whether more
+    /// can be done at once.
     #[cold]
     fn trim_backlog(
         &mut self,

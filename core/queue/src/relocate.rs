@@ -1,10 +1,12 @@
-//! Entries on their way to other queues, seen from the queue they leave: dead letters (`docs/getting-started/guarantees.md`), and what
-//! operators move.
+//! The source's side of a *relocation*: the move of an entry to a dead-letter queue, an expiry
+//! queue, or a queue that an operator has named.
 //!
-//! Must not know: which queue takes them, on which shard. An entry stays acquired, with no consumer, or scheduled, until
-//! the record for both sides is written. A dead letter that its target cannot take stays here, scheduled, and is offered again.
-//! Nothing of this way is durable before that record: after a crash the entry is ready here again, and nothing is lost. But what a
-//! committed transaction has rejected is on its way again after a start, for the commit's record says so.
+//! The entry stays here, scheduled or acquired without a consumer, until one record moves it
+//! between both queues. A dead letter that its target refuses is offered again later.
+//!
+//! Nothing is durable before that record, so after a crash the entry is ready here again. The
+//! exception is an entry that a committed transaction has rejected: the commit's record restarts
+//! its relocation.
 
 mod expiry;
 mod retries;
@@ -28,7 +30,8 @@ use bytes::Bytes;
 use packhorse_model::{DeadLetter, EntryKey, Planted, Reason, Sequence, SortedMap, planted};
 use packhorse_store::Op;
 
-/// How long an entry that the dead-letter queue could not take waits before it is offered again, µs.
+/// How long an entry that the dead-letter queue could not take waits before it is offered again,
+/// µs.
 pub const RETRY_US: u64 = 1_000_000;
 
 /// The detail of a dead letter whose reason is `broker-crash`.
@@ -59,7 +62,7 @@ pub(crate) struct Relocations {
     pending: SortedMap<(u8, Sequence), PendingRelocation>,
     /// The length of their contents.
     bytes: u64,
-    /// The two targets are apart, so that neither blocks the other.
+    /// Each target has its own retry schedule, so that neither blocks the other.
     dead_letters: Target,
     expired: Target,
 }
@@ -91,7 +94,7 @@ impl Relocations {
         self.begin_relocation(cx, key, place, cause);
     }
 
-    /// A start found an entry that was on its way to the dead-letter queue: the way begins again with the first dispatch.
+    /// Resumes the dead-lettering of a recovered entry. The first dispatch offers it.
     #[cold]
     pub(crate) fn resume_dead_letter(
         &mut self,
@@ -106,15 +109,12 @@ impl Relocations {
             .find(level, sequence)
             .expect("it was just put in");
         cx.entries.slot_mut(level, place).packed.set_delayed(false);
-        self.divert_later(
-            cx,
-            level,
-            place,
-            Cause::Letter {
-                reason: letter.reason,
-                detail: letter.detail,
-            },
-        );
+
+        let cause = Cause::Letter {
+            reason: letter.reason,
+            detail: letter.detail,
+        };
+        self.divert_later(cx, level, place, cause);
         self.dead_letters
             .schedule((sequence, level), cx.turn.now.mono_us);
     }
@@ -122,6 +122,7 @@ impl Relocations {
     /// As [`Relocations::divert`], but the caller schedules the offer.
     fn divert_later(&mut self, cx: &mut Context<'_, '_>, level: u8, place: Place, cause: Cause) {
         cx.transition(level, place, Event::Divert);
+
         let Slot { sequence, packed } = *cx.entries.slot(level, place);
         self.bytes += packed.length();
         let pending = PendingRelocation {
@@ -132,7 +133,7 @@ impl Relocations {
         self.pending.insert((level, sequence), pending);
     }
 
-    /// Begins the way to another queue of an entry that nobody holds.
+    /// Offers an entry that no consumer holds to its target queue.
     pub(crate) fn begin_relocation(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -177,13 +178,15 @@ impl Relocations {
     }
 
     fn pending_place(&self, entries: &Entries, key: DeliveryKey) -> Option<Place> {
-        self.pending
-            .get(&(key.level, key.sequence))
-            .filter(|pending| pending.epoch == key.epoch)?;
+        let pending = self.pending.get(&(key.level, key.sequence))?;
+        if pending.epoch != key.epoch {
+            return None;
+        }
         entries.find(key.level, key.sequence)
     }
 
-    /// Handles [`crate::Input::Relocate`]. Returns why the entry has left, or `None` if it was not on its way.
+    /// Handles [`crate::Input::Relocate`]. Returns why the entry has left, or `None` if it was not
+    /// on its way.
     pub(crate) fn relocate(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -197,13 +200,15 @@ impl Relocations {
         } = self
             .end_relocation(&cx.entries.base, key.level, key.sequence, place)
             .expect("it was just found");
+
         let mut relocation = relocation(&cx.entries.base, key, place, &cause);
         if let Some(annotations) = annotations {
             relocation.overlay.annotations = annotations;
         }
 
         if relocation.stored && (!stored || planted(Planted::ForgetDeadLetterHalf)) {
-            // It was spilled while it was under way, and its body went along without the store: the copy there is of no use.
+            // The body was spilled after the target had taken it from memory, so the stored copy is
+            // not needed.
             cx.turn.batch.acknowledge(cx.entries.id(), key.sequence);
         } else if relocation.stored {
             cx.turn.batch.push(Op::Relocate {
@@ -218,6 +223,7 @@ impl Relocations {
                 overlay: relocation.overlay,
             });
         }
+
         match cause {
             Cause::Letter {
                 reason: Reason::Expired,
@@ -241,7 +247,8 @@ impl Relocations {
         Some(cause)
     }
 
-    /// Handles [`crate::Input::RelocateFailed`]. Returns the token of the move that fails with it, if there is one.
+    /// Handles [`crate::Input::RelocateFailed`]. Returns the token of the move that fails with it,
+    /// if there is one.
     pub(crate) fn postpone(&mut self, cx: &mut Context<'_, '_>, key: DeliveryKey) -> Option<u64> {
         let place = self.pending_place(&cx.entries.base, key)?;
         if let Cause::Move { token, .. } = self.pending[&(key.level, key.sequence)].cause {
@@ -249,9 +256,11 @@ impl Relocations {
             cx.transition(key.level, place, Event::Stay);
             return Some(token);
         }
+
         if cx.entries.slot(key.level, place).packed.state() == State::Acquired {
             cx.transition(key.level, place, Event::Postpone);
         }
+
         let is_expired = self.reason(key.level, key.sequence) == Some(Reason::Expired);
         let target = if is_expired {
             &mut self.expired
@@ -281,19 +290,17 @@ impl Relocations {
             .entries
             .find(level, sequence)
             .expect("a postponed entry is in its list");
-        cx.out.push(Effect::Relocate(Box::new(relocation(
-            &cx.entries.base,
-            key,
-            place,
-            &pending.cause,
-        ))));
+
+        let relocation = relocation(&cx.entries.base, key, place, &pending.cause);
+        cx.out.push(Effect::Relocate(Box::new(relocation)));
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty()
     }
 
-    /// Returns whether an entry below `below` is on its way to a dead-letter or expiry queue that is not full.
+    /// Returns whether an entry below `below` is on its way to a dead-letter or expiry queue that
+    /// is not full.
     pub(crate) fn has_dead_letters_below(&self, below: Sequence) -> bool {
         let can_leave = |cause: &Cause| match cause {
             Cause::Letter {
@@ -312,7 +319,8 @@ impl Relocations {
         self.pending.contains_key(&(level, sequence))
     }
 
-    /// Returns why an entry is on its way to the dead-letter or expiry queue. An operator's move has no reason.
+    /// Returns why an entry is on its way to the dead-letter or expiry queue. An operator's move
+    /// has no reason.
     pub(crate) fn reason(&self, level: u8, sequence: Sequence) -> Option<Reason> {
         if let Cause::Letter { reason, .. } = self.pending.get(&(level, sequence))?.cause {
             Some(reason)
@@ -329,17 +337,17 @@ impl Relocations {
         &self.expired
     }
 
-    /// Whether the dead-letter queue cannot take what is dropped, or the expiry queue what has expired.
+    /// Whether the dead-letter queue cannot take what is dropped, or the expiry queue what has
+    /// expired.
     pub(crate) fn is_target_full(&self) -> bool {
         (self.dead_letters.is_full && !self.is_empty()) || self.expired.blocked() > 0
     }
 
-    /// Returns whether the queue must drop an entry, and can. Consumers have credit for `awaited` entries.
+    /// Returns whether the queue must drop an entry, and can. Consumers have credit for `awaited`
+    /// entries.
     pub(crate) fn may_drop(&self, entries: &Entries, awaited: u64) -> bool {
-        entries
-            .capacity
-            .overflows((self.pending.len() as u64, self.bytes), awaited)
-            && !self.is_target_full()
+        let leaving = (self.pending.len() as u64, self.bytes);
+        entries.capacity.overflows(leaving, awaited) && !self.is_target_full()
     }
 
     /// Returns an entry below `below` that waits for an offer.
@@ -349,9 +357,12 @@ impl Relocations {
             .find_map(|target| target.waiting_below(below))
     }
 
-    /// Returns whether nothing is left to remember. An empty queue forgets that its expiry queue was full.
+    /// Returns whether nothing is left to remember. An empty queue forgets that its expiry queue
+    /// was full.
     pub(crate) fn prepare_release(&mut self, is_queue_empty: bool) -> bool {
-        self.expired.is_full &= !is_queue_empty;
+        if is_queue_empty {
+            self.expired.is_full = false;
+        }
         self.is_empty() && !self.dead_letters.is_full && !self.expired.is_full
     }
 
@@ -365,6 +376,7 @@ impl Relocations {
         if self.bytes != slots().map(|slot| slot.packed.length()).sum::<u64>() {
             return Err("the bytes on their way to other queues are miscounted");
         }
+
         Ok(slots()
             .filter(|slot| slot.packed.state() == State::Scheduled)
             .count())
@@ -379,16 +391,12 @@ impl Relocations {
         reason: DiscardReason,
         turn: &mut Turn<'_>,
     ) {
-        self.end_relocation(
-            &entries.base,
-            level,
-            entries.slot(level, place).sequence,
-            place,
-        );
+        let sequence = entries.slot(level, place).sequence;
+        self.end_relocation(&entries.base, level, sequence, place);
         entries.discard(level, place, reason, turn);
     }
 
-    /// Drops ready entries while the queue holds too much, as far as `work` goes; false: there is more.
+    /// Dead-letters ready entries while the queue exceeds a limit. Returns false if `work` ran out.
     pub(crate) fn drop_overflow(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -403,10 +411,12 @@ impl Relocations {
             if !marks.may_leave(cx.entries, cx.entries.slot(level, place), 0, cx.turn) {
                 break;
             }
+
             if *work == 0 {
                 return false;
             }
             *work -= 1;
+
             let cause = Cause::Letter {
                 reason: Reason::Overflow,
                 detail: String::new(),
@@ -419,17 +429,21 @@ impl Relocations {
 
 /// Describes an entry as the other queue is to get it.
 fn relocation(entries: &Entries, key: DeliveryKey, place: Place, cause: &Cause) -> Relocation {
-    let slot @ Slot { packed, .. } = entries.slot(key.level, place);
-    // One that was never delivered has none.
+    let slot = entries.slot(key.level, place);
+    let packed = &slot.packed;
     let history = entries.history_of(slot);
-    let mut overlay = history.and_then(|h| h.overlay.clone()).unwrap_or_default();
-    let mut deliveries = history.map_or(0, |h| h.deliveries);
+    let mut overlay = history
+        .and_then(|history| history.overlay.clone())
+        .unwrap_or_default();
+    let mut deliveries = history.map_or(0, |history| history.deliveries);
     let mut head = packed.head();
     let mut token = None;
+
     match cause {
         Cause::Letter { reason, detail } => {
-            // The delivery that ended here counts; those that ended in a crash are counted, and who overflows had none.
-            let ended = !matches!(
+            // Count the delivery that has just failed. Recovery has counted one that ended in a
+            // crash, and the other reasons involve no delivery.
+            let ends_delivery = !matches!(
                 reason,
                 Reason::BrokerCrash | Reason::Overflow | Reason::Refused | Reason::Expired
             );
@@ -438,7 +452,7 @@ fn relocation(entries: &Entries, key: DeliveryKey, place: Place, cause: &Cause) 
                 detail: detail.clone(),
                 address: entries.name().clone(),
                 sequence: key.sequence,
-                deliveries: deliveries.saturating_add(u32::from(ended)),
+                deliveries: deliveries.saturating_add(u32::from(ends_delivery)),
                 leaving: false,
             }));
             deliveries = 0;
@@ -450,11 +464,14 @@ fn relocation(entries: &Entries, key: DeliveryKey, place: Place, cause: &Cause) 
                 MoveKind::Plain { strip_ttl: false } => {}
                 MoveKind::Plain { strip_ttl: true } => head.ttl_ms = 0,
                 MoveKind::Retry { at_ms } => {
-                    (head.arrived_ms, deliveries, overlay.dead_letter) = (at_ms, 0, None)
+                    head.arrived_ms = at_ms;
+                    deliveries = 0;
+                    overlay.dead_letter = None;
                 }
             }
         }
     }
+
     Relocation {
         key,
         token,

@@ -1,4 +1,5 @@
-//! The order in which deliveries have returned to a quorum queue, which redelivers them in that order and before all else.
+//! The order in which deliveries have returned to a quorum queue, which redelivers them in that
+//! order and before all else.
 //!
 //! The order is only kept in memory. A return that is not listed here has its original position.
 
@@ -11,7 +12,8 @@ use alloc::collections::VecDeque;
 /// Outdated returns that may stay listed, however few entries are ready.
 const SLACK: u64 = 64;
 
-/// The deliveries that have returned, earliest first. One is outdated once its entry has been anything but ready.
+/// The deliveries that have returned, earliest first. One is outdated once its entry has been
+/// anything but ready.
 #[derive(Debug, Default)]
 pub(crate) struct ReturnOrder(VecDeque<DeliveryKey>);
 
@@ -49,6 +51,8 @@ fn place_of(entries: Reader<'_>, key: DeliveryKey) -> Option<Place> {
     let place = list.find(key.sequence)?;
     let slot = list.slot(place);
 
-    let is_ready = slot.packed.state() == State::Available;
-    (is_ready && entries.history_of(slot)?.epoch == key.epoch).then_some(place)
+    if slot.packed.state() != State::Available || entries.history_of(slot)?.epoch != key.epoch {
+        return None;
+    }
+    Some(place)
 }

@@ -1,6 +1,7 @@
 //! Settlement: what a consumer's outcome does to the entry that it was given.
 //!
-//! Must not know: protocols. An outcome is keyed by delivery, so that a late or repeated one does nothing (invariant 2).
+//! An outcome names a delivery rather than an entry, so a late or repeated one has no effect
+//! (invariant 2).
 
 mod retain;
 
@@ -19,7 +20,7 @@ use crate::transactions::{Destination, OnCommit};
 use alloc::boxed::Box;
 use alloc::string::String;
 use bytes::Bytes;
-use packhorse_model::{Outcome, Overlay, Reason};
+use packhorse_model::{Outcome, Reason};
 
 /// How an entry comes back.
 struct Return {
@@ -41,7 +42,7 @@ impl Return {
     }
 }
 
-/// What an outcome means here.
+/// What an outcome means under this queue's settings.
 enum Verdict {
     Acknowledged,
     Back(Return),
@@ -57,11 +58,13 @@ pub(crate) struct Settlement<'a, 't> {
 }
 
 impl Settlement<'_, '_> {
+    /// Applies an outcome. Returns false if the key is stale.
     #[inline]
     pub(crate) fn settle(&mut self, key: DeliveryKey, outcome: Outcome) -> bool {
         let Some(place) = self.delivery(key) else {
             return false;
         };
+
         match self.verdict(outcome) {
             Verdict::Acknowledged => {
                 self.release_delivery(key.level, place);
@@ -115,17 +118,18 @@ impl Settlement<'_, '_> {
                 if self.cx.entries.policy().redelivery_delay_ms > 0
                     && !self.cx.entries.base.dead_letters() =>
             {
+                let event = if is_charged {
+                    Event::ReturnUnseen
+                } else {
+                    Event::ReturnSeen
+                };
                 Return {
                     detail,
-                    ..Return::plain(if is_charged {
-                        Event::ReturnUnseen
-                    } else {
-                        Event::ReturnSeen
-                    })
+                    ..Return::plain(event)
                 }
             }
-            // There is nowhere further to go. It stays, and this consumer does not get it again, or it would be given to it
-            // and rejected for ever.
+            // A rejected message stays in a dead-letter queue. Its consumer is excluded, because it
+            // would reject the message forever.
             Outcome::Reject { .. } | Outcome::Fail { .. }
                 if self.cx.entries.base.dead_letters() =>
             {
@@ -140,7 +144,8 @@ impl Settlement<'_, '_> {
         })
     }
 
-    /// What the commit of a transaction makes of a delivery that has ended in it; `None`: it is acknowledged, and gone.
+    /// Returns what a commit will do with a delivery that is settled in a transaction, or `None` if
+    /// it just removes the entry.
     pub(crate) fn on_commit(
         &self,
         key: DeliveryKey,
@@ -148,47 +153,55 @@ impl Settlement<'_, '_> {
         outcome: Outcome,
     ) -> Option<Box<OnCommit>> {
         let index = self.cx.entries.slot(key.level, place).packed.history;
-        let history = self.cx.entries.base.histories().get(index);
+        let history = self.cx.entries.history(index);
         let letter = |reason, detail, overlay| OnCommit {
             destination: Destination::Letter { reason, detail },
             overlay,
             refused_by: None,
         };
-        Some(Box::new(match self.verdict(outcome) {
+
+        let back = match self.verdict(outcome) {
             Verdict::Acknowledged => return None,
-            Verdict::Rejected(detail) => letter(Reason::Rejected, detail, None),
-            Verdict::Back(Return {
-                event,
-                undeliverable_here,
-                annotations,
-                detail,
-            }) => {
-                let overlay = (!annotations.is_empty()).then(|| {
-                    let before = history.overlay.as_deref().cloned().unwrap_or_default();
-                    Box::new(Overlay {
-                        annotations,
-                        ..before
-                    })
-                });
-                let event = match event {
-                    Event::ReturnUnseen | Event::ReturnModified => Event::CommitUnseen,
-                    _ if self.is_exhausted(index) => {
-                        return Some(Box::new(letter(Reason::DeliveryLimit, detail, overlay)));
-                    }
-                    _ => Event::CommitSeen,
-                };
-                let refused_by = undeliverable_here
-                    .then(|| self.cx.entries.consumers().get(history.consumer).id);
-                OnCommit {
-                    destination: Destination::Back(event),
-                    overlay,
-                    refused_by,
-                }
+            Verdict::Rejected(detail) => {
+                return Some(Box::new(letter(Reason::Rejected, detail, None)));
             }
+            Verdict::Back(back) => back,
+        };
+
+        let mut overlay = None;
+        if !back.annotations.is_empty() {
+            let mut changed = history.overlay.clone().unwrap_or_default();
+            changed.annotations = back.annotations;
+            overlay = Some(changed);
+        }
+
+        let is_seen = !matches!(back.event, Event::ReturnUnseen | Event::ReturnModified);
+        if is_seen && self.is_exhausted(index) {
+            return Some(Box::new(letter(
+                Reason::DeliveryLimit,
+                back.detail,
+                overlay,
+            )));
+        }
+
+        let event = if is_seen {
+            Event::CommitSeen
+        } else {
+            Event::CommitUnseen
+        };
+        let refused_by = if back.undeliverable_here {
+            Some(self.cx.entries.consumers().get(history.consumer).id)
+        } else {
+            None
+        };
+        Some(Box::new(OnCommit {
+            destination: Destination::Back(event),
+            overlay,
+            refused_by,
         }))
     }
 
-    /// A transaction is committed in which this delivery ended otherwise than acknowledged.
+    /// Applies a result of [`Settlement::on_commit`], once the transaction has committed.
     pub(crate) fn commit_outcome(&mut self, level: u8, place: Place, on_commit: OnCommit) {
         let OnCommit {
             destination,
@@ -196,42 +209,41 @@ impl Settlement<'_, '_> {
             refused_by,
         } = on_commit;
         let index = self.cx.entries.slot(level, place).packed.history;
+
         if overlay.is_some() {
-            self.cx.entries.base.histories_mut().get_mut(index).overlay = overlay;
-            self.cx
-                .entries
-                .slot_mut(level, place)
-                .packed
-                .set(Flag::Overlay, true);
+            self.cx.entries.history_mut(index).overlay = overlay;
+            let slot = self.cx.entries.slot_mut(level, place);
+            slot.packed.set(Flag::Overlay, true);
         }
+
         let event = match destination {
             Destination::Letter { reason, detail } => {
-                self.relocations.divert(
-                    &mut self.cx,
-                    level,
-                    place,
-                    Cause::Letter { reason, detail },
-                );
+                let cause = Cause::Letter { reason, detail };
+                self.relocations.divert(&mut self.cx, level, place, cause);
                 return;
             }
             Destination::Back(event) => event,
         };
-        // A consumer that has left does not come again.
+
+        // A consumer that has left needs no exclusion, because its id is never reused.
         if let Some(consumer) = refused_by.and_then(|id| self.cx.entries.consumers().index(id)) {
             self.cx.entries.exclude(consumer, level, place);
         }
         self.cx.transition(level, place, event);
-        if !self.cx.entries.base.histories().get(index).matters() {
+
+        if !self.cx.entries.history(index).is_needed() {
             self.cx.entries.base.drop_history(level, place);
         }
         self.cx.entries.base.record_return(level, place);
     }
 
-    /// Sets an entry aside whose consumer could not be sent all of it.
+    /// Marks an entry as damaged because its body could not be sent. Returns false if the key is
+    /// stale.
     pub(crate) fn unreadable(&mut self, key: DeliveryKey) -> bool {
         let Some(place) = self.delivery(key) else {
             return false;
         };
+
         self.release_delivery(key.level, place);
         self.cx
             .entries
@@ -247,11 +259,15 @@ impl Settlement<'_, '_> {
         if slot.packed.state() != State::Acquired {
             return None;
         }
-        let history = self.cx.entries.base.histories().get(slot.packed.history);
-        (history.epoch == key.epoch && history.consumer != NOBODY).then_some(place)
+
+        let history = self.cx.entries.history(slot.packed.history);
+        if history.epoch != key.epoch || history.consumer == NOBODY {
+            return None;
+        }
+        Some(place)
     }
 
-    /// Takes an entry out of its consumer's hands.
+    /// Detaches an entry from its consumer, and ends its probation if it has one.
     #[inline]
     pub(crate) fn release_delivery(&mut self, level: u8, place: Place) {
         let slot = self.cx.entries.slot(level, place);
@@ -259,29 +275,26 @@ impl Settlement<'_, '_> {
         let sequence = slot.sequence;
         let (consumers, histories) = self.cx.entries.split_consumers();
         consumers.detach(histories, index);
-        if self.suspects.wait() {
-            self.suspects.back(level, sequence);
+
+        if self.suspects.has_probation() {
+            self.suspects.end_probation(level, sequence);
         }
     }
 
+    /// Requeues an entry, or dead-letters it if it has reached the delivery limit.
     fn return_delivery(&mut self, key: DeliveryKey, place: Place, back: Return) {
         let level = key.level;
         let index = self.cx.entries.slot(level, place).packed.history;
-        let consumer = self.cx.entries.base.histories().get(index).consumer;
+        let consumer = self.cx.entries.history(index).consumer;
         self.release_delivery(level, place);
-        let changed = !back.annotations.is_empty();
-        if changed {
-            let overlay = self
-                .cx
-                .entries
-                .base
-                .histories_mut()
-                .get_mut(index)
-                .overlay
-                .get_or_insert_default();
-            overlay.annotations = back.annotations;
+
+        let has_annotations = !back.annotations.is_empty();
+        if has_annotations {
+            let history = self.cx.entries.history_mut(index);
+            history.overlay.get_or_insert_default().annotations = back.annotations;
         }
-        if back.event == Event::ReturnSeen && self.is_exhausted(index)
+
+        if (back.event == Event::ReturnSeen && self.is_exhausted(index))
             || self.is_spent(consumer, index)
         {
             let cause = Cause::Letter {
@@ -292,54 +305,48 @@ impl Settlement<'_, '_> {
                 .begin_relocation(&mut self.cx, key, place, cause);
             return;
         }
+
         if back.undeliverable_here {
             self.cx.entries.exclude(consumer, level, place);
         }
-        let matters = back.event != Event::ReturnUnseen
-            || self.cx.entries.base.histories().get(index).matters();
-        // That a suspect came back must be known after a crash, or it would be blamed.
-        let event = match back.event {
-            Event::ReturnUnseen
-                if self
-                    .suspects
-                    .is_suspect(&self.cx.entries.base, key.sequence, index) =>
-            {
-                Event::ReturnModified
-            }
-            event => event,
-        };
-        if changed {
-            self.cx
-                .entries
-                .slot_mut(level, place)
-                .packed
-                .set(Flag::Overlay, true);
+        let needs_history =
+            back.event != Event::ReturnUnseen || self.cx.entries.history(index).is_needed();
+
+        // The return of a suspect needs a record, or it would be blamed for the next crash.
+        let mut event = back.event;
+        if event == Event::ReturnUnseen
+            && self
+                .suspects
+                .is_suspect(&self.cx.entries.base, key.sequence, index)
+        {
+            event = Event::ReturnModified;
         }
-        if !matters {
+
+        if has_annotations {
+            let slot = self.cx.entries.slot_mut(level, place);
+            slot.packed.set(Flag::Overlay, true);
+        }
+        if !needs_history {
             self.cx.entries.base.drop_history(level, place);
         }
+
         self.cx.transition(level, place, event);
         self.cx.entries.base.record_return(level, place);
     }
 
-    /// Whether one more attempt is one too many.
+    /// Returns whether one more failed attempt reaches the delivery limit.
     pub(crate) fn is_exhausted(&self, history: u32) -> bool {
         let limit = self.cx.entries.base.settings().delivery_limit;
         limit > 0
-            && self
-                .cx
-                .entries
-                .base
-                .histories()
-                .get(history)
-                .attempts
-                .saturating_add(1)
-                >= limit
+            && self.cx.entries.history(history).attempts.saturating_add(1) >= limit
             && !self.cx.entries.base.dead_letters()
     }
 
-    /// Takes back what consumers that left still hold, oldest first, as far as `work` goes; true when nothing is left. The
-    /// oldest delivery of a lost consumer is the one its application was working on.
+    /// Requeues the deliveries of consumers that have left, oldest first. Returns false if `work`
+    /// ran out.
+    ///
+    /// Only a lost consumer's oldest delivery counts as a failed attempt, because its application
+    /// was processing that one.
     pub(crate) fn return_abandoned(&mut self, work: &mut u32) -> bool {
         while let Some(index) = self.cx.entries.consumers().leaving() {
             loop {
@@ -349,6 +356,7 @@ impl Settlement<'_, '_> {
                 if *work == 0 {
                     return false;
                 }
+
                 if consumer.chain.first == NONE {
                     if !self.cx.entries.forget_exclusion(id) {
                         break;
@@ -357,7 +365,8 @@ impl Settlement<'_, '_> {
                     continue;
                 }
                 *work -= 1;
-                let history = self.cx.entries.base.histories().get(consumer.chain.first);
+
+                let history = self.cx.entries.history(consumer.chain.first);
                 let key = DeliveryKey {
                     sequence: history.sequence,
                     epoch: history.epoch,
@@ -368,13 +377,14 @@ impl Settlement<'_, '_> {
                     (true, false) => Event::ReturnSeen,
                     (true, true) => Event::ReturnLost,
                 };
+
                 let place = self
                     .delivery(key)
                     .expect("what a consumer holds is acquired");
                 self.return_delivery(key, place, Return::plain(event));
                 self.cx.entries.consumers_mut().on_oldest_returned(index);
             }
-            self.cx.entries.consumers_mut().left();
+            self.cx.entries.consumers_mut().finish_leaving();
         }
         true
     }

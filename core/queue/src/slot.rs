@@ -1,11 +1,11 @@
-//! An entry at rest: 48 bytes, whatever the message.
+//! An entry's fixed 48 bytes in memory.
 //!
-//! Must not know: order, consumers. An entry's state changes only through [`Slot::apply`], which asks `entry::transition`.
+//! Its state changes only through [`Slot::apply`], which follows [`transition`].
 
 use crate::entry::{Event, Illegal, State, Transition, transition};
 use packhorse_model::{Content, ContentFormat, Head, HeadFlags, LargeId, Resident, Sequence};
 
-/// Head, content and condition of an entry, packed.
+/// An entry's head, content location, state and flags.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Packed {
     /// Broker time of arrival, ms.
@@ -29,15 +29,15 @@ pub(crate) struct Packed {
 /// Three bits of `status` are the state.
 const STATE: u8 = 7;
 
-/// Yes/no facts of an entry: the other bits of `status`.
+/// The flags of an entry, in the other bits of `status`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Flag {
-    /// The store knows it: leaving needs a record.
+    /// The store has the entry, so its removal needs a record.
     Stored = 1 << 3,
     /// The content is a file of its own.
     Large = 1 << 4,
-    /// Back, but its record is not durable yet: not dispatched before that.
+    /// The entry must not be delivered until its latest record is durable.
     Held = 1 << 5,
     /// Some consumer must not get it again.
     Restricted = 1 << 6,
@@ -60,6 +60,7 @@ impl Packed {
                 Flag::Large as u8,
             ),
         };
+
         Packed {
             arrived_ms: head.arrived_ms,
             place,
@@ -181,8 +182,10 @@ impl Packed {
         let Content::Body(body) = self.content() else {
             return None;
         };
-        (body.buffer == buffer && self.state() != State::Gone && !self.has(Flag::Stored))
-            .then_some(body)
+        if body.buffer != buffer || self.state() == State::Gone || self.has(Flag::Stored) {
+            return None;
+        }
+        Some(body)
     }
 }
 
@@ -194,13 +197,20 @@ pub(crate) struct Slot {
 }
 
 impl Slot {
+    /// Returns whether the slot has an entry rather than a tombstone.
+    #[inline]
+    pub(crate) fn is_live(&self) -> bool {
+        self.packed.state() != State::Gone
+    }
+
     /// Makes the slot a tombstone, because the entry lives on in a page.
     pub(crate) fn vacate(&mut self) {
         self.packed.status = State::Gone as u8;
         self.packed.history = 0;
     }
 
-    /// Lets `event` happen. The only place that changes the state of an entry. Several times for each message, so there is no call.
+    /// Changes the entry's state according to `event`. Inlined because it runs several times per
+    /// message.
     #[inline(always)]
     pub(crate) fn apply(&mut self, event: Event) -> Result<Transition, Illegal> {
         let transition = transition(self.packed.state(), event)?;

@@ -1,10 +1,13 @@
-//! Suspects: entries that may have been with a consumer when the process died, and the guard against one that kills it again and
-//! again (`docs/decisions/0010-poison-guard.md`).
+//! The guard against a message that crashes the broker repeatedly
+//! (`docs/decisions/0010-poison-guard.md`).
 //!
-//! Must not know: how a crash is told from a stop, or which crash an entry is blamed for; the store does. A suspect is dispatched
-//! only under a mark that names it, until it has come back from one delivery. Those that were blamed once go in small groups, each on
-//! probation while all others wait, and one that was blamed twice goes alone; so the next crash is blamed on few, and the one after
-//! that on one.
+//! A *suspect* is an entry that may have been in delivery during a crash. Until one of its
+//! deliveries has ended, it is delivered only under a durable mark that names it. From these marks,
+//! the store decides which entries to *blame* for the next crash.
+//!
+//! Entries that were blamed once are delivered in small groups, each on *probation* while all other
+//! entries wait. An entry that was blamed twice is delivered alone. So the second crash is blamed
+//! on a few entries, and the third on one.
 
 use crate::context::Context;
 use crate::entries::Entries;
@@ -23,32 +26,35 @@ use packhorse_store::{Blame, Op, PASSED};
 /// Crashes in a row after which an entry goes to the dead-letter queue.
 pub const CRASHES: u32 = 3;
 
-/// How long suspects that were blamed before keep all others waiting at most, while their consumers say nothing, µs; then they have
-/// passed. A client that settles hundreds at once gets them at this pace.
+/// How long unsettled suspects on probation may block other entries, in microseconds. After that
+/// they have *passed*. A client that settles in large batches gets its suspects at this pace.
 pub const PROBATION_US: u64 = 100_000;
 
-/// The same for one that had passed when the next crash came: perhaps it takes longer.
+/// As [`PROBATION_US`], for a suspect that had passed before the last crash, and so may take longer
+/// to cause one.
 pub const LONG_PROBATION_US: u64 = 400_000;
 
-/// In this time each consumer with credit has its turn, µs, however many there are and even if all others say nothing, because nobody is
-/// at the end of their connections any more: probations share it. (A consumer with credit gets what is ready within a second, I9 of the
-/// checker; the rest is for flushes.)
+/// The time that the probations of all consumers with credit share, in microseconds. Each consumer
+/// thus gets its turn even if all others are unresponsive. The rest of the one second that I9
+/// allows is for flushes.
 pub const ROUND_US: u64 = 600_000;
 
-/// One that had passed in so many crashes in a row does not pass any more: each crash within ten seconds is blamed on it.
+/// A suspect that had passed before this many consecutive crashes passes no more. Any crash within
+/// ten seconds of its delivery is then blamed on it.
 pub const PASSES: u32 = 2;
 
-/// Most suspects on probation together, which were blamed once. About as many as there are groups when a thousand were blamed, so
-/// that to look through the groups and through one group takes about as long.
+/// Maximum suspects on probation together. With a thousand suspects, searching the groups then
+/// takes about as long as searching one group.
 pub const GROUP: usize = 32;
 
-/// A mark that was durable so long ago, seconds, no longer tells when its suspect is dispatched: it is marked again.
+/// A mark that is older than this many seconds no longer tells when its suspect was delivered, and
+/// is written again.
 const FRESH_S: u16 = 2;
 
-/// Most entries that are marked at once.
+/// Maximum suspects that are marked at once.
 const WINDOW: u64 = 4096;
 
-/// What is doubtful about an entry.
+/// Whether an entry is a suspect, and whether it has its mark.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Doubt {
     /// It is no suspect.
@@ -60,21 +66,31 @@ pub(crate) enum Doubt {
     Marked,
 }
 
-/// What a queue keeps about its suspects; what each of them needs is in its history.
+/// An unsettled suspect that has not passed its probation.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Probation {
+    level: u8,
+    sequence: Sequence,
+    /// The broker time of its delivery.
+    delivered_ms: u64,
+}
+
+/// The state of a queue's probations. The data of each suspect is in its history.
 #[derive(Debug, Default)]
 pub(crate) struct Suspects {
-    /// None has this number or a higher one.
+    /// All suspects have lower sequence numbers than this.
     below: Sequence,
-    /// Those that go to the dead-letter queue, until the queue is dispatched for the first time.
+    /// The suspects that the first dispatch dead-letters.
     to_quarantine: Vec<(u8, Sequence)>,
-    /// Those that were blamed before and were marked last, together.
+    /// The latest group of blamed suspects that was marked.
     group: Vec<(u8, Sequence)>,
-    /// Of these, those that are with consumers and have not passed: level, number, when they were given in broker time, ms.
-    out: Vec<(u8, Sequence, u64)>,
-    /// When they may pass, monotonic µs.
+    /// The members of that group that are on probation now.
+    probations: Vec<Probation>,
+    /// When their probation ends, in monotonic microseconds.
     until_us: u64,
-    /// That time has come. As long as nothing else goes, they do not pass: there is nobody else to blame.
-    over: bool,
+    /// That time has come. They pass only when another entry is about to be delivered, because
+    /// until then no other can be blamed.
+    has_timed_out: bool,
 }
 
 impl Empty for Suspects {
@@ -82,69 +98,77 @@ impl Empty for Suspects {
         below: 0,
         to_quarantine: Vec::new(),
         group: Vec::new(),
-        out: Vec::new(),
+        probations: Vec::new(),
         until_us: 0,
-        over: false,
+        has_timed_out: false,
     };
 }
 
 impl Suspects {
-    /// Whether there were any in this run.
+    /// Returns whether the queue has recovered any suspect in this run.
     pub(crate) fn any(&self) -> bool {
         self.below > 0
     }
 
-    /// Whether all others wait for some on probation.
-    pub(crate) fn wait(&self) -> bool {
-        !self.out.is_empty()
+    /// Returns whether a probation blocks all other entries.
+    pub(crate) fn has_probation(&self) -> bool {
+        !self.probations.is_empty()
     }
 
-    /// Whether this one does not wait: it belongs to those on probation.
-    fn belongs(&self, slot: &Slot) -> bool {
+    /// Returns whether an entry is in the current group, whose probation does not block it.
+    fn is_in_group(&self, slot: &Slot) -> bool {
         self.group.contains(&(slot.packed.level(), slot.sequence))
     }
 
-    /// When that ends at the latest, µs.
+    /// Returns when the current probation times out, in monotonic microseconds.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
-        (self.wait() && !self.over).then_some(self.until_us)
+        if self.has_probation() && !self.has_timed_out {
+            Some(self.until_us)
+        } else {
+            None
+        }
     }
 
-    /// An entry has left its consumer's hands.
+    /// Ends the probation of an entry whose delivery has ended.
     #[cold]
-    pub(crate) fn back(&mut self, level: u8, sequence: Sequence) {
-        self.out.retain(|(l, s, _)| (*l, *s) != (level, sequence));
+    pub(crate) fn end_probation(&mut self, level: u8, sequence: Sequence) {
+        self.probations
+            .retain(|other| other.level != level || other.sequence != sequence);
     }
 
     pub(crate) fn is_suspect(&self, entries: &Entries, sequence: Sequence, history: u32) -> bool {
         sequence < self.below && is_doubted(entries, history)
     }
 
-    /// A suspect is there again.
+    /// Registers a recovered entry as a suspect.
     pub(crate) fn recover(
         &mut self,
         entries: &mut Entries,
         &Slot { sequence, packed }: &Slot,
         blame: Blame,
     ) {
-        let h = entries.histories_mut().get_mut(packed.history);
-        h.doubt = Doubt::Suspect;
-        h.crashes = blame.crashes().min(u32::from(u8::MAX)) as u8;
-        h.passed = blame.passed().min(u32::from(u8::MAX)) as u8;
+        let history = entries.histories_mut().get_mut(packed.history);
+        history.doubt = Doubt::Suspect;
+        history.crashes = blame.crashes().min(u32::from(u8::MAX)) as u8;
+        history.passed = blame.passed().min(u32::from(u8::MAX)) as u8;
+
         self.below = self.below.max(sequence + 1);
         if blame.crashes() >= CRASHES {
             self.to_quarantine.push((packed.level(), sequence));
         }
     }
 
-    /// Precedes each dispatch of a queue that has or had suspects. Dead-letters those that have killed the process too
-    /// often. In a dead-letter queue they stay: there is nowhere further to go, and its consumers know what it holds.
+    /// Precedes each dispatch of a queue that has or had suspects. Dead-letters those that have
+    /// killed the process too often. In a dead-letter queue they stay: there is nowhere further to
+    /// go, and its consumers know what it holds.
     #[cold]
     pub(crate) fn before_dispatch(
         &mut self,
         cx: &mut Context<'_, '_>,
         relocations: &mut Lazy<Relocations>,
     ) {
-        self.over = self.until_us <= cx.turn.now.mono_us;
+        self.has_timed_out = self.until_us <= cx.turn.now.mono_us;
+
         for (level, sequence) in core::mem::take(&mut self.to_quarantine) {
             let Some(place) = cx.entries.find(level, sequence) else {
                 continue;
@@ -154,6 +178,7 @@ impl Suspects {
             {
                 continue;
             }
+
             let cause = Cause::Letter {
                 reason: Reason::BrokerCrash,
                 detail: CRASH_DETAIL.into(),
@@ -162,7 +187,8 @@ impl Suspects {
         }
     }
 
-    /// Whether one that is next must wait because others are on probation. If their time is over, they pass now.
+    /// Returns whether the next entry must wait for others on probation. If their time is over,
+    /// they pass now.
     #[cold]
     pub(crate) fn waits_for_probation(
         &mut self,
@@ -170,64 +196,70 @@ impl Suspects {
         slot: &Slot,
         suspect: bool,
     ) -> bool {
-        if suspect && self.belongs(slot) {
+        if suspect && self.is_in_group(slot) {
             return false;
         }
-        if self.over {
+        if self.has_timed_out {
             self.pass(cx.entries, cx.turn);
         }
-        self.wait()
+        self.has_probation()
     }
 
-    /// Those on probation have passed: the next crash is blamed on others. What is marked next is in this batch or a later one, so
-    /// that this is durable before any of it is given.
+    /// Records that the suspects on probation have passed, so that the next crash is blamed on
+    /// others. Later marks are in this batch or a later one, so the record is durable before their
+    /// entries are delivered.
     fn pass(&mut self, entries: &IndexedEntries, turn: &mut Turn<'_>) {
-        let mut out = core::mem::take(&mut self.out);
-        out.sort_unstable();
-        out.retain(|(level, sequence, _)| {
-            let place = entries
-                .find(*level, *sequence)
+        let mut probations = core::mem::take(&mut self.probations);
+        probations.sort_unstable();
+
+        let mut passed = Vec::new();
+        for probation in probations {
+            let slot = entries
+                .base
+                .slot_at(probation.level, probation.sequence)
                 .expect("what a consumer holds is in its list");
-            let history = entries.slot(*level, place).packed.history;
-            u32::from(entries.base.histories().get(history).passed) < PASSES
-        });
-        let passed = Vec::from_iter(
-            out.into_iter()
-                .map(|(_, sequence, given_ms)| (sequence, given_ms)),
-        );
+            if u32::from(entries.history(slot.packed.history).passed) < PASSES {
+                passed.push((probation.sequence, probation.delivered_ms));
+            }
+        }
+
         push_marks(entries.id(), &passed, PASSED, turn);
     }
 
-    /// Whether a suspect that is next may go now. If not, it and all suspects that present credit could take are being marked.
+    /// Returns whether a suspect may be delivered now. If it needs a mark, marks it and the
+    /// following suspects for which there is credit.
     #[cold]
     pub(crate) fn try_release_suspect(&mut self, cx: &mut Context<'_, '_>, slot: &Slot) -> bool {
-        let h = cx.entries.base.histories().get(slot.packed.history);
-        let fresh =
-            h.doubt == Doubt::Marked && seconds(cx.turn).wrapping_sub(h.marked_s) <= FRESH_S;
-        if fresh && (h.crashes == 0 || self.belongs(slot)) {
+        let history = cx.entries.history(slot.packed.history);
+        let fresh = history.doubt == Doubt::Marked
+            && seconds(cx.turn).wrapping_sub(history.marked_s) <= FRESH_S;
+        if fresh && (history.crashes == 0 || self.is_in_group(slot)) {
             return true;
         }
-        if self.wait() || (h.crashes > 0 && self.marking_group(cx.entries)) {
-            // Its mark is too old by now, and those that were marked with it are out; or others come first.
+
+        if self.has_probation() || (history.crashes > 0 && self.is_marking_group(cx.entries)) {
+            // A new mark must wait for the current probation, or for the group that is being
+            // marked.
             return false;
         }
+
         self.mark_suspects(cx.entries, slot.packed.level(), slot.sequence, cx.turn);
         cx.turn.batch.require_flush();
         false
     }
 
-    /// Whether the mark of a group is on its way.
-    fn marking_group(&self, entries: &IndexedEntries) -> bool {
-        // One that went meanwhile, purged or moved, keeps nobody waiting.
+    /// Returns whether the current group's mark is not durable yet.
+    fn is_marking_group(&self, entries: &IndexedEntries) -> bool {
+        // A member that has been purged or moved blocks nothing.
         let mut slots = self
             .group
             .iter()
             .filter_map(|&(level, sequence)| entries.base.slot_at(level, sequence));
-        slots.any(|slot| slot.packed.has(Flag::Held) && slot.packed.state() != State::Gone)
+        slots.any(|slot| slot.packed.has(Flag::Held) && slot.is_live())
     }
 
-    /// Marks the suspects from this one on, as many as there is credit for: those that were never blamed, or a group of those that
-    /// were blamed once, or one that was blamed more often.
+    /// Marks the suspects from this one on, as many as there is credit for: those that were never
+    /// blamed, or a group of those that were blamed once, or one that was blamed more often.
     fn mark_suspects(
         &mut self,
         entries: &mut IndexedEntries,
@@ -237,35 +269,46 @@ impl Suspects {
     ) {
         let window = entries.consumers().credit().clamp(1, WINDOW) as usize;
         let mut chosen = Vec::new();
-        let mut alike = None;
+        let mut chosen_kind = None;
         let ready = entries
             .base
             .list(level)
             .from(from)
-            .filter(|s| s.packed.state() == State::Available);
+            .filter(|slot| slot.packed.state() == State::Available);
         for slot in ready.take(window) {
             if slot.packed.has(Flag::Held)
                 || !self.is_suspect(&entries.base, slot.sequence, slot.packed.history)
             {
                 continue;
             }
-            let h = entries.base.histories().get(slot.packed.history);
-            let kind = (h.crashes, if h.crashes > 0 { h.passed } else { 0 });
-            let most = match h.crashes {
+
+            let history = entries.history(slot.packed.history);
+            let kind = (
+                history.crashes,
+                if history.crashes > 0 {
+                    history.passed
+                } else {
+                    0
+                },
+            );
+            let max_chosen = match history.crashes {
                 0 => window,
                 1 => GROUP,
                 _ => 1,
             };
-            if *alike.get_or_insert(kind) != kind || chosen.len() == most {
+            let first_kind = *chosen_kind.get_or_insert(kind);
+            if kind != first_kind || chosen.len() == max_chosen {
                 break;
             }
             chosen.push((slot.sequence, turn.broker_ms));
         }
-        if alike.is_some_and(|(crashes, _)| crashes > 0) {
+
+        if chosen_kind.is_some_and(|(crashes, _)| crashes > 0) {
             self.group.clear();
             self.group
                 .extend(chosen.iter().map(|(sequence, _)| (level, *sequence)));
         }
+
         for &(sequence, _) in &chosen {
             let history = entries
                 .base
@@ -273,13 +316,13 @@ impl Suspects {
                 .expect("a ready entry is in its list")
                 .packed
                 .history;
-            entries.base.histories_mut().get_mut(history).doubt = Doubt::Marked;
+            entries.history_mut(history).doubt = Doubt::Marked;
             entries.base.hold(level, sequence, turn);
         }
         push_marks(entries.id(), &chosen, 0, turn);
     }
 
-    /// What held a suspect back is durable: from now on its mark is fresh, for a while.
+    /// Notes the time at which a suspect's mark has become durable.
     #[cold]
     pub(crate) fn on_hold_ended(
         &self,
@@ -293,32 +336,38 @@ impl Suspects {
             packed: Packed { history, .. },
         } = *entries.slot(level, place);
         if sequence < self.below && history != NONE {
-            entries.base.histories_mut().get_mut(history).marked_s = seconds(turn);
+            entries.history_mut(history).marked_s = seconds(turn);
         }
     }
 
-    /// A suspect was given to a consumer that has to settle it.
+    /// Puts a suspect that was just delivered on probation, if it has been blamed before.
     #[cold]
     pub(crate) fn begin_probation(&mut self, cx: &mut Context<'_, '_>, slot: &Slot) {
-        let h = cx.entries.base.histories().get(slot.packed.history);
-        if h.crashes > 0 {
-            let probation_us = if h.passed == 1 {
-                LONG_PROBATION_US
-            } else {
-                PROBATION_US
-            };
-            let share_us =
-                ROUND_US / (1 + cx.entries.consumers().others(h.consumer).count() as u64);
-            self.out
-                .push((slot.packed.level(), slot.sequence, cx.turn.broker_ms));
-            self.until_us = cx.turn.now.mono_us + probation_us.min(share_us);
-            self.over = false;
+        let history = cx.entries.history(slot.packed.history);
+        if history.crashes == 0 {
+            return;
         }
+
+        let probation_us = if history.passed == 1 {
+            LONG_PROBATION_US
+        } else {
+            PROBATION_US
+        };
+        let other_consumers = cx.entries.consumers().others(history.consumer).count() as u64;
+        let share_us = ROUND_US / (1 + other_consumers);
+
+        self.probations.push(Probation {
+            level: slot.packed.level(),
+            sequence: slot.sequence,
+            delivered_ms: cx.turn.broker_ms,
+        });
+        self.until_us = cx.turn.now.mono_us + probation_us.min(share_us);
+        self.has_timed_out = false;
     }
 }
 
-/// Writes that these suspects, in ascending order with the broker time of their dispatch, are marked or have passed: one operation
-/// for each run of numbers.
+/// Writes one `ExactMark` for each run of consecutive suspects, which come in ascending order with
+/// their delivery times. `passed` is [`PASSED`] or 0.
 fn push_marks(queue: QueueId, suspects: &[(Sequence, u64)], passed: u64, turn: &mut Turn<'_>) {
     for run in suspects.chunk_by(|(before, _), (next, _)| before + 1 == *next) {
         let at_ms = run.iter().fold(0, |latest, (_, at_ms)| latest.max(*at_ms)) | passed;

@@ -1,7 +1,8 @@
 //! Delivery delay, redelivery back-off and expiry, as two indexes ordered by broker time.
 //!
-//! An entry that becomes ready too early is `Scheduled` at once, and keeps its position. Only ready entries expire: one
-//! that a consumer, transaction or lane holds expires when it returns, and no delay lasts beyond the expiry time.
+//! An entry that becomes ready too early is `Scheduled` at once, and keeps its position. Only ready
+//! entries expire: one that a consumer, transaction or lane holds expires when it returns, and no
+//! delay lasts beyond the expiry time.
 
 mod backoff;
 mod commits;
@@ -26,8 +27,25 @@ const LOAD_AHEAD_MS: u64 = 1_000;
 /// A load reads at most this many bodies for each one that is needed soon.
 const MAX_READ_AMPLIFICATION: u32 = 4;
 
-/// Broker time in milliseconds, sequence number and priority level.
-pub(crate) type Timer = (u64, Sequence, u8);
+/// Timers sort by their time first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Timer {
+    /// The broker time at which the timer runs out.
+    pub(crate) at_ms: u64,
+    pub(crate) sequence: Sequence,
+    pub(crate) level: u8,
+}
+
+impl Timer {
+    #[inline]
+    pub(crate) fn new(at_ms: u64, sequence: Sequence, level: u8) -> Timer {
+        Timer {
+            at_ms,
+            sequence,
+            level,
+        }
+    }
+}
 
 pub(crate) enum TimerKind {
     Delay,
@@ -43,7 +61,8 @@ pub(crate) struct Timers {
     backoffs: SortedMap<Sequence, u64>,
     /// Ready entries, by expiry time.
     expiring: SortedSet<Timer>,
-    /// Levels and sequence numbers of the entries that arrived for a waiting consumer, and have no expiry timer yet.
+    /// Levels and sequence numbers of the entries that arrived for a waiting consumer, and have no
+    /// expiry timer yet.
     deferred: VecDeque<(u8, Sequence)>,
     pub(crate) commits: Commits,
     /// Pages by the first timer of their entries, with their last sequence number.
@@ -75,7 +94,7 @@ impl Timers {
             .into_iter()
             .chain(self.expiring.first())
             .chain(self.pages.first())
-            .map(|timer| timer.0)
+            .map(|timer| timer.at_ms)
             .min()
     }
 
@@ -106,7 +125,8 @@ impl Timers {
         !self.delayed.is_empty()
     }
 
-    /// Returns the next delayed entry with a sequence number below `below`, and moves `cursor` to it.
+    /// Returns the next delayed entry with a sequence number below `below`, and moves `cursor` to
+    /// it.
     pub(crate) fn delayed_below(
         &self,
         below: Sequence,
@@ -115,8 +135,8 @@ impl Timers {
         *cursor = *self
             .delayed
             .range(*cursor..)
-            .find(|(_, sequence, _)| *sequence < below)?;
-        Some((cursor.1, cursor.2))
+            .find(|timer| timer.sequence < below)?;
+        Some((cursor.sequence, cursor.level))
     }
 
     pub(crate) fn set_time(&mut self, turn: &Turn<'_>) {
@@ -126,12 +146,8 @@ impl Timers {
 
     fn delay_end(&self, slot: &Slot) -> Option<u64> {
         let from_head = slot.packed.head().due_ms()?;
-        Some(
-            self.backoffs
-                .get(&slot.sequence)
-                .copied()
-                .unwrap_or(from_head),
-        )
+        let backoff = self.backoffs.get(&slot.sequence).copied();
+        Some(backoff.unwrap_or(from_head))
     }
 
     /// Removes the timer of an entry that has just left the state `from`.
@@ -145,14 +161,15 @@ impl Timers {
     ) {
         let sequence = slot.sequence;
         let level = slot.packed.level();
+
         if from == State::Available
             && let Some(at_ms) = slot.packed.head().expires_ms()
         {
-            self.expiring.remove(&(at_ms, sequence, level));
+            self.expiring.remove(&Timer::new(at_ms, sequence, level));
         } else if from == State::Scheduled
             && let Some(at_ms) = self.delay_end(slot)
         {
-            self.delayed.remove(&(at_ms, sequence, level));
+            self.delayed.remove(&Timer::new(at_ms, sequence, level));
             slot.packed.set_delayed(false);
             if self.backoffs.remove(&sequence).is_some() && slot.packed.persistent() {
                 turn.batch.push(backoff::record(queue, sequence, None));
@@ -176,13 +193,15 @@ impl Timers {
         let expires = entries.policy().expiry.is_some();
         let Slot { sequence, packed } = entries.slot_mut(level, place);
         packed.set_delayed(false);
-        if let Some(at_ms) = packed.head().expires_ms().filter(|_| expires) {
+
+        if expires && let Some(at_ms) = packed.head().expires_ms() {
             self.set_time(turn);
-            self.expiring.insert((at_ms, *sequence, level));
+            self.expiring.insert(Timer::new(at_ms, *sequence, level));
         }
     }
 
-    /// Keeps a new entry from expiring until [`Timers::start_deferred`] finds that no consumer waits for it.
+    /// Keeps a new entry from expiring until [`Timers::start_deferred`] finds that no consumer
+    /// waits for it.
     pub(crate) fn defer_expiry(&mut self, level: u8, sequence: Sequence) {
         self.deferred.push_back((level, sequence));
     }
@@ -192,7 +211,8 @@ impl Timers {
         !self.deferred.is_empty()
     }
 
-    /// Starts the deferred timers, except those of the first `awaited` entries. Returns false if `work` ran out.
+    /// Starts the deferred timers, except those of the first `awaited` entries. Returns false if
+    /// `work` ran out.
     pub(crate) fn start_deferred(
         &mut self,
         entries: &mut Entries,
@@ -221,7 +241,8 @@ impl Timers {
         true
     }
 
-    /// Returns the time from which an entry's time to live counts, if `stored`, its head in the store, lacks that.
+    /// Returns the time from which an entry's time to live counts, if `stored`, its head in the
+    /// store, lacks that.
     pub(crate) fn commit_time(
         &self,
         entries: &Entries,
@@ -254,23 +275,22 @@ impl Timers {
             };
 
             entries.slot_mut(level, place).packed.restart_ttl(at_ms);
-            if head
-                .expires_ms()
-                .is_some_and(|old_ms| self.expiring.remove(&(old_ms, sequence, level)))
+            if let Some(old_ms) = head.expires_ms()
+                && self.expiring.remove(&Timer::new(old_ms, sequence, level))
             {
                 self.watch_expiry(entries, level, place, turn);
             }
         }
     }
 
-    /// Returns a timer that has run out, given that there is one. A delay and a page's timer stay until the caller
-    /// has handled them.
+    /// Returns a timer that has run out, given that there is one. A delay and a page's timer stay
+    /// until the caller has handled them.
     pub(crate) fn take_due(&mut self, turn: &Turn<'_>) -> Option<(TimerKind, Timer)> {
         let due = |timers: &SortedSet<Timer>| {
             timers
                 .first()
                 .copied()
-                .filter(|timer| timer.0 <= turn.broker_ms)
+                .filter(|timer| timer.at_ms <= turn.broker_ms)
         };
         match (due(&self.delayed), due(&self.pages)) {
             (Some(timer), _) => Some((TimerKind::Delay, timer)),
@@ -286,18 +306,20 @@ impl Timers {
             .filter(|page| page.delayed > 0);
         pages
             .map(|page| page.first_due_ms)
-            .chain(self.delayed.first().map(|timer| timer.0))
+            .chain(self.delayed.first().map(|timer| timer.at_ms))
             .min()
     }
 
     pub(crate) fn due_ms(&self, entries: &Entries, level: u8, sequence: Sequence) -> Option<u64> {
         let slot = entries.slot_at(level, sequence)?;
+        if slot.packed.state() != State::Scheduled {
+            return None;
+        }
         self.delay_end(slot)
-            .filter(|_| slot.packed.state() == State::Scheduled)
     }
 
-    /// Returns how many bodies to load at `from`, up to `max`. Entries that become due in random order would otherwise
-    /// cost a full load each.
+    /// Returns how many bodies to load at `from`, up to `max`. Entries that become due in random
+    /// order would otherwise cost a full load each.
     pub(crate) fn useful_load(
         &self,
         entries: &Entries,
@@ -308,10 +330,8 @@ impl Timers {
         if !self.has_delayed() {
             return max;
         }
-        let live = entries
-            .list(level)
-            .from(from)
-            .filter(|slot| slot.packed.state() != State::Gone);
+
+        let live = entries.list(level).from(from).filter(|slot| slot.is_live());
         let mut needed = 0;
         let mut useful = 1;
         for (count, slot) in (1..=max).zip(live) {
@@ -320,11 +340,9 @@ impl Timers {
                 .is_none_or(|due_ms| due_ms <= self.now_ms + LOAD_AHEAD_MS)
             {
                 needed += 1;
-                useful = if count <= needed * MAX_READ_AMPLIFICATION {
-                    count
-                } else {
-                    useful
-                };
+                if count <= needed * MAX_READ_AMPLIFICATION {
+                    useful = count;
+                }
             }
         }
         useful
@@ -337,35 +355,31 @@ impl Timers {
         pager: &Pager,
         relocating: usize,
     ) -> Result<(), &'static str> {
-        let Timers {
-            delayed,
-            backoffs,
-            expiring,
-            ..
-        } = self;
-        let slot = |level, sequence| entries.slot_at(level, sequence).map(|slot| slot.packed);
-        if delayed
+        let is_current =
+            |timer: &Timer| self.due_ms(entries, timer.level, timer.sequence) == Some(timer.at_ms);
+        let scheduled = (self.delayed.len() + relocating) as u64 + Pager::delayed(entries);
+        let backoff_timers = self
+            .delayed
             .iter()
-            .any(|&(at_ms, sequence, level)| self.due_ms(entries, level, sequence) != Some(at_ms))
-            || (delayed.len() + relocating) as u64 + Pager::delayed(entries)
-                != entries.counts().of(State::Scheduled)
-            || delayed
-                .iter()
-                .filter(|timer| backoffs.contains_key(&timer.1))
-                .count()
-                != backoffs
-                    .keys()
-                    .filter(|sequence| !pager.contains(**sequence))
-                    .count()
+            .filter(|timer| self.backoffs.contains_key(&timer.sequence));
+        let resident_backoffs = self
+            .backoffs
+            .keys()
+            .filter(|sequence| !pager.contains(**sequence));
+        if !self.delayed.iter().all(is_current)
+            || scheduled != entries.counts().of(State::Scheduled)
+            || backoff_timers.count() != resident_backoffs.count()
         {
             return Err("scheduled entries and their timers differ");
         }
-        let is_valid = |&(at_ms, sequence, level): &Timer| {
-            slot(level, sequence).is_some_and(|s| {
-                (s.state(), s.head().expires_ms()) == (State::Available, Some(at_ms))
-            })
+
+        let is_valid = |timer: &Timer| {
+            let Some(Slot { packed, .. }) = entries.slot_at(timer.level, timer.sequence) else {
+                return false;
+            };
+            packed.state() == State::Available && packed.head().expires_ms() == Some(timer.at_ms)
         };
-        if expiring.iter().all(is_valid) {
+        if self.expiring.iter().all(is_valid) {
             Ok(())
         } else {
             Err("an expiry timer has no ready entry")

@@ -1,7 +1,8 @@
-//! Transactions: what they add and remove in this queue waits in parts until their homes have decided.
+//! A queue's share of transactions. The sends and settlements of each wait in a *part* until the
+//! transaction's home shard has decided.
 //!
-//! Must not know: homes, records, branches' names. A message that is added is counted as staged from the start, and stands in its
-//! level's list from the end on; an entry that is removed stays where it is. How a part ends is in `ending`.
+//! A sent message counts as staged at once, but enters its list only at the commit. A settled entry
+//! stays in its list. `ending` carries out commits and rollbacks.
 
 mod ending;
 mod part;
@@ -29,21 +30,21 @@ use packhorse_model::{
     SortedMap, SortedSet, TxnId, planted,
 };
 use packhorse_store::{Numbers, Op, RecoveredOp, RecoveredWork, Ticket, TxnOp};
-use part::{Part, Question, Remove};
+use part::{GatherRequest, Part, PartSize, Remove};
 
 /// A message in a transaction's part, as operators see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PartItem {
-    /// It is added.
+    /// A message that the transaction has sent.
     Add {
         /// Its head.
         head: Head,
         /// Length of its content, bytes.
         length: u64,
     },
-    /// It is removed.
+    /// An entry that the transaction has settled.
     Remove {
-        /// Its number.
+        /// Its sequence number.
         sequence: Sequence,
         /// Its head.
         head: Head,
@@ -52,24 +53,25 @@ pub enum PartItem {
     },
 }
 
-/// So many parts at once are given room for as many operations as the last one had.
+/// A new part preallocates memory only while fewer parts than this are undecided.
 const PREALLOCATED_PARTS: usize = 16;
 
 #[derive(Debug, Default)]
 pub(crate) struct Transactions {
-    /// Not decided.
+    /// The undecided parts.
     parts: Recent<TxnId, Part>,
-    /// Decided, and to be carried out in this order.
+    /// The decided parts, in the order in which they are carried out.
     ending: VecDeque<Ending>,
-    /// Operations that rollbacks and refusals named, less those of them that came. So many are to be dropped when they come; below zero,
-    /// they came before they were named. A transaction that is here has no part, or a closed one: nothing else comes of it.
+    /// The number of rolled-back or refused operations that have yet to arrive, and will be
+    /// dropped. It is negative if they arrived before their refusal. A transaction listed here has
+    /// no open part.
     to_drop: SortedMap<TxnId, i64>,
-    /// What parts wait for.
+    /// The ticket that each part waits for before it is gathered.
     waits: SortedSet<(Ticket, TxnId)>,
-    /// First numbers drawn for parts that have not been carried out.
+    /// The first sequence number of each commit that has not been carried out.
     drawn: SortedSet<Sequence>,
-    /// How many the last part that was decided added and removed: the next one gets room for as many.
-    usual: (usize, usize),
+    /// The size of the latest decided part, which the next part preallocates.
+    last_size: PartSize,
     /// The broker is stopping, so a rollback is no message's fault.
     is_stopping: bool,
 }
@@ -81,7 +83,7 @@ impl Empty for Transactions {
         to_drop: SortedMap::new(),
         waits: SortedSet::new(),
         drawn: SortedSet::new(),
-        usual: (0, 0),
+        last_size: PartSize::ZERO,
         is_stopping: false,
     };
 }
@@ -97,11 +99,11 @@ impl Transactions {
         self.waits.first().map(|(ticket, _)| *ticket)
     }
 
-    /// The part for so many operations that have come; `None`: they are to be dropped.
+    /// Counts arriving operations and returns their part, or `None` if they must be dropped.
     #[inline]
     fn open(&mut self, txn: TxnId, operations: u64) -> Option<&mut Part> {
         let closed = match self.parts.get_mut(&txn) {
-            // One that is open has no operations to drop.
+            // A transaction with an open part has no operations to drop.
             Some(part) => part.closed,
             None => self.to_drop.contains_key(&txn),
         };
@@ -109,15 +111,16 @@ impl Transactions {
             self.expect_drops(txn, -(operations as i64));
             return None;
         }
-        // Not where many are open, for most of them may be small.
-        let (adds, removes) = if self.parts.len() < PREALLOCATED_PARTS {
-            self.usual
+
+        // Among many open transactions, most may be small.
+        let size = if self.parts.len() < PREALLOCATED_PARTS {
+            self.last_size
         } else {
-            (0, 0)
+            PartSize::ZERO
         };
         let part = self
             .parts
-            .get_or_insert_with(txn, || Part::with_capacity(adds, removes));
+            .get_or_insert_with(txn, || Part::with_capacity(size));
         part.received += operations;
         Some(part)
     }
@@ -132,16 +135,17 @@ impl Transactions {
         }
     }
 
-    /// A part's answer waits for this ticket, if not for a later one.
+    /// Delays the gathering of a part at least until `ticket` is durable.
     fn wait(&mut self, txn: TxnId, ticket: Ticket) {
         let Some(part) = self.parts.get_mut(&txn) else {
             return;
         };
-        if let Some(before) = part.until {
+        if let Some(before) = part.awaits {
             self.waits.remove(&(before, txn));
         }
-        let ticket = part.until.map_or(ticket, |before| before.max(ticket));
-        part.until = Some(ticket);
+
+        let ticket = part.awaits.map_or(ticket, |before| before.max(ticket));
+        part.awaits = Some(ticket);
         self.waits.insert((ticket, txn));
     }
 
@@ -170,6 +174,7 @@ impl Transactions {
         let Some(part) = self.parts.get(&txn) else {
             return Vec::new();
         };
+
         let adds = part.adds.iter().map(|add| PartItem::Add {
             head: add.packed.head(),
             length: add.packed.length(),
@@ -178,18 +183,14 @@ impl Transactions {
             .removes
             .iter()
             .skip(from.saturating_sub(part.adds.len()));
-        let removes = removes.filter_map(
-            |Remove {
-                 level, sequence, ..
-             }| {
-                let packed = &entries.slot_at(*level, *sequence)?.packed;
-                Some(PartItem::Remove {
-                    sequence: *sequence,
-                    head: packed.head(),
-                    length: packed.length(),
-                })
-            },
-        );
+        let removes = removes.filter_map(|remove| {
+            let packed = &entries.slot_at(remove.level, remove.sequence)?.packed;
+            Some(PartItem::Remove {
+                sequence: remove.sequence,
+                head: packed.head(),
+                length: packed.length(),
+            })
+        });
         adds.skip(from).chain(removes).take(max).collect()
     }
 
@@ -224,6 +225,7 @@ impl Transactions {
             bytes += part.added_bytes;
             consumes |= !part.removes.is_empty();
         }
+
         OpenWork {
             fills: messages > 0 && capacity.is_filled_with((messages, bytes), length),
             consumes,
@@ -256,26 +258,30 @@ impl Transactions {
             .map(|(txn, _)| *txn)
     }
 
-    /// What is prepared: messages added, and messages removed.
-    pub(crate) fn prepared_counts(&self) -> (u64, u64) {
-        let undecided = self
-            .parts
-            .values()
-            .filter(|p| p.prepared)
-            .map(|p| (p.adds.len(), p.removes.len()));
-        let ending = self
+    /// Returns all parts, each with the operations that have not been carried out.
+    fn unfinished(&self) -> impl Iterator<Item = (&Part, PartSize)> {
+        let undecided = self.parts.values().map(|part| (part, part.size()));
+        let decided = self
             .ending
             .iter()
-            .filter(|e| e.part.prepared)
-            .map(Ending::left);
-        undecided
-            .chain(ending)
-            .fold((0, 0), |(a, b), (adds, removes)| {
-                (a + adds as u64, b + removes as u64)
-            })
+            .map(|ending| (&ending.part, ending.remaining()));
+        undecided.chain(decided)
     }
 
-    /// Files that nobody knows when the queue is gone.
+    /// Returns how many messages the prepared parts add, and how many they remove.
+    pub(crate) fn prepared_counts(&self) -> (u64, u64) {
+        let mut adds = 0;
+        let mut removes = 0;
+        for (part, size) in self.unfinished() {
+            if part.prepared {
+                adds += size.adds as u64;
+                removes += size.removes as u64;
+            }
+        }
+        (adds, removes)
+    }
+
+    /// Discards the files of staged large messages that the store would not delete with the queue.
     pub(crate) fn discard_files(&self, out: &mut Vec<Effect>) {
         let undecided = self
             .parts
@@ -285,7 +291,8 @@ impl Transactions {
         out.extend(undecided.chain(ending).map(Effect::Discard));
     }
 
-    /// Checks the parts against the lists; a sentence if they differ. Answer: how many are staged here.
+    /// Checks the parts against the lists, and describes a violation. Returns the number of staged
+    /// messages.
     pub(crate) fn audit(
         &self,
         entries: &Entries,
@@ -293,37 +300,32 @@ impl Transactions {
     ) -> Result<u64, &'static str> {
         let mut staged = 0;
         let mut removing = 0;
-        let undecided = self
-            .parts
-            .values()
-            .map(|part| (part, (part.adds.len(), part.removes.len())));
-        let ending = self
-            .ending
-            .iter()
-            .map(|ending| (&ending.part, ending.left()));
         let mut firsts = SortedSet::new();
-        for (part, (adds, removes)) in undecided.chain(ending) {
-            firsts.extend(part.numbers.map(|numbers| numbers.first));
-            staged += adds as u64;
-            for Remove {
-                level, sequence, ..
-            } in &part.removes[part.removes.len() - removes..]
-            {
-                let slot = entries.slot_at(*level, *sequence);
+        for (part, size) in self.unfinished() {
+            if let Some(numbers) = part.numbers {
+                firsts.insert(numbers.first);
+            }
+            staged += size.adds as u64;
+
+            for remove in &part.removes[part.removes.len() - size.removes..] {
+                let slot = entries.slot_at(remove.level, remove.sequence);
+
                 if slot.is_none_or(|slot| slot.packed.state() != State::Removing) {
                     return Err("a transaction removes an entry that is not being removed");
                 }
                 removing += 1;
             }
         }
+
         if removing != entries.counts().of(State::Removing) {
             return Err("an entry is being removed by no transaction, or by two");
         }
-        let names = self
+
+        let claims = self
             .parts
             .iter()
-            .flat_map(|(txn, part)| part.identities.iter().map(|i| (i, *txn)));
-        if !duplicates.are_claimed(names) {
+            .flat_map(|(txn, part)| part.identities.iter().map(|identity| (identity, *txn)));
+        if !duplicates.are_claimed(claims) {
             return Err("what transactions claim is not what their messages are");
         }
         if firsts != self.drawn {
@@ -337,7 +339,8 @@ impl Transactions {
     }
 }
 
-/// Stages the operations of transactions, answers for their parts, and carries out what was decided.
+/// Stages the operations of transactions, hands their parts to their home shards, and carries out
+/// the decisions.
 pub(crate) struct Parts<'a, 't> {
     pub(crate) transactions: &'a mut Transactions,
     pub(crate) cx: Context<'a, 't>,
@@ -370,12 +373,14 @@ impl<'t> Parts<'_, 't> {
             }
             return false;
         };
+
         part.add(head, content);
         let due = part.is_due(self.cx.turn.short);
         self.cx
             .entries
             .counts_mut()
-            .born(State::birth(true), content.length());
+            .on_added(State::Staged, content.length());
+
         if let Some(identity) = identity {
             let identity =
                 self.duplicates
@@ -384,6 +389,7 @@ impl<'t> Parts<'_, 't> {
                 .part_of(txn)
                 .identify(identity, head.persistent());
         }
+
         if due || identity.is_some() {
             self.advance_part(txn);
         }
@@ -399,11 +405,13 @@ impl<'t> Parts<'_, 't> {
         was_held
     }
 
-    /// The same of many that are acknowledged. False: one of them at least was not held.
+    /// Stages an acknowledgement for each key. Returns false if any key is stale, or if the part is
+    /// closed.
     pub(crate) fn stage_accept(&mut self, txn: TxnId, keys: &[DeliveryKey]) -> bool {
         if self.transactions.open(txn, keys.len() as u64).is_none() {
             return false;
         }
+
         let mut held = true;
         for key in keys {
             held &= self.stage_delivery(txn, *key, Outcome::Acknowledge);
@@ -417,12 +425,9 @@ impl<'t> Parts<'_, 't> {
         let Some(place) = self.settlement().delivery(key) else {
             return;
         };
-        let history = self
-            .cx
-            .entries
-            .base
-            .histories()
-            .get(self.cx.entries.slot(key.level, place).packed.history);
+
+        let slot = self.cx.entries.slot(key.level, place);
+        let history = self.cx.entries.history(slot.packed.history);
         if !self.cx.entries.consumers().get(history.consumer).retains {
             let outcome = Outcome::ReturnLost {
                 attempted: !self.transactions.is_stopping,
@@ -431,44 +436,44 @@ impl<'t> Parts<'_, 't> {
         }
     }
 
-    /// A delivery ends in an open part; false: there is none such.
+    /// Adds a settlement to an open part. Returns false if the key is stale.
     #[inline]
     fn stage_delivery(&mut self, txn: TxnId, key: DeliveryKey, outcome: Outcome) -> bool {
         let Some(place) = self.settlement().delivery(key) else {
             return false;
         };
+
         let DeliveryKey {
             sequence, level, ..
         } = key;
         let packed = self.cx.entries.slot(level, place).packed;
         let on_commit = self.settlement().on_commit(key, place, outcome);
-        let consumer = self.cx.entries.consumers().get(
-            self.cx
-                .entries
-                .base
-                .histories()
-                .get(packed.history)
-                .consumer,
-        );
+        let consumer = self.cx.entries.history(packed.history).consumer;
+        let consumer = self.cx.entries.consumers().get(consumer);
         let holder = consumer.retains.then_some(consumer.id);
+
         self.settlement().release_delivery(level, place);
         self.cx.transition(level, place, Event::Remove);
-        let history = self.cx.entries.base.histories().get(packed.history);
-        // The transaction's record may be in another shard's batch, and must not overtake the last `Redeliver`.
+
+        let history = self.cx.entries.history(packed.history);
+        // The transaction's record may be in another shard's batch, and must not overtake the last
+        // `Redeliver`.
         if holder.is_some()
             && history.deliveries > 0
             && let Some(ticket) = self.cx.entries.base.last_hold()
         {
             self.transactions.wait(txn, ticket);
         }
+
         let op = packed.persistent().then(|| TxnOp::Acknowledge {
             sequence,
             deliveries: history.deliveries.saturating_add(1),
             attempts: history.attempts.saturating_add(1),
-            redelivery: on_commit
-                .as_ref()
-                .map(|it| Arc::new(it.to_record(self.cx.entries.base.name(), history))),
+            redelivery: on_commit.as_ref().map(|on_commit| {
+                Arc::new(on_commit.to_record(self.cx.entries.base.name(), history))
+            }),
         });
+
         let part = self
             .transactions
             .parts
@@ -488,11 +493,8 @@ impl<'t> Parts<'_, 't> {
 
     #[inline]
     fn advance_if_due(&mut self, txn: TxnId) {
-        if self
-            .transactions
-            .parts
-            .get_mut(&txn)
-            .is_some_and(|part| part.is_due(self.cx.turn.short))
+        if let Some(part) = self.transactions.parts.get_mut(&txn)
+            && part.is_due(self.cx.turn.short)
         {
             self.advance_part(txn);
         }
@@ -512,7 +514,9 @@ impl<'t> Parts<'_, 't> {
         };
         part.duplicates.adds += 1;
         part.duplicates.bytes += bytes;
-        // Its record is in another shard's batch, and says that the message is there.
+
+        // The transaction's record implies that the original is stored. It may be in another
+        // shard's batch, so it must wait until that is true.
         let safe = self.duplicates.safe_after(identity);
         if safe > self.cx.entries.base.durable() {
             self.transactions.wait(txn, safe);
@@ -520,7 +524,8 @@ impl<'t> Parts<'_, 't> {
         self.advance_part(txn);
     }
 
-    /// An operation has come, and the part is due: perhaps some go ahead, perhaps it was the last.
+    /// Writes a part's operations ahead if they are large enough, and completes a waiting gather
+    /// request.
     #[cold]
     fn advance_part(&mut self, txn: TxnId) {
         let part = self
@@ -532,13 +537,13 @@ impl<'t> Parts<'_, 't> {
             self.cx.out.push(Effect::Ahead(ahead));
             self.transactions.wait(txn, self.cx.turn.ticket);
         }
-        self.answer(txn);
+        self.try_gather(txn);
     }
 
     #[cold]
     pub(crate) fn gather(&mut self, txn: TxnId, operations: u64, purpose: Purpose) {
         if purpose == Purpose::Decide && !self.transactions.parts.contains_key(&txn) {
-            // Nothing of it survived.
+            // The branch had no persistent work here, so recovery has found no part.
             let part = Part::default().take_record(purpose);
             self.cx.out.push(Effect::Gathered(Box::new(Gathered {
                 txn,
@@ -548,22 +553,24 @@ impl<'t> Parts<'_, 't> {
             })));
             return;
         }
-        self.transactions.part_of(txn).question = Some(Question {
+
+        self.transactions.part_of(txn).gather_request = Some(GatherRequest {
             operations,
             purpose,
         });
-        self.answer(txn);
+        self.try_gather(txn);
     }
 
-    /// Answers the question for a part, if there is one, and all has come, and what it rests on is durable.
-    fn answer(&mut self, txn: TxnId) {
+    /// Answers a part's gather request, once all its operations have arrived and the records that
+    /// it depends on are durable.
+    fn try_gather(&mut self, txn: TxnId) {
         let Some(part) = self.transactions.parts.get_mut(&txn) else {
             return;
         };
-        let Some(Question {
+        let Some(GatherRequest {
             operations,
             purpose,
-        }) = part.question
+        }) = part.gather_request
         else {
             return;
         };
@@ -571,26 +578,26 @@ impl<'t> Parts<'_, 't> {
             return;
         }
         part.closed = true;
+
         let count = part.numbers_needed();
         if purpose != Purpose::Prepare && part.numbers.is_none() && count > 0 {
             let (first, reservation) = self.cx.entries.base.draw(u64::from(count), self.cx.turn);
             part.numbers = Some(Numbers { first, count });
             self.transactions.drawn.insert(first);
-            // Its record is in another shard's batch, and must not be durable before the numbers are.
+            // The transaction's record may be in another shard's batch, and must not be durable
+            // before the reservation of its sequence numbers.
             if let Some(ticket) = reservation {
                 self.transactions.wait(txn, ticket);
             }
             self.restart_ttls(txn, Numbers { first, count });
         }
-        let Some(part) = self
-            .transactions
-            .parts
-            .get_mut(&txn)
-            .filter(|part| part.until.is_none())
-        else {
+
+        let part = self.transactions.part_of(txn);
+        if part.awaits.is_some() {
             return;
-        };
-        part.question = None;
+        }
+
+        part.gather_request = None;
         let persistent = part.persistent;
         let volatile = part.volatile;
         let part = part.take_record(purpose);
@@ -628,7 +635,7 @@ impl<'t> Parts<'_, 't> {
         self.transactions.wait(txn, self.cx.turn.ticket);
     }
 
-    /// What parts waited for is durable.
+    /// Resumes the parts that have waited for tickets up to `up_to`.
     #[cold]
     pub(crate) fn parts_durable(&mut self, up_to: Ticket) {
         while let Some(&(ticket, txn)) = self.transactions.waits.first()
@@ -636,9 +643,9 @@ impl<'t> Parts<'_, 't> {
         {
             self.transactions.waits.pop_first();
             if let Some(part) = self.transactions.parts.get_mut(&txn) {
-                part.until = None;
+                part.awaits = None;
             }
-            self.answer(txn);
+            self.try_gather(txn);
         }
     }
 
@@ -654,48 +661,48 @@ impl<'t> Parts<'_, 't> {
         if resolution == Resolution::Prepared {
             if let Some(part) = transactions.parts.get_mut(&txn) {
                 part.prepare(buffers);
-                if !part.removes.is_empty() && planted(Planted::ReleaseRemove) {
-                    let mut one = Part::default();
-                    one.prepared = true;
-                    one.removes.extend(part.removes.pop());
-                    transactions.ending.push_back(Ending::new(one, false));
+                if let Some(released) = plant_released_remove(part) {
+                    transactions.ending.push_back(released);
                 }
             }
             return;
         }
+
         let part = transactions.parts.remove(&txn);
         if resolution == Resolution::Rollback {
-            // What is prepared is whole; of one from before this start nothing came.
-            let received = part.as_ref().map_or(0, |part| {
-                if part.prepared {
-                    operations
-                } else {
-                    part.received
-                }
-            });
+            // A prepared part is complete, although a recovered one has counted no operations.
+            let received = match &part {
+                Some(part) if part.prepared => operations,
+                Some(part) => part.received,
+                None => 0,
+            };
             transactions.expect_drops(txn, operations as i64 - received as i64);
         }
+
         let Some(mut part) = part else { return };
-        transactions.usual = (part.adds.len(), part.removes.len());
+        transactions.last_size = part.size();
         let commit = resolution == Resolution::Commit;
         if commit {
             self.cx.entries.counts_mut().duplicates += part.duplicates.adds;
         } else {
             self.restore_retained(&mut part);
         }
+
         for identity in core::mem::take(&mut part.identities) {
             self.duplicates
                 .end_claim(&identity, commit, self.cx.turn.broker_ms);
         }
+
         if !commit && part.leaves_ahead() {
             self.cx.turn.batch.push(Op::TxDrop {
                 txn,
                 queue: self.cx.entries.id(),
             });
         }
-        if let Some(ticket) = part.until {
+        if let Some(ticket) = part.awaits {
             self.transactions.waits.remove(&(ticket, txn));
         }
+
         if commit {
             part.commit(buffers);
         }
@@ -704,29 +711,28 @@ impl<'t> Parts<'_, 't> {
             .push_back(Ending::new(part, commit));
     }
 
-    /// Whether a part was rolled back.
+    /// Handles [`crate::Input::DropRefused`]. Returns whether a part was rolled back.
     #[cold]
     pub(crate) fn drop_refused(&mut self, txn: TxnId, operations: u64) -> bool {
-        if self
-            .transactions
-            .parts
-            .get(&txn)
-            .is_some_and(|part| part.closed)
+        if let Some(part) = self.transactions.parts.get(&txn)
+            && part.closed
         {
             self.transactions.expect_drops(txn, operations as i64);
             return false;
         }
+
         let was_there = self.transactions.parts.contains_key(&txn);
         self.apply(txn, operations, Resolution::Rollback, &[]);
         was_there
     }
 
-    /// Something of a branch in doubt from before this start.
+    /// Restores one operation of a branch in doubt.
     #[cold]
     pub(crate) fn recovered_op(&mut self, recovered: RecoveredOp) {
         let RecoveredOp { txn, op, .. } = recovered;
         let part = self.transactions.part_of(txn);
         part.set_recovered();
+
         match op {
             RecoveredWork::Enqueue {
                 index,
@@ -737,7 +743,7 @@ impl<'t> Parts<'_, 't> {
                 self.cx
                     .entries
                     .counts_mut()
-                    .born(State::birth(true), content.length());
+                    .on_added(State::Staged, content.length());
             }
             RecoveredWork::Number {
                 producer,
@@ -764,11 +770,12 @@ impl<'t> Parts<'_, 't> {
                 redelivery,
             } => {
                 self.cx.entries.end_delay(sequence, self.cx.turn);
-                // One that is not there did not survive, and the branch has nothing to do with it.
+                // The entry did not survive the restart, so there is nothing to acknowledge.
                 let Some((level, place, State::Available)) = self.cx.entries.find_live(sequence)
                 else {
                     return;
                 };
+
                 let before = deliveries.saturating_sub(1);
                 let on_commit =
                     redelivery.map(|record| Box::new(OnCommit::recovered(&record, before)));
@@ -778,7 +785,8 @@ impl<'t> Parts<'_, 't> {
                     on_commit,
                     holder: None,
                 });
-                // They rise again when it comes back.
+
+                // The record includes this delivery, which the end of the transaction counts again.
                 let history = self.cx.entries.base.ensure_history(level, place);
                 history.deliveries = before;
                 history.attempts = attempts.saturating_sub(1);
@@ -786,4 +794,16 @@ impl<'t> Parts<'_, 't> {
             }
         }
     }
+}
+
+/// The fault [`Planted::ReleaseRemove`]: rolls back one acknowledgement of a prepared part.
+fn plant_released_remove(part: &mut Part) -> Option<Ending> {
+    if part.removes.is_empty() || !planted(Planted::ReleaseRemove) {
+        return None;
+    }
+
+    let mut released = Part::default();
+    released.prepared = true;
+    released.removes.extend(part.removes.pop());
+    Some(Ending::new(released, false))
 }

@@ -1,4 +1,5 @@
-//! What the faults planted in a queue do, each with its near miss. One test, for the choice of a fault is the process's.
+//! What the faults planted in a queue do, each with its near miss. One test, for the choice of a
+//! fault is the process's.
 
 #[expect(dead_code, reason = "scenarios use the rest of it")]
 #[path = "it/rig/mod.rs"]
@@ -175,7 +176,8 @@ fn a_count_is_forgotten() {
     assert_eq!(count(None), [(0, 4)]);
 }
 
-/// Where a rejected message is, in its queue and in the dead-letter queue, before and after a crash.
+/// Where a rejected message is, in its queue and in the dead-letter queue, before and after a
+/// crash.
 fn rejected(fault: Option<Planted>) -> [usize; 4] {
     choose_planted(fault, 1);
     let rejected = || {

@@ -19,7 +19,8 @@ struct Counting;
 
 static ALLOCATIONS: AtomicU64 = AtomicU64::new(0);
 
-// SAFETY: every call is handed to the system's allocator as it is; counting touches no memory of the caller's.
+// SAFETY: every call is handed to the system's allocator as it is; counting touches no memory of
+// the caller's.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.fetch_add(1, Ordering::Relaxed);
@@ -28,13 +29,15 @@ unsafe impl GlobalAlloc for Counting {
     }
 
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
-        // SAFETY: the caller keeps the contract of `dealloc`; `at` came from the system's allocator.
+        // SAFETY: the caller keeps the contract of `dealloc`; `at` came from the system's
+        // allocator.
         unsafe { System.dealloc(at, layout) }
     }
 
     unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         ALLOCATIONS.fetch_add(1, Ordering::Relaxed);
-        // SAFETY: the caller keeps the contract of `realloc`; `at` came from the system's allocator.
+        // SAFETY: the caller keeps the contract of `realloc`; `at` came from the system's
+        // allocator.
         unsafe { System.realloc(at, layout, size) }
     }
 }
@@ -42,7 +45,8 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// A flow through one queue: some messages in, a flush, deliveries out, acknowledgements back; round after round.
+/// A flow through one queue: some messages in, a flush, deliveries out, acknowledgements back;
+/// round after round.
 struct Flow {
     queue: Queue,
     ticket: u64,
@@ -205,7 +209,8 @@ fn a_steady_flow_allocates_nothing_in_the_queue() {
         let messages = flow.given - given;
         assert!(messages >= 49_000, "the flow flows: {messages}");
         let allocations = flow.inside - before;
-        // The set of marked ranges grows a node now and then: at most one for each range of 256 numbers.
+        // The set of marked ranges grows a node now and then: at most one for each range of 256
+        // numbers.
         let allowed = if persistent { messages / 256 } else { 0 };
         assert!(
             allocations <= allowed,

@@ -1,9 +1,10 @@
-//! How many more messages the consumers of a queue would take. What they have credit for is no backlog.
+//! How many more messages the consumers of a queue would take. What they have credit for is no
+//! backlog.
 
 use super::{Consumer, ConsumerId, Consumers};
 
-/// Maximum messages that wait outside a queue's limits for one consumer whose link cannot send. RabbitMQ passes about
-/// as many to a connection that is not being read.
+/// Maximum messages that wait outside a queue's limits for one consumer whose link cannot send.
+/// RabbitMQ passes about as many to a connection that is not being read.
 pub(crate) const MAX_BLOCKED_CREDIT: u64 = 2_000;
 
 /// Numbers of messages that consumers have asked for.

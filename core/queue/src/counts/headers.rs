@@ -1,7 +1,7 @@
 //! How many bytes of a queue's latest messages are not bodies, for a limit that counts only bodies.
 //!
-//! An entry has no room for the size of its header. The sizes are kept here in the order of arrival, which is exact as
-//! long as messages leave in that order too.
+//! An entry has no room for the size of its header. The sizes are kept here in the order of
+//! arrival, which is exact as long as messages leave in that order too.
 
 use alloc::collections::VecDeque;
 
@@ -56,7 +56,8 @@ impl HeaderSizes {
         }
     }
 
-    /// Takes back the latest header, because a rollback has removed a message before it became ready.
+    /// Takes back the latest header, because a rollback has removed a message before it became
+    /// ready.
     pub(crate) fn forget_latest(&mut self) {
         let (Some(last), Some(&before)) = (self.points.pop_back(), self.points.back()) else {
             return;
@@ -78,14 +79,14 @@ impl HeaderSizes {
         self.body_bytes = self.body_bytes.saturating_add(bytes);
     }
 
-    /// Returns the body bytes of all messages since the start. Counting no more than these keeps a wrong estimate for
-    /// earlier messages from dropping or rejecting anything.
+    /// Returns the body bytes of all messages since the start. Counting no more than these keeps a
+    /// wrong estimate for earlier messages from dropping or rejecting anything.
     pub(crate) fn recorded_body_bytes(&self) -> u64 {
         self.body_bytes
     }
 
-    /// Returns the header bytes of the `count` messages that precede the latest `skipped` ones. Messages from before a
-    /// restart get the mean size. Returns `None` until a size is known.
+    /// Returns the header bytes of the `count` messages that precede the latest `skipped` ones.
+    /// Messages from before a restart get the mean size. Returns `None` until a size is known.
     pub(crate) fn sum(&self, skipped: u64, count: u64) -> Option<u64> {
         let (first, last) = self.points.front().zip(self.points.back())?;
         let end = last.messages.saturating_sub(skipped).max(first.messages);

@@ -5,12 +5,13 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::ops::{Deref, DerefMut};
 
-/// Dereferences to the counts. A shared borrow shows no totals while they are packed: read them with
-/// [`PackedCounts::with_totals`]. A mutable borrow unpacks them.
+/// Dereferences to the counts. A shared borrow shows no totals while they are packed: read them
+/// with [`PackedCounts::with_totals`]. A mutable borrow unpacks them.
 #[derive(Debug)]
 pub(crate) enum PackedCounts {
     Unpacked(Box<Counts>),
-    /// For each total that is not zero: its index, its length, and its bytes in little-endian order.
+    /// For each total that is not zero: its index, its length, and its bytes in little-endian
+    /// order.
     Packed(Box<[u8]>),
 }
 
@@ -29,11 +30,12 @@ impl PackedCounts {
         if counts.live() != (0, 0) {
             return;
         }
+
         let mut bytes = Vec::new();
-        for (index, total) in (0u8..)
-            .zip(counts.totals())
-            .filter(|(_, total)| **total != 0)
-        {
+        for (index, total) in (0u8..).zip(counts.totals()) {
+            if *total == 0 {
+                continue;
+            }
             let length = total.ilog2() as usize / 8 + 1;
             bytes.extend([index, length as u8]);
             bytes.extend(&total.to_le_bytes()[..length]);
@@ -47,6 +49,7 @@ impl PackedCounts {
             PackedCounts::Packed(bytes) if bytes.is_empty() => return Counts::EMPTY,
             PackedCounts::Packed(bytes) => &**bytes,
         };
+
         let mut counts = Counts::EMPTY;
         for (index, total) in (0u8..).zip(counts.totals()) {
             if let [next, length, rest @ ..] = bytes
@@ -119,7 +122,7 @@ mod tests {
     #[test]
     fn a_queue_with_an_entry_stays_unpacked() {
         let mut counts = PackedCounts::default();
-        counts.born(State::Available, 0);
+        counts.on_added(State::Available, 0);
         counts.pack();
         assert_eq!(counts.of(State::Available), 1);
     }

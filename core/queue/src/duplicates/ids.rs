@@ -1,20 +1,19 @@
-//! Duplicate ids of messages that this queue has taken, the last of them: what comes with one of these again is not stored again
-//! (`docs/guides/duplicate-ids.md`).
+//! The duplicate ids of a queue's latest messages (`docs/guides/duplicate-ids.md`).
 //!
-//! Must not know: messages, where ids come from. What is not known any more is taken for new.
+//! A message with a known id is not stored again. An id that has been forgotten counts as new.
 
 use packhorse_model::{DuplicateId, SortedMap};
 
-/// How many are known, and for how long.
+/// How many duplicate ids a queue remembers, and for how long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IdBounds {
-    /// So many; 0: none, and nothing is a duplicate.
+    /// The maximum number of ids. 0 disables duplicate detection.
     pub max: u32,
-    /// After the message came, ms.
+    /// How long an id is kept after its message has arrived.
     pub keep_ms: u64,
 }
 
-/// A broker that was down for long is the one that is sent to again.
+/// Ids are kept for a day, because clients resend after long outages too.
 const DEFAULT_BOUNDS: IdBounds = IdBounds {
     max: 20_000,
     keep_ms: 86_400_000,
@@ -26,9 +25,14 @@ impl Default for IdBounds {
     }
 }
 
-/// The broker time of an id's message, ms, and how many ids were taken before: of many that came within a millisecond the first is forgotten
-/// first.
-type Age = (u64, u64);
+/// Orders ids by arrival.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Age {
+    /// The broker time at which the message arrived.
+    at_ms: u64,
+    /// Orders the ids of one millisecond.
+    serial: u64,
+}
 
 /// The duplicate ids that a queue remembers.
 #[derive(Debug, Default)]
@@ -36,7 +40,7 @@ pub(crate) struct Ids {
     bounds: IdBounds,
     known: SortedMap<DuplicateId, Age>,
     by_age: SortedMap<Age, DuplicateId>,
-    /// Ids that were taken so far.
+    /// The number of ids ever recorded.
     count: u64,
     /// Ids from before this broker time are forgotten, although the store may still have them.
     floor_ms: u64,
@@ -60,21 +64,27 @@ impl Ids {
         self.known.contains_key(&id)
     }
 
-    /// A message with this id was taken at this broker time, ms.
-    pub(crate) fn take(&mut self, id: DuplicateId, at_ms: u64) {
+    /// Remembers the id of a message that arrived at this broker time.
+    pub(crate) fn record(&mut self, id: DuplicateId, at_ms: u64) {
         if self.bounds.max == 0 || at_ms < self.floor_ms {
             return;
         }
-        let age = (at_ms, self.count);
+
+        let age = Age {
+            at_ms,
+            serial: self.count,
+        };
         self.count += 1;
         if let Some(before) = self.known.insert(id, age) {
             self.by_age.remove(&before);
         }
         self.by_age.insert(age, id);
-        self.keep(self.bounds.max as usize);
+
+        self.keep_newest(self.bounds.max as usize);
     }
 
-    /// Returns the time to record for an id that comes at `at_ms`, which may be the millisecond of a `forget_before`.
+    /// Returns the time to record for an id that comes at `at_ms`, which may be the millisecond of
+    /// a `forget_before`.
     pub(super) fn stamp(&self, at_ms: u64) -> u64 {
         at_ms.max(self.floor_ms)
     }
@@ -82,7 +92,7 @@ impl Ids {
     /// Forgets the ids from before this broker time, also those that recovery has yet to bring.
     pub(super) fn forget_before(&mut self, floor_ms: u64) {
         self.floor_ms = floor_ms;
-        while let Some((_, id)) = self.by_age.pop_first_if(|age, _| age.0 < floor_ms) {
+        while let Some((_, id)) = self.by_age.pop_first_if(|age, _| age.at_ms < floor_ms) {
             self.known.remove(&id);
         }
     }
@@ -93,10 +103,10 @@ impl Ids {
 
     /// Returns the broker time of the newest id.
     pub(super) fn newest_ms(&self) -> Option<u64> {
-        self.by_age.keys().next_back().map(|(at_ms, _)| *at_ms)
+        self.by_age.keys().next_back().map(|age| age.at_ms)
     }
 
-    /// How many are known at this time, ms.
+    /// Returns the number of ids that have not expired at this broker time.
     pub(crate) fn known(&mut self, now_ms: u64) -> usize {
         self.expire(now_ms);
         self.known.len()
@@ -104,21 +114,21 @@ impl Ids {
 
     /// Returns the ids with their broker times in milliseconds, the oldest first.
     pub(super) fn iter(&self) -> impl Iterator<Item = (DuplicateId, u64)> {
-        self.by_age.iter().map(|((at_ms, _), id)| (*id, *at_ms))
+        self.by_age.iter().map(|(age, id)| (*id, age.at_ms))
     }
 
-    /// The older half is not known any more.
+    /// Forgets the older half of the ids.
     pub(crate) fn forget_half(&mut self) {
-        self.keep(self.known.len() / 2);
+        self.keep_newest(self.known.len() / 2);
     }
 
-    /// Others are known for longer, or shorter, from now on.
+    /// Changes the bounds, and forgets the oldest ids beyond the new maximum.
     pub(crate) fn set_bounds(&mut self, bounds: IdBounds) {
         self.bounds = bounds;
-        self.keep(self.bounds.max as usize);
+        self.keep_newest(self.bounds.max as usize);
     }
 
-    fn keep(&mut self, most: usize) {
+    fn keep_newest(&mut self, most: usize) {
         while self.known.len() > most {
             let Some((_, oldest)) = self.by_age.pop_first() else {
                 return;
@@ -130,7 +140,7 @@ impl Ids {
     fn expire(&mut self, now_ms: u64) {
         while let Some((_, id)) = self
             .by_age
-            .pop_first_if(|age, _| age.0.saturating_add(self.bounds.keep_ms) <= now_ms)
+            .pop_first_if(|age, _| age.at_ms.saturating_add(self.bounds.keep_ms) <= now_ms)
         {
             self.known.remove(&id);
         }
@@ -149,14 +159,14 @@ mod tests {
             max: 0,
             keep_ms: 100,
         });
-        ids.take(id(1), 0);
+        ids.record(id(1), 0);
         assert!(!ids.is_known(id(1), 0), "without a bound nothing is");
         ids.set_bounds(IdBounds {
             max: 3,
             keep_ms: 100,
         });
         for n in 1..=4 {
-            ids.take(id(n), u64::from(n));
+            ids.record(id(n), u64::from(n));
         }
         assert_eq!(
             [1, 2, 3, 4].map(|n| ids.is_known(id(n), 10)),
@@ -167,10 +177,10 @@ mod tests {
             [false, false, true]
         );
         // The same again, as after a start: it counts from then on.
-        ids.take(id(4), 50);
+        ids.record(id(4), 50);
         assert!(ids.is_known(id(4), 149) && !ids.is_known(id(4), 150));
         assert_eq!((ids.known.len(), ids.by_age.len()), (0, 0));
-        [5, 6].into_iter().for_each(|n| ids.take(id(n), 200));
+        [5, 6].into_iter().for_each(|n| ids.record(id(n), 200));
         ids.set_bounds(IdBounds {
             max: 1,
             keep_ms: 100,
@@ -183,7 +193,7 @@ mod tests {
         });
         [4, 9, 1, 7, 3]
             .into_iter()
-            .for_each(|n| ids.take(id(n), 300));
+            .for_each(|n| ids.record(id(n), 300));
         assert_eq!(
             [6, 4, 9, 1, 7, 3].map(|n| ids.is_known(id(n), 300)),
             [false, false, false, true, true, true]

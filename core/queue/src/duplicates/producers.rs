@@ -1,27 +1,27 @@
-//! Producers that number their messages: which numbers this queue has taken, so that a message that is sent twice is stored once
-//! (`docs/decisions/0013-numbered-producers.md`).
+//! The message numbers that a queue has accepted from each producer, so that a resent message is
+//! stored once (`docs/decisions/0013-numbered-producers.md`).
 //!
-//! Must not know: links, bodies. What is not known any more is never taken for new: its producer is told that it is lost.
+//! A number that has been forgotten never counts as new. Its producer gets [`Known::Lost`] instead.
 
 use alloc::vec::Vec;
 use packhorse_model::{Numbered, ProducerId, SortedMap, SortedSet, TxnId};
 use packhorse_store::{RecoveredProducer, Ticket};
 
-/// A producer that was not used for so long is forgotten, ms.
+/// A producer that is idle for this long is forgotten.
 const KEPT_MS: u64 = 600_000;
-/// So many of a queue are known; beyond that the one that was not used for longest is forgotten.
+/// Maximum producers per queue. Beyond that, the least recently used is forgotten.
 const KEPT_MAX: usize = 10_000;
-/// So many runs of a producer's numbers; beyond that the lowest is forgotten.
+/// Maximum runs of numbers per producer. Beyond that, the lowest is forgotten.
 const RUNS_MAX: usize = 1_001;
 
-/// What a queue knows of a number.
+/// Whether a queue has seen a message before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Known {
-    /// No message of this number came.
+    /// The message has not arrived before.
     New,
-    /// The queue has taken one, or the transaction that asks has.
+    /// The queue has accepted the message, or the asking transaction contains it.
     Stored,
-    /// Perhaps it has.
+    /// The queue no longer knows whether it has accepted the message.
     Lost,
     /// A message of this number is in a transaction that is not decided.
     Undecided(TxnId),
@@ -29,13 +29,13 @@ pub enum Known {
 
 #[derive(Debug)]
 struct Producer {
-    /// Of numbers below nothing is known.
+    /// Numbers below this one are forgotten.
     floor: u64,
-    /// Numbers that were taken: closed runs, ascending and apart, none below the floor.
+    /// The accepted numbers from the floor on, as inclusive ranges that ascend and do not touch.
     runs: Vec<(u64, u64)>,
     used_ms: u64,
-    /// The ticket of the last message that was taken.
-    taken: Ticket,
+    /// The ticket of the batch that stores the latest message.
+    last_ticket: Ticket,
 }
 
 /// The numbered producers that a queue remembers.
@@ -56,14 +56,14 @@ impl Producers {
     }
 
     /// Notes the ticket of the batch that stores a producer's latest message.
-    pub(super) fn set_taken(&mut self, producer: ProducerId, ticket: Ticket) {
-        self.known
-            .entry(producer)
-            .and_modify(|known| known.taken = ticket);
+    pub(super) fn set_last_ticket(&mut self, producer: ProducerId, ticket: Ticket) {
+        if let Some(known) = self.known.get_mut(&producer) {
+            known.last_ticket = ticket;
+        }
     }
 
-    /// A producer comes, with its lowest number that is not confirmed, and the next one that was never sent. Its floor, and whether it
-    /// was not known.
+    /// Registers a producer with its `lowest` unconfirmed number and its `next` unsent one. Returns
+    /// its floor, and whether it is new.
     pub(super) fn open(
         &mut self,
         id: ProducerId,
@@ -73,14 +73,15 @@ impl Producers {
     ) -> (u64, bool) {
         self.expire(now_ms);
         let known = self.known.contains_key(&id);
-        let producer = self.used(id, next, now_ms);
-        producer.raise(lowest);
+        let producer = self.touch(id, next, now_ms);
+        producer.raise_floor(lowest);
         let floor = producer.floor;
-        self.bound();
+
+        self.evict_excess();
         (floor, !known)
     }
 
-    pub(super) fn look(&mut self, numbered: &Numbered, now_ms: u64) -> Known {
+    pub(super) fn look_up(&mut self, numbered: &Numbered, now_ms: u64) -> Known {
         self.expire(now_ms);
         match self.known.get(&numbered.producer) {
             None if numbered.fresh => Known::New,
@@ -91,13 +92,15 @@ impl Producers {
         }
     }
 
-    /// A message of this number was taken. The producer's floor, if it is known: else any of its numbers may have been forgotten.
-    pub(super) fn take(&mut self, numbered: &Numbered, now_ms: u64) -> Option<u64> {
+    /// Records a number as accepted, and returns the producer's floor. Returns `None` if the
+    /// producer has been forgotten.
+    pub(super) fn record(&mut self, numbered: &Numbered, now_ms: u64) -> Option<u64> {
         if !self.known.contains_key(&numbered.producer) {
             return None;
         }
-        let producer = self.used(numbered.producer, 0, now_ms);
-        producer.raise(numbered.lowest);
+
+        let producer = self.touch(numbered.producer, 0, now_ms);
+        producer.raise_floor(numbered.lowest);
         producer.add(numbered.number);
         Some(producer.floor)
     }
@@ -109,21 +112,22 @@ impl Producers {
             .map_or(numbered.lowest, |known| known.floor.max(numbered.lowest))
     }
 
-    /// The ticket after which all messages of a producer that were taken are safe.
-    pub(super) fn taken(&self, producer: ProducerId) -> Ticket {
+    /// Returns the ticket after which all accepted messages of a producer are durable.
+    pub(super) fn last_ticket(&self, producer: ProducerId) -> Ticket {
         self.known
             .get(&producer)
-            .map_or(Ticket(0), |known| known.taken)
+            .map_or(Ticket(0), |known| known.last_ticket)
     }
 
-    /// The producer, used now; if it is not known, with this floor.
-    fn used(&mut self, id: ProducerId, floor: u64, now_ms: u64) -> &mut Producer {
+    /// Marks a producer as used now. An unknown one is created with this floor.
+    fn touch(&mut self, id: ProducerId, floor: u64, now_ms: u64) -> &mut Producer {
         let producer = self.known.entry(id).or_insert(Producer {
             floor,
             runs: Vec::new(),
             used_ms: now_ms,
-            taken: Ticket(0),
+            last_ticket: Ticket(0),
         });
+
         if producer.used_ms != now_ms {
             self.by_use.remove(&(producer.used_ms, id));
             producer.used_ms = producer.used_ms.max(now_ms);
@@ -147,13 +151,13 @@ impl Producers {
                 floor,
                 runs,
                 used_ms,
-                taken: Ticket(0),
+                last_ticket: Ticket(0),
             },
         );
-        self.bound();
+        self.evict_excess();
     }
 
-    fn bound(&mut self) {
+    fn evict_excess(&mut self) {
         while self.known.len() > KEPT_MAX {
             let Some((_, oldest)) = self.by_use.pop_first() else {
                 return;
@@ -173,23 +177,24 @@ impl Producers {
 }
 
 impl Producer {
-    /// The first run that ends at this number or behind it.
-    fn at(&self, number: u64) -> usize {
+    /// Returns the index of the first run that ends at or after `number`.
+    fn run_index(&self, number: u64) -> usize {
         self.runs.partition_point(|(_, last)| *last < number)
     }
 
     fn has(&self, number: u64) -> bool {
         self.runs
-            .get(self.at(number))
+            .get(self.run_index(number))
             .is_some_and(|(first, _)| *first <= number)
     }
 
-    fn raise(&mut self, floor: u64) {
+    fn raise_floor(&mut self, floor: u64) {
         if floor <= self.floor {
             return;
         }
+
         self.floor = floor;
-        self.runs.drain(..self.at(floor));
+        self.runs.drain(..self.run_index(floor));
         if let Some((first, _)) = self.runs.first_mut() {
             *first = floor.max(*first);
         }
@@ -199,12 +204,14 @@ impl Producer {
         if number < self.floor || self.has(number) {
             return;
         }
-        let at = self.at(number);
+
+        let at = self.run_index(number);
         let joins_before = at > 0 && self.runs[at - 1].1 + 1 == number;
         let joins_after = self
             .runs
             .get(at)
             .is_some_and(|(first, _)| number + 1 == *first);
+
         match (joins_before, joins_after) {
             (true, true) => {
                 self.runs[at - 1].1 = self.runs[at].1;
@@ -214,6 +221,7 @@ impl Producer {
             (false, true) => self.runs[at].0 = number,
             (false, false) => self.runs.insert(at, (number, number)),
         }
+
         if self.runs.len() > RUNS_MAX {
             let (_, last) = self.runs.remove(0);
             self.floor = self.floor.max(last.saturating_add(1));
@@ -268,7 +276,7 @@ mod tests {
                     _ if taken.contains(&number) => Known::Stored,
                     _ => Known::New,
                 };
-                assert_eq!(producers.look(&message, 0), expected);
+                assert_eq!(producers.look_up(&message, 0), expected);
                 seen[[Known::New, Known::Stored, Known::Lost]
                     .iter()
                     .position(|k| *k == expected)
@@ -276,7 +284,7 @@ mod tests {
                 if expected == Known::New {
                     floor = floor.max(message.lowest);
                     taken.insert(number);
-                    assert_eq!(producers.take(&message, 0), Some(floor));
+                    assert_eq!(producers.record(&message, 0), Some(floor));
                 }
                 let known = &producers.known[&id(1)];
                 assert!(
@@ -293,29 +301,32 @@ mod tests {
     fn one_that_is_forgotten_is_never_taken_for_new() {
         let mut producers = Producers::default();
         assert_eq!(
-            producers.look(&numbered(0, 0, false), 0),
+            producers.look_up(&numbered(0, 0, false), 0),
             Known::Lost,
             "it did not come"
         );
         assert_eq!(producers.open(id(1), 0, 0, 0), (0, true));
         assert_eq!(
-            producers.look(&numbered(0, 0, false), KEPT_MS - 1),
+            producers.look_up(&numbered(0, 0, false), KEPT_MS - 1),
             Known::New,
             "it was known all the time"
         );
-        producers.take(&numbered(0, 0, false), 5);
+        producers.record(&numbered(0, 0, false), 5);
         assert_eq!(producers.open(id(1), 0, 1, KEPT_MS + 4), (0, false));
         assert_eq!(
-            producers.look(&numbered(0, 0, false), KEPT_MS + 5),
+            producers.look_up(&numbered(0, 0, false), KEPT_MS + 5),
             Known::Stored,
             "it was used by coming again"
         );
         let later = 2 * KEPT_MS + 4;
-        assert_eq!(producers.look(&numbered(0, 0, false), later), Known::Lost);
-        // What was never sent can be taken all the same; of what is below nothing is known then.
-        assert_eq!(producers.look(&numbered(7, 3, true), later), Known::New);
         assert_eq!(
-            producers.take(&numbered(7, 3, true), later),
+            producers.look_up(&numbered(0, 0, false), later),
+            Known::Lost
+        );
+        // What was never sent can be taken all the same; of what is below nothing is known then.
+        assert_eq!(producers.look_up(&numbered(7, 3, true), later), Known::New);
+        assert_eq!(
+            producers.record(&numbered(7, 3, true), later),
             None,
             "more than this one may be forgotten"
         );
@@ -324,16 +335,22 @@ mod tests {
             (7, true),
             "until it is known that this is the highest"
         );
-        assert_eq!(producers.take(&numbered(7, 3, true), later), Some(7));
-        assert_eq!(producers.look(&numbered(6, 3, false), later), Known::Lost);
-        assert_eq!(producers.look(&numbered(7, 3, false), later), Known::Stored);
+        assert_eq!(producers.record(&numbered(7, 3, true), later), Some(7));
+        assert_eq!(
+            producers.look_up(&numbered(6, 3, false), later),
+            Known::Lost
+        );
+        assert_eq!(
+            producers.look_up(&numbered(7, 3, false), later),
+            Known::Stored
+        );
         // Beyond the count the one that was used first goes.
         for n in 2..=KEPT_MAX as u16 + 1 {
             producers.open(id(n), 0, 0, later + 1);
         }
         assert_eq!(producers.known.len(), KEPT_MAX);
         assert_eq!(
-            producers.look(&numbered(7, 3, false), later + 1),
+            producers.look_up(&numbered(7, 3, false), later + 1),
             Known::Lost
         );
         assert_eq!(
@@ -348,12 +365,12 @@ mod tests {
         let mut producers = Producers::default();
         producers.open(id(1), 0, 0, 0);
         for n in 0..RUNS_MAX as u64 {
-            producers.take(&numbered(2 * n, 0, true), 0);
+            producers.record(&numbered(2 * n, 0, true), 0);
         }
-        assert_eq!(producers.look(&numbered(0, 0, false), 0), Known::Stored);
+        assert_eq!(producers.look_up(&numbered(0, 0, false), 0), Known::Stored);
         let next = 2 * RUNS_MAX as u64;
-        assert_eq!(producers.take(&numbered(next, 0, true), 0), Some(1));
-        assert_eq!(producers.look(&numbered(0, 0, false), 0), Known::Lost);
-        assert_eq!(producers.look(&numbered(1, 0, false), 0), Known::New);
+        assert_eq!(producers.record(&numbered(next, 0, true), 0), Some(1));
+        assert_eq!(producers.look_up(&numbered(0, 0, false), 0), Known::Lost);
+        assert_eq!(producers.look_up(&numbered(1, 0, false), 0), Known::New);
     }
 }

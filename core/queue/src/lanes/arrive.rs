@@ -1,4 +1,5 @@
-//! Stores messages that arrive over a lane: at the tail, or at their original position if they come home.
+//! Stores messages that arrive over a lane: at the tail, or at their original position if they come
+//! home.
 
 use super::Lanes;
 use crate::entry::{Event, State};
@@ -11,10 +12,12 @@ use alloc::vec::Vec;
 use packhorse_model::{EntryKey, LaneId, Origin, Sequence};
 use packhorse_store::{Handover, LaneOp, Op, Run};
 
-/// How much older than its entry a message that comes home may seem, because brokers' clocks differ in speed.
+/// How much older than its entry a message that comes home may seem, because brokers' clocks differ
+/// in speed.
 const CLOCK_TOLERANCE_MS: u64 = 100;
 
-/// A message from a lane. The caller has checked that its number is the next one of the current epoch.
+/// A message from a lane. The caller has checked that its number is the next one of the current
+/// epoch.
 #[derive(Clone, Debug)]
 pub struct Arrival {
     /// The lane.
@@ -40,8 +43,8 @@ pub struct Arrival {
 pub enum Arrived {
     /// The entry has this sequence number, and becomes ready when the turn's batch is durable.
     Stored(Sequence),
-    /// The message came home, but it was reclaimed in doubt and is still here. Only the floor was raised, and the caller
-    /// discards the content.
+    /// The message came home, but it was reclaimed in doubt and is still here. Only the floor was
+    /// raised, and the caller discards the content.
     Duplicate,
 }
 
@@ -74,23 +77,8 @@ impl Arrivals<'_, '_> {
             origin,
             home,
         } = arrival;
-        // Consecutive arrivals share one operation, which stays behind their messages.
-        let is_same_epoch =
-            |op: &LaneOp| matches!(op, LaneOp::Arrive { epoch: other, .. } if *other == epoch);
-        let earlier = self
-            .turn
-            .batch
-            .pop_if(|op| matches!(op, Op::Lane(op) if op.0 == lane && is_same_epoch(&op.1)));
-        let mut op = earlier.unwrap_or_else(|| {
-            Op::lane(
-                lane,
-                LaneOp::Arrive {
-                    epoch,
-                    floor: 0,
-                    origins: Vec::new(),
-                },
-            )
-        });
+
+        let mut op = self.take_arrive_op(lane, epoch);
         let Op::Lane(lane_op) = &mut op else {
             unreachable!("the operation belongs to a lane")
         };
@@ -104,7 +92,8 @@ impl Arrivals<'_, '_> {
         } else {
             Some(Position::Tail)
         };
-        let arrived = position.map_or(Arrived::Duplicate, |position| {
+        let mut arrived = Arrived::Duplicate;
+        if let Some(position) = position {
             let persistent = message.head.persistent();
             let sequence = self.stage_arrival(position, message, deliveries, attempts);
             let run = Run::single(sequence, origin.sequence, origin.route);
@@ -112,15 +101,39 @@ impl Arrivals<'_, '_> {
                 run.clone().append_to(origins);
             }
             self.entries.base.recover_origins(run);
-            Arrived::Stored(sequence)
-        });
+            arrived = Arrived::Stored(sequence);
+        }
+
         self.turn.batch.push(op);
         arrived
     }
 
+    /// Takes an epoch's `Arrive` operation off the end of the batch, or creates one. Consecutive
+    /// arrivals share the operation, which must follow all of their messages.
+    fn take_arrive_op(&mut self, lane: LaneId, epoch: u64) -> Op {
+        let is_same_epoch =
+            |op: &LaneOp| matches!(op, LaneOp::Arrive { epoch: other, .. } if *other == epoch);
+        let earlier = self
+            .turn
+            .batch
+            .pop_if(|op| matches!(op, Op::Lane(op) if op.0 == lane && is_same_epoch(&op.1)));
+
+        earlier.unwrap_or_else(|| {
+            Op::lane(
+                lane,
+                LaneOp::Arrive {
+                    epoch,
+                    floor: 0,
+                    origins: Vec::new(),
+                },
+            )
+        })
+    }
+
     /// Makes room for a message that comes home. Returns `None` if its entry is still here.
     ///
-    /// The sequence number is the peer's claim. If it cannot be right, the message goes to the tail and replaces nothing.
+    /// The sequence number is the peer's claim. If it cannot be right, the message goes to the tail
+    /// and replaces nothing.
     fn vacate_home(
         &mut self,
         sequence: Sequence,
@@ -132,13 +145,11 @@ impl Arrivals<'_, '_> {
             let packed = &self.entries.slot(level, place).packed;
             // A broker that was restored from a backup has given the number to a newer message.
             message.head.arrived_ms.saturating_add(CLOCK_TOLERANCE_MS) < packed.arrived_ms
-                || (level, packed.length(), packed.persistent())
-                    != (
-                        message.head.level(),
-                        message.content.length(),
-                        message.head.persistent(),
-                    )
+                || level != message.head.level()
+                || packed.length() != message.content.length()
+                || packed.persistent() != message.head.persistent()
         });
+
         if is_other_message
             || self.entries.is_paged(sequence)
             || sequence >= self.entries.base.next_sequence()
@@ -146,7 +157,9 @@ impl Arrivals<'_, '_> {
         {
             return Some(Position::Tail);
         }
-        // A late answer to any handover of this entry must not remove what may now be the only copy.
+
+        // A late answer to any handover of this entry must not remove what may now be the only
+        // copy.
         let mut was_in_doubt = false;
         while let Some((lane, epoch, number)) = self.lanes.handover_of(sequence) {
             let released = self
@@ -156,6 +169,7 @@ impl Arrivals<'_, '_> {
         }
         // The copy that was reclaimed may have been delivered.
         *deliveries = deliveries.saturating_add(u32::from(was_in_doubt));
+
         match occupant {
             Some((level, place, State::Moving)) => {
                 self.entries
@@ -168,8 +182,8 @@ impl Arrivals<'_, '_> {
         Some(Position::Home(sequence))
     }
 
-    /// Adds an entry that waits for the turn's batch. One that is not persistent waits too: if it were delivered before the
-    /// floor is durable, a crash would make the source send it again.
+    /// Adds an entry that waits for the turn's batch. One that is not persistent waits too: if it
+    /// were delivered before the floor is durable, a crash would make the source send it again.
     fn stage_arrival(
         &mut self,
         position: Position,
@@ -187,6 +201,7 @@ impl Arrivals<'_, '_> {
             !head.persistent() || stored.is_some(),
             "a persistent message is in the batch"
         );
+
         let sequence = match position {
             Position::Tail => self.entries.base.draw(1, self.turn).0,
             Position::Home(sequence) => sequence,
@@ -201,6 +216,7 @@ impl Arrivals<'_, '_> {
             packed: Packed::new(head, content, State::Staged),
         };
         slot.packed.set(Flag::Stored, stored.is_some());
+
         match stored {
             Some(content) if head.persistent() && position != Position::Tail => {
                 self.turn.batch.push(Op::Reinsert {
@@ -214,9 +230,9 @@ impl Arrivals<'_, '_> {
             Some(content) => self.entries.base.store(sequence, head, content, self.turn),
             None => {}
         }
-        if let Some(letter) = overlay
-            .as_mut()
-            .and_then(|overlay| overlay.dead_letter.as_mut())
+
+        if let Some(overlay) = &mut overlay
+            && let Some(letter) = &mut overlay.dead_letter
         {
             letter.leaving = false;
         }
@@ -228,19 +244,22 @@ impl Arrivals<'_, '_> {
                 overlay: overlay.clone(),
             });
         }
+
         self.entries
             .base
             .init_history(&mut slot, deliveries, attempts, overlay);
         self.entries
             .counts_mut()
-            .born(State::Staged, content.length());
+            .on_added(State::Staged, content.length());
         if let Some(matcher) = self.entries.matching_mut().matcher_mut() {
             matcher.on_arrival(level, sequence, head.flags);
         }
+
         match position {
             Position::Tail => self.entries.base.ensure_list(level).push(slot),
             Position::Home(_) => self.entries.base.ensure_list(level).reinsert(slot),
         };
+
         if self.entries.id().is_transient() {
             // There is no record to wait for.
             self.entries
@@ -250,6 +269,7 @@ impl Arrivals<'_, '_> {
         } else {
             self.entries.base.hold(level, sequence, self.turn);
         }
+
         if head.persistent() {
             self.marks.on_stored(self.entries, sequence, self.turn);
         }

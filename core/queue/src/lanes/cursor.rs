@@ -1,4 +1,5 @@
-//! Finds the next entry for a lane in queue order, without looking at the same ineligible entries again.
+//! Finds the next entry for a lane in queue order, without looking at the same ineligible entries
+//! again.
 
 use crate::footprint::Lazy;
 use crate::indexed::IndexedEntries;
@@ -13,8 +14,8 @@ pub(super) const SKIP_BUDGET: u32 = 4096;
 /// Entries that a search for arrivals skips before it jumps to the next one.
 const JUMP_BUDGET: u32 = 64;
 
-/// How many returned entries are tracked in a list with so many ready ones. Beyond that a cursor starts over, at a cost that
-/// is proportional to the returns.
+/// How many returned entries are tracked in a list with so many ready ones. Beyond that a cursor
+/// starts over, at a cost that is proportional to the returns.
 fn tracking_limit(ready: u64) -> usize {
     (ready as usize / 8).max(64)
 }
@@ -50,7 +51,8 @@ impl Returns {
     }
 }
 
-/// A lane's position in one queue. Replace it with a new one when entries that were refused may have become eligible.
+/// A lane's position in one queue. Replace it with a new one when entries that were refused may
+/// have become eligible.
 #[derive(Clone, Debug, Default)]
 pub struct LaneCursor {
     levels: Vec<LevelCursor>,
@@ -80,19 +82,15 @@ pub enum Backlog {
 
 impl LaneCursor {
     fn level(&mut self, level: u8) -> &mut LevelCursor {
-        let at = self
-            .levels
-            .iter()
-            .position(|cursor| cursor.level == level)
-            .unwrap_or_else(|| {
-                self.levels.reserve_exact(1);
-                self.levels.push(LevelCursor {
-                    level,
-                    ..LevelCursor::default()
-                });
-                self.levels.len() - 1
-            });
-        &mut self.levels[at]
+        if let Some(at) = self.levels.iter().position(|cursor| cursor.level == level) {
+            return &mut self.levels[at];
+        }
+
+        self.levels.reserve_exact(1);
+        self.levels.push_mut(LevelCursor {
+            level,
+            ..LevelCursor::default()
+        })
     }
 
     /// Moves past the entry that was found last.
@@ -109,12 +107,14 @@ impl LaneCursor {
         mut eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
     ) -> Backlog {
         let mut budget = SKIP_BUDGET;
-        self.next_eligible(entries, &mut budget, &mut eligible)
-            .err()
-            .unwrap_or(Backlog::Ready)
+        match self.next_eligible(entries, &mut budget, &mut eligible) {
+            Ok(_) => Backlog::Ready,
+            Err(backlog) => backlog,
+        }
     }
 
-    /// Returns the first ready entry of a level whose origin is `eligible`. It jumps over the entries without one.
+    /// Returns the first ready entry of a level whose origin is `eligible`. It jumps over the
+    /// entries without one.
     pub(super) fn next_arrival(
         &mut self,
         entries: &mut IndexedEntries,
@@ -127,11 +127,12 @@ impl LaneCursor {
         let mut found = Err(Backlog::Searching);
         let mut wanted = None;
         cursor.catch_up(list);
+
         for _ in 0..SKIP_BUDGET / JUMP_BUDGET {
             let run = entries.base.origins().iter_from(cursor.from).next();
-            cursor.from = cursor
-                .from
-                .max(run.map_or(entries.base.next_sequence(), |run| run.first));
+            let next_arrival = run.map_or(entries.base.next_sequence(), |run| run.first);
+            cursor.from = cursor.from.max(next_arrival);
+
             let mut budget = JUMP_BUDGET;
             let is_eligible = |slot: &Slot| eligible(reader.origin(slot.sequence).as_ref());
             found = cursor.seek(list, &mut budget, is_eligible, |sequence| {
@@ -141,6 +142,7 @@ impl LaneCursor {
                 break;
             }
         }
+
         if let Some(sequence) = wanted {
             entries.want_page(level, sequence);
         }
@@ -161,6 +163,7 @@ impl LaneCursor {
             let Some(list) = reader.list(level).filter(|list| list.may_have_ready()) else {
                 continue;
             };
+
             let cursor = self.level(level);
             let is_eligible = |slot: &Slot| {
                 eligible(
@@ -173,6 +176,7 @@ impl LaneCursor {
             let found = cursor.seek(list, budget, is_eligible, |sequence| {
                 wanted = Some(sequence)
             });
+
             if let Some(sequence) = wanted {
                 entries.want_page(level, sequence);
             }
@@ -188,9 +192,13 @@ impl LaneCursor {
 }
 
 impl LevelCursor {
+    /// Notes the entries that have become ready behind the cursor, or starts over if there are too
+    /// many.
     fn catch_up(&mut self, list: &List) {
         let Returns { latest, total, .. } = &list.returns;
-        let missed = (total - core::mem::replace(&mut self.returns_seen, *total)) as usize;
+        let missed = (total - self.returns_seen) as usize;
+        self.returns_seen = *total;
+
         if missed > latest.len() || self.revisit.len() > tracking_limit(list.ready()) {
             self.from = 0;
             self.revisit = SortedSet::new();
@@ -204,7 +212,8 @@ impl LevelCursor {
         }
     }
 
-    /// Returns the first eligible entry, or why there is none. Calls `want` with a position that must be loaded.
+    /// Returns the first eligible entry, or why there is none. Calls `want` with a position that
+    /// must be loaded.
     fn seek(
         &mut self,
         list: &List,
@@ -213,6 +222,7 @@ impl LevelCursor {
         want: impl FnOnce(Sequence),
     ) -> Result<Place, Backlog> {
         self.catch_up(list);
+
         while let Some(&sequence) = self.revisit.first() {
             match list.ready_at(sequence) {
                 Some(place) if eligible(list.slot(place)) => return Ok(place),
@@ -225,11 +235,10 @@ impl LevelCursor {
             self.revisit.pop_first();
             *budget = budget.checked_sub(1).ok_or(Backlog::Searching)?;
         }
+
         loop {
-            match list
-                .visible(&mut self.from, Sequence::MAX, budget, |_| false)
-                .ok_or(Backlog::Searching)?
-            {
+            let seen = list.visible(&mut self.from, Sequence::MAX, budget, |_| false);
+            match seen.ok_or(Backlog::Searching)? {
                 Seen::Ready(sequence, place) if eligible(list.slot(place)) => {
                     self.from = sequence;
                     return Ok(place);

@@ -1,5 +1,5 @@
-//! *Guests* are the entries from brokers that have no consumer for them. Within a priority they take turns with the
-//! queue's other entries, so that its backlog does not delay them.
+//! *Guests* are the entries from brokers that have no consumer for them. Within a priority they
+//! take turns with the queue's other entries, so that its backlog does not delay them.
 
 use super::{Backlog, LaneCursor};
 use crate::indexed::IndexedEntries;
@@ -10,9 +10,11 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use packhorse_model::{BrokerId, Origin, Sequence, SortedMap};
 
-/// Range of the guests that the consumers of one selector ask for at a time.
-const APPETITE: (u64, u64) = (8, 128);
-/// With more selectors than this, all start over.
+/// The fewest guests that the consumers of one selector ask for at a time.
+const MIN_APPETITE: u64 = 8;
+/// The most guests that they ask for at a time.
+const MAX_APPETITE: u64 = 128;
+/// Beyond this many selectors, all rotations are reset.
 const MAX_SELECTORS: usize = 4096;
 /// Maximum unwanted guests that are passed per delivery.
 const MAX_PASSED: usize = 64;
@@ -50,17 +52,18 @@ fn is_from(origin: Option<&Origin>, brokers: &[BrokerId]) -> bool {
 }
 
 impl Guests {
-    /// Returns whether the queue has to take turns for a broker's messages, because the oldest ready one is another's.
+    /// Returns whether the queue has to take turns for a broker's messages, because the oldest
+    /// ready one is another's.
     pub(crate) fn would_wait(entries: &mut IndexedEntries, broker: BrokerId) -> bool {
         entries
             .first_ready()
-            .is_some_and(|first| !is_from(entries.base.reader().origin(first).as_ref(), &[broker]))
+            .is_some_and(|first| !is_from(entries.base.origin_of(first).as_ref(), &[broker]))
     }
 
-    /// Returns whether an earlier entry has come by another route than the guest `sequence`. A loan changes the route,
-    /// so that entry may be of the guest's group.
+    /// Returns whether an earlier entry has come by another route than the guest `sequence`. A loan
+    /// changes the route, so that entry may be of the guest's group.
     pub(crate) fn follows_other_route(entries: &IndexedEntries, sequence: Sequence) -> bool {
-        let Some(guest) = entries.base.reader().origin(sequence) else {
+        let Some(guest) = entries.base.origin_of(sequence) else {
             return false;
         };
         let mut earlier = entries
@@ -87,17 +90,18 @@ impl Guests {
         if missed == 0 {
             0
         } else {
-            (2 * missed).clamp(APPETITE.0, APPETITE.1)
+            (2 * missed).clamp(MIN_APPETITE, MAX_APPETITE)
         }
     }
 
     pub(crate) fn on_arrival(&mut self) {
-        self.by_selector
-            .values_mut()
-            .for_each(|rotation| rotation.missed = 0);
+        for rotation in self.by_selector.values_mut() {
+            rotation.missed = 0;
+        }
     }
 
-    /// Returns the guest that a consumer gets in place of the first entry of `level`, if it is a guest's turn.
+    /// Returns the guest that a consumer gets in place of the first entry of `level`, if it is a
+    /// guest's turn.
     #[cold]
     pub(crate) fn choose(
         entries: &mut IndexedEntries,
@@ -114,11 +118,8 @@ impl Guests {
     /// Ends a turn with a delivery.
     #[cold]
     pub(crate) fn on_delivered(entries: &mut IndexedEntries, selector: &str, was_guest: bool) {
-        if let Some(rotation) = entries
-            .consumers_mut()
-            .guests
-            .as_mut()
-            .and_then(|it| it.by_selector.get_mut(selector))
+        if let Some(guests) = &mut entries.consumers_mut().guests
+            && let Some(rotation) = guests.by_selector.get_mut(selector)
         {
             rotation.guest_was_last = was_guest;
         }
@@ -138,22 +139,26 @@ impl Guests {
             self.by_selector
                 .insert(selector.into(), Rotation::default());
         }
-        let rotation = self
-            .by_selector
-            .get_mut(selector)
-            .filter(|rotation| !rotation.guest_was_last)?;
+
+        let rotation = self.by_selector.get_mut(selector)?;
+        if rotation.guest_was_last {
+            return None;
+        }
+
         for _ in 0..MAX_PASSED {
             let found = rotation
                 .cursor
                 .next_arrival(entries, level, &|origin| is_from(origin, &self.brokers));
             rotation.missed += u64::from(found == Err(Backlog::Empty));
+
             let place = found.ok()?;
             let slot = *entries.slot(level, place);
-            match if slot.packed.has(Flag::Restricted) {
+            let verdict = if slot.packed.has(Flag::Restricted) {
                 Verdict::Pass
             } else {
                 judge(entries, place)
-            } {
+            };
+            match verdict {
                 Verdict::Take => return Some(place),
                 Verdict::Leave => break,
                 Verdict::Pass => rotation.cursor.advance(level, slot.sequence),
@@ -168,7 +173,8 @@ impl Guests {
 pub struct Interleaving<'a>(pub &'a mut Queue);
 
 impl Interleaving<'_> {
-    /// Begins to interleave the messages that were published at `broker`, if a backlog would delay them.
+    /// Begins to interleave the messages that were published at `broker`, if a backlog would delay
+    /// them.
     pub fn invite(&mut self, broker: BrokerId) {
         if self.0.is_matching() || Guests::would_wait(self.0.indexed_mut(), broker) {
             self.0
@@ -187,7 +193,8 @@ impl Interleaving<'_> {
         }
     }
 
-    /// Returns how many such messages the consumers with this selector would take beyond their credit.
+    /// Returns how many such messages the consumers with this selector would take beyond their
+    /// credit.
     pub fn appetite(queue: &Queue, selector: &str) -> u64 {
         queue
             .indexed()
@@ -199,11 +206,8 @@ impl Interleaving<'_> {
 
     /// Notes that messages are arriving, which uses up that appetite.
     pub fn on_arrival(&mut self) {
-        self.0
-            .indexed_mut()
-            .consumers_mut()
-            .guests
-            .iter_mut()
-            .for_each(|guests| guests.on_arrival());
+        if let Some(guests) = &mut self.0.indexed_mut().consumers_mut().guests {
+            guests.on_arrival();
+        }
     }
 }

@@ -9,6 +9,7 @@ use crate::indexed::{IndexedEntries, LOAD_BYTES};
 use crate::input::Effect;
 use crate::list::Place;
 use crate::slot::Slot;
+use crate::timers::Timer;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use packhorse_model::{Content, Head, HeadFlags, LaneId, Origin, Overlay, Sequence};
@@ -28,7 +29,8 @@ pub struct Departure {
     pub first_number: u64,
     /// Maximum entries.
     pub max_count: u64,
-    /// No further entry is taken once the contents reach this length, so the last one may exceed it.
+    /// No further entry is taken once the contents reach this length, so the last one may exceed
+    /// it.
     pub max_bytes: u64,
 }
 
@@ -79,7 +81,8 @@ impl Departures<'_, '_> {
         })
     }
 
-    /// As [`Departures::leave`], for the entries that `next` returns. It is called again with each one that has left.
+    /// As [`Departures::leave`], for the entries that `next` returns. It is called again with each
+    /// one that has left.
     pub(crate) fn leave_each(
         &mut self,
         departure: Departure,
@@ -102,23 +105,22 @@ impl Departures<'_, '_> {
         let mut previous = None;
         let mut persistent = Vec::new();
         let mut volatile = Vec::new();
+
         let backlog = loop {
             let (level, place) = match next(self.cx.entries, previous, self.cx.out) {
-                Ok(_)
-                    if self.is_blocked
-                        || number - first_number >= max_count
-                        || bytes >= max_bytes =>
-                {
-                    break Backlog::Ready;
-                }
                 Ok(found) => found,
                 Err(backlog) => break backlog,
             };
+            if self.is_blocked || number - first_number >= max_count || bytes >= max_bytes {
+                break Backlog::Ready;
+            }
+
             let slot = *self.cx.entries.slot(level, place);
             if !slot.packed.resident(self.cx.turn.oldest_resident) {
                 self.cx.entries.load(level, slot.sequence, self.cx.out);
                 break Backlog::Ready;
             }
+
             self.cx.transition(level, place, Event::Leave);
             previous = Some((level, slot.sequence));
             self.cx.entries.load_ahead(
@@ -127,6 +129,7 @@ impl Departures<'_, '_> {
                 self.cx.turn.oldest_resident,
                 self.cx.out,
             );
+
             departed.push(self.departed(number, &slot));
             let runs = if slot.packed.persistent() {
                 &mut persistent
@@ -137,12 +140,11 @@ impl Departures<'_, '_> {
             number += 1;
             bytes += slot.packed.length();
         };
+
         if number > first_number {
-            persistent
-                .iter()
-                .cloned()
-                .chain(volatile)
-                .for_each(|run| self.lanes.add_handover(lane, epoch, run));
+            for run in persistent.iter().cloned().chain(volatile) {
+                self.lanes.add_handover(lane, epoch, run);
+            }
             self.cx.turn.batch.push(Op::lane(
                 lane,
                 LaneOp::Leave {
@@ -155,29 +157,26 @@ impl Departures<'_, '_> {
         backlog
     }
 
-    /// Takes ready entries that came over lanes, the newest first. Stops at one that is paged or not durable yet.
+    /// Takes ready entries that came over lanes, the newest first. Stops at one that is paged or
+    /// not durable yet.
     pub(crate) fn leave_newest(
         &mut self,
         departure: Departure,
         mut eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
     ) -> Vec<Departed> {
-        let mut arrived: Vec<Sequence> = self
-            .cx
-            .entries
-            .base
-            .origins()
-            .iter_from(0)
-            .flat_map(|run| run.keys())
-            .collect();
+        let origins = self.cx.entries.base.origins().iter_from(0);
+        let mut arrived: Vec<Sequence> = origins.flat_map(|run| run.keys()).collect();
+
         let mut departed = Vec::new();
         self.leave_each(departure, &mut departed, |entries, _, _| {
             while let Some(sequence) = arrived.pop() {
-                let found = entries
-                    .find_live(sequence)
-                    .filter(|(_, _, state)| *state != State::Staged);
-                let (level, place, state) = found.ok_or(Backlog::Ready)?;
+                let (level, place, state) = entries.find_live(sequence).ok_or(Backlog::Ready)?;
+                if state == State::Staged {
+                    return Err(Backlog::Ready);
+                }
+
                 let length = entries.slot(level, place).packed.length();
-                let origin = entries.base.reader().origin(sequence);
+                let origin = entries.base.origin_of(sequence);
                 if state == State::Available && eligible(sequence, length, origin.as_ref()) {
                     return Ok((level, place));
                 }
@@ -187,7 +186,8 @@ impl Departures<'_, '_> {
         departed
     }
 
-    /// Takes entries that wait for a delay or a back-off, the earliest first. Their heads keep the due time.
+    /// Takes entries that wait for a delay or a back-off, the earliest first. Their heads keep the
+    /// due time.
     pub(crate) fn leave_delayed(
         &mut self,
         departure: Departure,
@@ -195,39 +195,37 @@ impl Departures<'_, '_> {
     ) -> Vec<Departed> {
         let mut departed = Vec::new();
         let mut bytes = 0;
-        let mut cursor = (0, 0, 0);
+        let mut cursor = Timer::default();
+
         while !self.is_blocked
             && (departed.len() as u64) < departure.max_count
             && bytes < departure.max_bytes
         {
-            let Some((sequence, level)) = self
-                .cx
-                .entries
-                .timers()
-                .delayed_below(Sequence::MAX, &mut cursor)
-            else {
+            let timers = self.cx.entries.timers();
+            let Some((sequence, level)) = timers.delayed_below(Sequence::MAX, &mut cursor) else {
                 self.cx.entries.want_page_below(Sequence::MAX);
                 break;
             };
+
             let place = self
                 .cx
                 .entries
                 .find(level, sequence)
                 .expect("a scheduled entry is in its list");
             let packed = self.cx.entries.slot(level, place).packed;
-            let due_ms = cursor.0;
-            cursor.1 += 1;
-            if !eligible(
-                sequence,
-                packed.length(),
-                self.cx.entries.base.reader().origin(sequence).as_ref(),
-            ) {
+            let due_ms = cursor.at_ms;
+            cursor.sequence += 1;
+
+            let origin = self.cx.entries.base.origin_of(sequence);
+            if !eligible(sequence, packed.length(), origin.as_ref()) {
                 continue;
             }
             if !packed.resident(self.cx.turn.oldest_resident) {
                 self.load_delayed(level, sequence);
                 break;
             }
+
+            // Only a ready entry can leave, so its delay ends here and travels on in its head.
             self.cx.transition(level, place, Event::Due);
             let one = Departure {
                 first_number: departure.first_number + departed.len() as u64,
@@ -236,6 +234,7 @@ impl Departures<'_, '_> {
             };
             self.leave_each(one, &mut departed, |_, _, _| Ok((level, place)));
             keep_delay(self.cx.entries, level, place, true);
+
             let head = &mut departed.last_mut().expect("a resident entry leaves").head;
             head.delay_by(due_ms.saturating_sub(head.arrived_ms + 1));
             head.flags = head.flags.with(HeadFlags::DELAYED);
@@ -268,7 +267,7 @@ impl Departures<'_, '_> {
             deliveries: history.map_or(0, |history| history.deliveries),
             attempts: history.map_or(0, |history| history.attempts),
             overlay: history.and_then(|history| history.overlay.clone()),
-            origin: self.cx.entries.base.reader().origin(slot.sequence),
+            origin: self.cx.entries.base.origin_of(slot.sequence),
         }
     }
 }

@@ -1,9 +1,10 @@
 //! Ends handovers: the peer has the entries, or they are taken back.
 //!
-//! A handover is named by lane, epoch and number, never by sequence number, because its entry may have come home and left
-//! again. Numbers without a handover are ignored, so every call can be repeated.
+//! A handover is named by lane, epoch and number, never by sequence number, because its entry may
+//! have come home and left again. Numbers without a handover are ignored, so every call can be
+//! repeated.
 
-use super::Lanes;
+use super::{Lanes, sequences};
 use crate::context::Context;
 use crate::entries::Entries;
 use crate::entry::{Event, State};
@@ -21,12 +22,15 @@ use packhorse_store::{Handover, HandoverRun, LaneOp, Op, Run};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reclaim<'a> {
-    /// The peer does not have them and will never accept these numbers. Also forgets handovers that are in doubt.
+    /// The peer does not have them and will never accept these numbers. Also forgets handovers that
+    /// are in doubt.
     Plain,
-    /// The peer may have them. They are flagged as redelivered, and the handovers of persistent entries are kept as
-    /// [`Handover::InDoubt`], so that [`crate::Queue::left`] can still remove the second copy.
+    /// The peer may have them. They are flagged as redelivered, and the handovers of persistent
+    /// entries are kept as [`Handover::InDoubt`], so that [`crate::Queue::left`] can still remove
+    /// the second copy.
     InDoubt,
-    /// The peer refused them, for this reason. They are dead-lettered, or become ready if this is a dead-letter queue.
+    /// The peer refused them, for this reason. They are dead-lettered, or become ready if this is a
+    /// dead-letter queue.
     Refused(&'a str),
     /// Their content cannot be read. They become `Damaged`.
     Unreadable,
@@ -40,7 +44,8 @@ pub struct Resolved {
     pub count: u64,
     /// The length of their contents.
     pub bytes: u64,
-    /// Entries that were reclaimed in doubt and are no longer ready, so that both copies may be delivered.
+    /// Entries that were reclaimed in doubt and are no longer ready, so that both copies may be
+    /// delivered.
     pub duplicated: Vec<Sequence>,
 }
 
@@ -55,10 +60,11 @@ impl Lanes {
     ) -> Resolved {
         let mut resolved = Resolved::default();
         for run in self.release(lane, epoch, numbers, turn) {
-            for sequence in run.keys().map(|number| run.value_of(number)) {
+            for sequence in sequences(&run) {
                 if run.tag == Handover::InDoubt {
                     entries.end_delay(sequence, turn);
                 }
+
                 let (level, place) = match (run.tag, entries.find_live(sequence)) {
                     (Handover::Moving, _) => find_moving(&entries.base, sequence),
                     (Handover::InDoubt, Some((level, place, State::Available))) => {
@@ -70,6 +76,7 @@ impl Lanes {
                         continue;
                     }
                 };
+
                 resolved.count += 1;
                 resolved.bytes += entries.slot(level, place).packed.length();
                 entries.transition_or_panic(level, place, Event::Left, turn);
@@ -82,7 +89,9 @@ impl Lanes {
         &mut self,
         cx: &mut Context<'_, '_>,
         relocations: &mut Lazy<Relocations>,
-        (lane, epoch, numbers): (LaneId, u64, Range<u64>),
+        lane: LaneId,
+        epoch: u64,
+        numbers: Range<u64>,
         how: Reclaim<'_>,
     ) -> Vec<Sequence> {
         let mut reclaimed = Vec::new();
@@ -93,44 +102,22 @@ impl Lanes {
                 in_doubt.push(run);
                 continue;
             }
-            for (number, sequence) in run.keys().map(|number| (number, run.value_of(number))) {
+
+            for number in run.keys() {
+                let sequence = run.value_of(number);
                 let (level, place) = find_moving(&cx.entries.base, sequence);
                 if cx.entries.slot(level, place).packed.persistent() {
                     Run::single(number, sequence, Handover::InDoubt).append_to(&mut in_doubt);
                 }
-                if how == Reclaim::InDoubt {
-                    cx.entries.base.ensure_history(level, place);
-                }
-                let event = if how == Reclaim::InDoubt {
-                    Event::ReclaimInDoubt
-                } else {
-                    Event::Reclaim
-                };
-                cx.transition(level, place, event);
-                if matches!(how, Reclaim::Refused(_) | Reclaim::Unreadable) {
-                    cx.entries.end_delay(sequence, cx.turn);
-                }
-                match how {
-                    Reclaim::InDoubt => {}
-                    Reclaim::Refused(detail) if !cx.entries.base.dead_letters() => {
-                        let cause = Cause::Letter {
-                            reason: Reason::Refused,
-                            detail: detail.into(),
-                        };
-                        relocations.divert(cx, level, place, cause);
-                    }
-                    Reclaim::Unreadable => cx.entries.set_aside(level, place, cx.turn, cx.out),
-                    _ if cx.entries.id().is_transient() => {}
-                    // Until the release is durable, a crash would restore the entry as moving, without a redelivered flag.
-                    _ => cx.entries.base.hold(level, sequence, cx.turn),
-                }
+                reclaim_entry(cx, relocations, level, place, sequence, how);
                 reclaimed.push(sequence);
             }
         }
+
         if how == Reclaim::InDoubt && !in_doubt.is_empty() {
-            in_doubt
-                .iter()
-                .for_each(|run| self.add_handover(lane, epoch, run.clone()));
+            for run in &in_doubt {
+                self.add_handover(lane, epoch, run.clone());
+            }
             cx.turn.batch.push(Op::lane(
                 lane,
                 LaneOp::Leave {
@@ -154,15 +141,53 @@ impl Lanes {
         let Some(runs) = self.handovers.get_mut(&(lane, epoch)) else {
             return Vec::new();
         };
+
         let released: Vec<_> = core::iter::from_fn(|| runs.take_first(numbers.clone())).collect();
         if runs.is_empty() {
             self.handovers.remove(&(lane, epoch));
         }
+
         if !released.is_empty() {
             turn.batch
                 .push(Op::lane(lane, LaneOp::Release { epoch, numbers }));
         }
         released
+    }
+}
+
+/// Takes back one moving entry, whose handover has been released.
+fn reclaim_entry(
+    cx: &mut Context<'_, '_>,
+    relocations: &mut Lazy<Relocations>,
+    level: u8,
+    place: Place,
+    sequence: Sequence,
+    how: Reclaim<'_>,
+) {
+    if how == Reclaim::InDoubt {
+        cx.entries.base.ensure_history(level, place);
+        cx.transition(level, place, Event::ReclaimInDoubt);
+        return;
+    }
+
+    cx.transition(level, place, Event::Reclaim);
+    if matches!(how, Reclaim::Refused(_) | Reclaim::Unreadable) {
+        cx.entries.end_delay(sequence, cx.turn);
+    }
+
+    match how {
+        Reclaim::Refused(detail) if !cx.entries.base.dead_letters() => {
+            let cause = Cause::Letter {
+                reason: Reason::Refused,
+                detail: detail.into(),
+            };
+            relocations.divert(cx, level, place, cause);
+        }
+        Reclaim::Unreadable => cx.entries.set_aside(level, place, cx.turn, cx.out),
+        _ if cx.entries.id().is_transient() => {}
+        // Until the release is durable, a crash would restore the entry as moving, without a
+        // redelivered flag.
+        _ => cx.entries.base.hold(level, sequence, cx.turn),
     }
 }
 

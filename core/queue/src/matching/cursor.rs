@@ -61,8 +61,8 @@ pub(super) struct ReadyLog {
     /// The latest entries that became ready below `end`, and the count of all of them.
     returns: VecDeque<Position>,
     total: u64,
-    /// A cursor with more returns than this to visit starts over. The limit grows with the queue, which keeps that
-    /// cost proportional to the returns.
+    /// A cursor with more returns than this to visit starts over. The limit grows with the queue,
+    /// which keeps that cost proportional to the returns.
     limit: usize,
 }
 
@@ -76,14 +76,15 @@ impl ReadyLog {
 
     pub(super) fn push(&mut self, position: Position, depth: u64) {
         self.limit = (depth as usize / 4).clamp(64, MAX_RETURNS);
+
         let end = &mut self.end[usize::from(position.level())];
         if position.sequence() >= *end {
             *end = position.sequence() + 1;
         } else {
             self.returns.push_back(position);
             self.total += 1;
-            self.returns
-                .drain(..self.returns.len().saturating_sub(self.limit));
+            let excess = self.returns.len().saturating_sub(self.limit);
+            self.returns.drain(..excess);
         }
     }
 }
@@ -124,30 +125,27 @@ impl Cursor {
     ) -> Result<Option<Position>, Pause> {
         self.catch_up(log, scan)?;
         let returned = self.first_returned(scan)?;
+
         for level in (0..10).rev() {
-            let (from, end) = (
-                &mut self.from[usize::from(level)],
-                log.end[usize::from(level)],
-            );
-            if let Some(list) = scan
-                .entries
-                .list(level)
-                .filter(|list| *from < end && list.may_have_ready())
+            let from = &mut self.from[usize::from(level)];
+            let end = log.end[usize::from(level)];
+            if let Some(list) = scan.entries.list(level)
+                && *from < end
+                && list.may_have_ready()
             {
                 let barrier = list
                     .pages
                     .barrier_from(*from)
                     .filter(|barrier| *barrier < end);
-                for slot in list
-                    .from(*from)
-                    .take_while(|slot| slot.sequence < barrier.unwrap_or(end))
-                {
+                let limit = barrier.unwrap_or(end);
+                for slot in list.from(*from).take_while(|slot| slot.sequence < limit) {
                     if slot.packed.state() == State::Available {
                         return Ok(earlier(returned, Some(Position::new(level, slot.sequence))));
                     }
                     *from = slot.sequence + 1;
                     scan.spend(1)?;
                 }
+
                 if let Some(barrier) = barrier {
                     return Ok(earlier(returned, Some(Position::new(level, barrier))));
                 }
@@ -157,7 +155,8 @@ impl Cursor {
         Ok(returned)
     }
 
-    /// Returns the next entry of a subset, whose additions the caller passes to [`Cursor::reconsider`].
+    /// Returns the next entry of a subset, whose additions the caller passes to
+    /// [`Cursor::reconsider`].
     pub(super) fn peek_among(
         &mut self,
         probe: impl Fn(Position) -> Option<Probe>,
@@ -177,6 +176,7 @@ impl Cursor {
                 _ => from = start,
             }
         };
+
         Ok(earlier(self.first_returned(scan)?, next))
     }
 
@@ -184,6 +184,8 @@ impl Cursor {
         Position::new(level, self.from[usize::from(level)])
     }
 
+    /// Notes the entries that have become ready behind the cursor, or starts over if the log no
+    /// longer has them all.
     fn catch_up(&mut self, log: &ReadyLog, scan: &mut Scan<'_>) -> Result<(), Pause> {
         while self.returns_seen < log.total {
             let missed = (log.total - self.returns_seen) as usize;
@@ -202,10 +204,8 @@ impl Cursor {
     }
 
     fn first_returned(&mut self, scan: &mut Scan<'_>) -> Result<Option<Position>, Pause> {
-        while self
-            .revisit
-            .first()
-            .is_some_and(|position| !scan.may_be_ready(*position))
+        while let Some(&position) = self.revisit.first()
+            && !scan.may_be_ready(position)
         {
             self.revisit.pop_first();
             scan.spend(1)?;

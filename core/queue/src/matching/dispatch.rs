@@ -28,8 +28,14 @@ pub(super) struct Found {
     pub(super) membership: Option<Membership>,
 }
 
-/// A consumer, its index among the queue's consumers, and its search.
-type Taker = (ConsumerId, u32, SearchId);
+/// The consumer whose turn it is.
+#[derive(Clone, Copy)]
+struct Taker {
+    id: ConsumerId,
+    /// Its index among the queue's consumers.
+    index: u32,
+    search: SearchId,
+}
 
 /// How a consumer's turn ended.
 enum Served {
@@ -38,20 +44,20 @@ enum Served {
     Passed,
     /// The budget is used up.
     Yielded,
-    /// The message waits for a flush or a timer, which wakes the queue. The consumer keeps its turn.
+    /// The message waits for a flush or a timer, which wakes the queue. The consumer keeps its
+    /// turn.
     Blocked,
 }
 
 impl Matcher {
-    /// Wakes those for whom something has become ready. Returns whether more can be done at once.
+    /// Continues releasing groups, updates the indexes, and wakes the consumers and peers that may
+    /// have a new match. Returns whether more can be done at once.
     fn prepare(&mut self, depth: u64, scan: &mut Scan<'_>, out: &mut Vec<Effect>) -> bool {
-        for _ in 0..if self.groups.is_releasing() {
-            RELEASE_STEPS
-        } else {
-            0
-        } {
-            if let Some(position) = self.groups.release() {
-                self.announce(position, depth);
+        if self.groups.is_releasing() {
+            for _ in 0..RELEASE_STEPS {
+                if let Some(position) = self.groups.release() {
+                    self.announce(position, depth);
+                }
             }
         }
         if self.groups.take_restart() {
@@ -60,10 +66,12 @@ impl Matcher {
         if self.groups.is_releasing() {
             return true;
         }
+
         if core::mem::take(&mut self.has_news) {
             self.searches.wake_sleeping();
         }
         let has_more = self.searches.update_indexes(&self.log, scan, out);
+
         for (search, peer) in self.searches.take_woken() {
             match peer.and_then(|peer| self.peers.get_mut(&peer)) {
                 Some(peer) => peer.wake(search),
@@ -74,7 +82,8 @@ impl Matcher {
         has_more
     }
 
-    /// Returns the first entry that matches a search, is `eligible`, and is not in a group of another than `taker`.
+    /// Returns the first entry that matches a search, is `eligible`, and is not in a group of
+    /// another than `taker`.
     pub(super) fn find(
         &mut self,
         search: SearchId,
@@ -90,13 +99,12 @@ impl Matcher {
             let Some(position) = earlier(next, pending) else {
                 return Ok(None);
             };
-            if self
-                .searches
-                .frontier(search)
-                .is_some_and(|frontier| frontier < position)
+            if let Some(frontier) = self.searches.frontier(search)
+                && frontier < position
             {
                 return Err(Pause::Index);
             }
+
             let slot = scan.ready(position).ok_or(Pause::Body(position))?;
             if eligible(slot)
                 && self.gate.as_ref().is_none_or(|gate| {
@@ -107,6 +115,7 @@ impl Matcher {
             {
                 return Ok(Some(found));
             }
+
             self.groups.remove_pending(taker, position);
             let search = self.searches.get_mut(search);
             if next == Some(position) {
@@ -117,6 +126,7 @@ impl Matcher {
         Err(Pause::Yield)
     }
 
+    /// Returns the entry with its group if it matches the search's selector.
     fn examine(
         &mut self,
         search: SearchId,
@@ -133,46 +143,47 @@ impl Matcher {
                 membership: None,
             }));
         }
+
         scan.read(slot, |fields| {
-            let membership = || is_grouped.then(|| Membership::read(fields, seed))?;
-            selector
-                .is_none_or(|selector| matches(selector, fields))
-                .then(|| Found {
-                    position,
-                    membership: membership(),
-                })
+            if selector.is_some_and(|selector| !matches(selector, fields)) {
+                return None;
+            }
+
+            let membership = if is_grouped {
+                Membership::read(fields, seed)
+            } else {
+                None
+            };
+            Some(Found {
+                position,
+                membership,
+            })
         })
     }
 
-    /// Parks or skips the entry if its group belongs to another.
+    /// Returns whether the entry's group allows `taker` to have it. Parks or skips the entry if the
+    /// group has another owner.
     fn may_take(
         &mut self,
-        Found {
-            position,
-            membership,
-        }: Found,
+        found: Found,
         taker: Owner,
         search: SearchId,
         scan: &Scan<'_>,
     ) -> Result<bool, Pause> {
+        let Found {
+            position,
+            membership,
+        } = found;
         let Some(Membership { group, .. }) = membership else {
             return Ok(true);
         };
-        if self
-            .gate
-            .as_ref()
-            .is_some_and(|gate| !gate.may_claim(taker))
-            && self.groups.owner(group).is_none()
-        {
-            return Ok(false);
-        }
-        let Some(owner) = self
-            .groups
-            .owner(group)
-            .filter(|owner| !owner.includes(taker))
-        else {
-            return Ok(true);
+        let Some(owner) = self.groups.owner(group) else {
+            return Ok(self.gate.as_ref().is_none_or(|gate| gate.may_claim(taker)));
         };
+        if owner.includes(taker) {
+            return Ok(true);
+        }
+
         if self.groups.parked() > scan.parking_limit() {
             if self.searches.get_mut(search).is_shared {
                 return Err(Pause::Shared);
@@ -181,9 +192,9 @@ impl Matcher {
         } else if let Some(consumer) = self.groups.park(position, group, owner) {
             self.members.wake(consumer);
         }
-        if owner
-            .peer()
-            .is_some_and(|peer| self.was_given_back(peer, group, position, scan))
+
+        if let Some(peer) = owner.peer()
+            && self.was_given_back(peer, group, position, scan)
         {
             self.groups.close(group);
         }
@@ -192,12 +203,15 @@ impl Matcher {
 
     /// Returns whether no ready entry is left for a consumer.
     pub(super) fn is_quiet_for(&self, id: ConsumerId) -> bool {
+        if self.members.is_standby(id) {
+            return true;
+        }
+
         let is_complete = |member: &Member| self.searches.is_complete(member.search);
         let is_current = !self.has_news && !self.groups.is_releasing();
-        self.members.is_standby(id)
-            || is_current
-                && self.groups.first_pending(id).is_none()
-                && self.members.get(id).is_none_or(is_complete)
+        is_current
+            && self.groups.first_pending(id).is_none()
+            && self.members.get(id).is_none_or(is_complete)
     }
 }
 
@@ -217,14 +231,18 @@ impl Matching {
         let (Some(membership), Some(matcher)) = (found.membership, &mut self.matcher) else {
             return;
         };
+
+        let is_live = |position: Position| {
+            let Some(list) = entries.reader().list(position.level()) else {
+                return false;
+            };
+            let place = list.find(position.sequence());
+            place.is_some_and(|place| list.slot(place).is_live())
+                || list.pages.may_be_ready(position.sequence())
+        };
         matcher
             .groups
-            .claim(membership, owner, found.position, |position| {
-                let list = entries.reader().list(position.level());
-                let slot = list.and_then(|list| Some(list.slot(list.find(position.sequence())?)));
-                slot.is_some_and(|slot| slot.packed.state() != State::Gone)
-                    || list.is_some_and(|list| list.pages.may_be_ready(position.sequence()))
-            });
+            .claim(membership, owner, found.position, is_live);
     }
 
     /// Returns the next consumer that can take a message.
@@ -235,30 +253,29 @@ impl Matching {
             groups,
             ..
         } = self.matcher.as_deref_mut()?;
+
         while !groups.is_releasing() {
-            let (
-                id,
-                &Member {
-                    index,
-                    search,
-                    further,
-                    ..
-                },
-            ) = members.next(searches.is_indexing())?;
+            let (id, member) = members.next(searches.is_indexing())?;
+            let Member {
+                index,
+                search,
+                further,
+                ..
+            } = *member;
+
             let consumer = consumers.get(index);
             if consumer.credit() == 0 || members.is_standby(id) {
                 members.withdraw(index);
                 if further > 0 && !members.is_standby(id) {
                     members.stall(index);
                 }
-            } else if let Some(own) = consumer
-                .refused_below
-                .as_ref()
-                .and_then(|_| searches.unshare(search))
+            } else if consumer.refused_below.is_some()
+                && let Some(own) = searches.unshare(search)
             {
+                // The consumer will pass entries that it has refused, which others must still see.
                 members.rotate(index, own);
             } else {
-                return Some((id, index, search));
+                return Some(Taker { id, index, search });
             }
         }
         None
@@ -272,11 +289,14 @@ impl Matching {
         let Some(matcher) = &mut self.matcher else {
             return;
         };
+
         if is_used || matcher.gate.is_some() || !matcher.peers.is_empty() {
             matcher.unused_since_ms = None;
-        } else if entries.counts().live().0 == 0
-            || now_ms >= *matcher.unused_since_ms.get_or_insert(now_ms) + RETAIN_MS
-        {
+            return;
+        }
+
+        let unused_since_ms = *matcher.unused_since_ms.get_or_insert(now_ms);
+        if entries.counts().live_count() == 0 || now_ms >= unused_since_ms + RETAIN_MS {
             self.matcher = None;
         }
     }
@@ -284,7 +304,8 @@ impl Matching {
 
 /// Dispatch by searches, for a queue whose consumers cannot all get every message.
 impl Dispatcher<'_, '_> {
-    /// Makes up to `work` deliveries if the queue [is matching](crate::IndexedEntries::is_matching). Returns whether more can be done.
+    /// Makes up to `work` deliveries if the queue [is
+    /// matching](crate::IndexedEntries::is_matching). Returns whether more can be done.
     #[inline(never)]
     pub(crate) fn run_searches(
         &mut self,
@@ -295,8 +316,9 @@ impl Dispatcher<'_, '_> {
         let is_matching = self.cx.entries.is_matching();
         let (matching, entries, _) = self.cx.entries.split_matching();
         matching.drop_unused_matcher(entries, is_matching, self.cx.turn.now.mono_ms());
+
         let mut steps = SCAN_STEPS;
-        let depth = self.cx.entries.counts().live().0;
+        let depth = self.cx.entries.counts().live_count();
         let (Some(matcher), mut scan) =
             self.cx
                 .entries
@@ -305,6 +327,7 @@ impl Dispatcher<'_, '_> {
             return false;
         };
         let has_more = matcher.prepare(depth, &mut scan, self.cx.out);
+
         steps = SCAN_STEPS;
         while self.cx.entries.counts().of(State::Available) > 0
             && !is_paused
@@ -322,22 +345,14 @@ impl Dispatcher<'_, '_> {
                 Served::Blocked => break,
             }
         }
-        has_more
-            || self
-                .cx
-                .entries
-                .matching_mut()
-                .active()
-                .groups
-                .is_releasing()
+
+        let matching = self.cx.entries.matching_mut();
+        has_more || matching.active().groups.is_releasing()
     }
 
-    fn serve(
-        &mut self,
-        (id, index, search): Taker,
-        contents: &mut dyn Contents,
-        steps: &mut u32,
-    ) -> Served {
+    /// Delivers a consumer's next match, or records what the consumer must wait for.
+    fn serve(&mut self, taker: Taker, contents: &mut dyn Contents, steps: &mut u32) -> Served {
+        let Taker { id, index, search } = taker;
         let has_guests = self.cx.entries.consumers().guests.is_some();
         let (Some(matcher), mut scan) =
             self.cx
@@ -346,20 +361,22 @@ impl Dispatcher<'_, '_> {
         else {
             return Served::Blocked;
         };
+
         let exclusions = scan.exclusions;
         let is_allowed = |slot: &Slot| !exclusions.contains(id, slot.packed.level(), slot.sequence);
         match matcher.find(search, Owner::Consumer(id), is_allowed, &mut scan) {
             Ok(Some(found)) if has_guests && !matcher.is_gated() => {
-                return self.deliver_in_turn(found, (id, index, search), contents);
+                return self.deliver_interleaved(found, taker, contents);
             }
             Ok(Some(found)) => {
                 let found = self.first_returned(search).unwrap_or(found);
-                return self.deliver_found(found, (id, index, search));
+                return self.deliver_found(found, taker);
             }
             Ok(None) => matcher.members.sleep(index),
-            Err(Pause::Shared) => matcher
-                .members
-                .rotate(index, matcher.searches.unshare(search).unwrap_or(search)),
+            Err(Pause::Shared) => {
+                let own = matcher.searches.unshare(search).unwrap_or(search);
+                matcher.members.rotate(index, own);
+            }
             Err(Pause::Index) => matcher.members.defer(index),
             Err(Pause::Prefix) => matcher.members.stall(index),
             Err(Pause::Body(position)) => {
@@ -376,7 +393,8 @@ impl Dispatcher<'_, '_> {
         Served::Passed
     }
 
-    /// Returns the entry that a quorum queue redelivers next, if nothing can keep it from a consumer with this search.
+    /// Returns the entry that a quorum queue redelivers next, if nothing can keep it from a
+    /// consumer with this search.
     fn first_returned(&mut self, search: SearchId) -> Option<Found> {
         let entries = &mut *self.cx.entries;
         let (level, place) = entries.base.first_returned()?;
@@ -395,24 +413,20 @@ impl Dispatcher<'_, '_> {
         })
     }
 
+    /// Delivers a matching [guest](Guests) if it is a guest's turn, and otherwise `first`.
     #[cold]
-    fn deliver_in_turn(
+    fn deliver_interleaved(
         &mut self,
         first: Found,
-        taker @ (id, _, search): Taker,
+        taker: Taker,
         contents: &mut dyn Contents,
     ) -> Served {
-        let selector = self
-            .cx
-            .entries
-            .matching_mut()
-            .active()
-            .searches
-            .get_mut(search)
-            .selector
-            .clone();
+        let Taker { id, search, .. } = taker;
+        let matcher = self.cx.entries.matching_mut().active();
+        let selector = matcher.searches.get_mut(search).selector.clone();
         let selector = text(selector.as_ref());
         let level = first.position.level();
+
         let mut guest = None;
         Guests::choose(self.cx.entries, selector, level, &mut |entries, place| {
             let slot = *entries.slot(level, place);
@@ -422,29 +436,30 @@ impl Dispatcher<'_, '_> {
             else {
                 return Verdict::Leave;
             };
-            match matcher.examine(search, &slot, &mut scan) {
+
+            let found = match matcher.examine(search, &slot, &mut scan) {
+                Ok(Some(found)) => found,
                 Ok(None) => return Verdict::Pass,
-                Ok(Some(found)) => {
-                    let owner = found
-                        .membership
-                        .and_then(|membership| matcher.groups.owner(membership.group));
-                    guest = owner
-                        .is_none_or(|owner| owner == Owner::Consumer(id))
-                        .then_some(found);
-                    guest.take_if(|_| {
-                        found.membership.is_some()
-                            && Guests::follows_other_route(entries, slot.sequence)
-                    });
+                Err(Pause::Body(_)) => {
+                    entries.load(level, slot.sequence, self.cx.out);
+                    return Verdict::Leave;
                 }
-                Err(Pause::Body(_)) => entries.load(level, slot.sequence, self.cx.out),
-                Err(_) => {}
+                Err(_) => return Verdict::Leave,
+            };
+
+            if let Some(membership) = found.membership {
+                let owner = matcher.groups.owner(membership.group);
+                if owner.is_some_and(|owner| owner != Owner::Consumer(id))
+                    || Guests::follows_other_route(entries, slot.sequence)
+                {
+                    return Verdict::Leave;
+                }
             }
-            if guest.is_some() {
-                Verdict::Take
-            } else {
-                Verdict::Leave
-            }
+
+            guest = Some(found);
+            Verdict::Take
         });
+
         let served = self.deliver_found(guest.unwrap_or(first), taker);
         if matches!(served, Served::Delivered) {
             Guests::on_delivered(self.cx.entries, selector, guest.is_some());
@@ -452,15 +467,13 @@ impl Dispatcher<'_, '_> {
         served
     }
 
-    fn deliver_found(&mut self, found: Found, (id, index, search): Taker) -> Served {
-        if self.offer_entry(
-            index,
-            found.position.level(),
-            found.position.place_in(&self.cx.entries.base),
-        ) == Offer::Nothing
-        {
+    fn deliver_found(&mut self, found: Found, taker: Taker) -> Served {
+        let Taker { id, index, search } = taker;
+        let place = found.position.place_in(&self.cx.entries.base);
+        if self.offer_entry(index, found.position.level(), place) == Offer::Nothing {
             return Served::Blocked;
         }
+
         let (matching, entries, _) = self.cx.entries.split_matching();
         matching.claim_group(entries, found, Owner::Consumer(id));
         matching.active().members.rotate(index, search);

@@ -1,4 +1,5 @@
-//! The part of an index for entries that were paged out: four bytes each within a budget, and one bit beyond it.
+//! The part of an index for entries that were paged out: four bytes each within a budget, and one
+//! bit beyond it.
 //!
 //! It yields candidates, on which the search still evaluates its selector.
 
@@ -22,8 +23,9 @@ fn key(value: Digest, offset: u64) -> u32 {
     (value.0.wrapping_mul(SPAN) + offset) as u32
 }
 
-/// Returns the index of the first key that is not below `key`. Keys are spread evenly, so it is near the proportional
-/// position, and a search from there touches fewer cache lines than one from the middle.
+/// Returns the index of the first key that is not below `key`. Keys are spread evenly, so it is
+/// near the proportional position, and a search from there touches fewer cache lines than one from
+/// the middle.
 fn lower_bound(keys: &[u32], key: u32) -> usize {
     let guess = ((u64::from(key) * keys.len() as u64) >> u32::BITS) as usize;
     let mut radius = 8;
@@ -72,6 +74,7 @@ impl Fingerprints {
     pub(super) fn insert(&mut self, position: Position, value: Digest, max_keys: u64) {
         let (start, offset) = split(position);
         let block = self.blocks.entry(start).or_default();
+
         let has_keys = if block.end == 0 {
             self.keys < max_keys
         } else {
@@ -81,6 +84,7 @@ impl Fingerprints {
             block.keys.insert(at, key(value, offset));
             self.keys += 1;
         }
+
         block.members.insert(offset);
         block.end = block.end.max(offset + 1);
     }
@@ -90,6 +94,7 @@ impl Fingerprints {
         let Some(block) = self.blocks.get_mut(&start) else {
             return;
         };
+
         block.members.remove(offset);
         if block.members.is_empty() {
             self.keys -= block.keys.len() as u64;
@@ -105,6 +110,7 @@ impl Fingerprints {
             .range(first..)
             .find(|(start, block)| **start > first || block.end > offset)?;
         let offset = if *start == first { offset } else { 0 };
+
         let found = if block.keys.is_empty() {
             block.members.first_from(offset)
         } else {
@@ -116,10 +122,12 @@ impl Fingerprints {
                 .map(|key| u64::from(*key) % SPAN)
                 .find(|offset| block.members.contains(*offset))
         };
+
         let at = |offset| Position::new(start.level(), start.sequence() + offset);
-        Some(found.map_or(Probe::Skip(at(block.end)), |offset| {
-            Probe::Candidate(at(offset))
-        }))
+        match found {
+            Some(offset) => Some(Probe::Candidate(at(offset))),
+            None => Some(Probe::Skip(at(block.end))),
+        }
     }
 }
 

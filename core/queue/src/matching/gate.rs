@@ -1,4 +1,5 @@
-//! What a node of a cluster may deliver when another node decides the order, or holds earlier messages.
+//! What a node of a cluster may deliver when another node decides the order, or holds earlier
+//! messages.
 
 use super::groups::Owner;
 use crate::entry::State;
@@ -63,12 +64,11 @@ impl Gate {
     /// Returns whether the settings or an exclusive consumer call for a home.
     pub fn wants_home(queue: &Queue) -> bool {
         let policy = queue.policy();
-        (policy.home.is_some()
+        let needs_total_order = policy.home.is_some()
             || policy.exclusive
             || queue.indexed().matching().keeps_last_values()
-            || queue.exclusive_consumer().is_some())
-            && queue.id().kind() == QueueKind::Queue
-            && !queue.id().is_transient()
+            || queue.exclusive_consumer().is_some();
+        needs_total_order && queue.id().kind() == QueueKind::Queue && !queue.id().is_transient()
     }
 
     /// Returns a queue's gate, unless that is the default.
@@ -81,14 +81,18 @@ impl Gate {
         let (matching, entries, consumers) = queue.indexed_mut().split_matching();
         let matcher = matching.require_matcher(entries, consumers);
         if self.serving == Serving::Standby {
-            matcher
-                .members
-                .iter()
-                .for_each(|(id, _)| matcher.groups.disown(Owner::Consumer(id)));
+            for (id, _) in matcher.members.iter() {
+                matcher.groups.disown(Owner::Consumer(id));
+            }
         }
+
         matcher.members.set_serving(self.serving);
         matcher.searches.restart();
-        matcher.gate = (self != Gate::default()).then(|| self.into());
+        matcher.gate = if self == Gate::default() {
+            None
+        } else {
+            Some(self.into())
+        };
         matcher.has_news = true;
     }
 
@@ -113,7 +117,8 @@ impl Gate {
             && lender.is_none_or(|node| !self.returning_to.contains(&node))
     }
 
-    /// A new home lends what it has inherited, so such an entry can come back under the home's own name.
+    /// A new home lends what it has inherited, so such an entry can come back under the home's own
+    /// name.
     fn has_passed_home(&self, lender: Option<BrokerId>) -> bool {
         lender.is_some()
             && self.only_from.is_some()
@@ -124,10 +129,11 @@ impl Gate {
         self.claimant == Claimant::Anyone || taker.peer().map(Claimant::Peer) == Some(self.claimant)
     }
 
-    /// Returns whether an entry has passed another home, which makes it older than all that have not.
+    /// Returns whether an entry has passed another home, which makes it older than all that have
+    /// not.
     pub(super) fn precedes(&self, origin: Option<Origin>) -> bool {
         let lender = origin.and_then(|origin| Origin::lender(&origin.route));
-        lender.is_some() && self.home.is_none() || self.has_passed_home(lender)
+        (lender.is_some() && self.home.is_none()) || self.has_passed_home(lender)
     }
 }
 
@@ -136,55 +142,49 @@ impl Gate {
 pub struct Borrowed<'a>(pub &'a Queue);
 
 impl Borrowed<'_> {
-    /// Returns the lender of each run of such entries. Damaged ones never leave, so no lender may wait for them.
+    /// Returns the lender of each run of such entries. Damaged ones never leave, so no lender may
+    /// wait for them.
     pub fn lenders(self) -> impl Iterator<Item = BrokerId> {
+        let entries = self.0.indexed();
         let has_damage = self.0.any_damaged().is_some();
         let is_damaged = move |sequence| {
-            has_damage
-                && matches!(
-                    self.0.indexed().find_live(sequence),
-                    Some((.., State::Damaged))
-                )
+            has_damage && matches!(entries.find_live(sequence), Some((.., State::Damaged)))
         };
-        self.0
-            .indexed()
-            .base
-            .origins()
-            .iter_from(0)
-            .filter_map(move |run| Origin::lender(&run.tag).filter(|_| !run.keys().all(is_damaged)))
+
+        entries.base.origins().iter_from(0).filter_map(move |run| {
+            let lender = Origin::lender(&run.tag)?;
+            if run.keys().all(is_damaged) {
+                return None;
+            }
+            Some(lender)
+        })
     }
 
-    /// Returns a lender's first entry that no consumer or transaction holds, and whether it is known to be in a group.
+    /// Returns a lender's first entry that no consumer or transaction holds, and whether it is
+    /// known to be in a group.
     pub fn first_waiting(
         self,
         lender: BrokerId,
         includes_delayed: bool,
     ) -> Option<(Sequence, bool)> {
-        let runs = self
-            .0
-            .indexed()
+        let entries = self.0.indexed();
+        let runs = entries
             .base
             .origins()
             .iter_from(0)
             .filter(|run| Origin::lender(&run.tag) == Some(lender));
-        runs.flat_map(|run| run.keys()).find_map(|sequence| {
-            let Some((level, place, state)) = self.0.indexed().find_live(sequence) else {
+
+        for sequence in runs.flat_map(|run| run.keys()) {
+            let Some((level, place, state)) = entries.find_live(sequence) else {
                 return Some((sequence, false));
             };
             let waits = matches!(state, State::Staged | State::Available | State::Moving)
-                || includes_delayed && self.0.due_ms(level, sequence).is_some();
-            waits.then(|| {
-                (
-                    sequence,
-                    self.0
-                        .indexed()
-                        .slot(level, place)
-                        .packed
-                        .head()
-                        .flags
-                        .has(HeadFlags::GROUPED),
-                )
-            })
-        })
+                || (includes_delayed && entries.due_ms(level, sequence).is_some());
+            if waits {
+                let flags = entries.slot(level, place).packed.head().flags;
+                return Some((sequence, flags.has(HeadFlags::GROUPED)));
+            }
+        }
+        None
     }
 }

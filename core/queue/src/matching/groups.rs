@@ -1,9 +1,11 @@
-//! Message groups. Whoever gets a group's first message owns the group, until it leaves or the group is closed.
+//! Message groups. Whoever gets a group's first message owns the group, until it leaves or the
+//! group is closed.
 //!
-//! A search that meets a message of another owner *parks* it and moves on. The owner finds it among its parked messages,
-//! and when the group is released, all searches see it again.
+//! A search that meets a message of another owner *parks* it and moves on. The owner finds it among
+//! its parked messages, and when the group is released, all searches see it again.
 //!
-//! A paged queue parks only so many. Beyond that a search *skips* the message, and the release restarts all searches.
+//! A paged queue parks only so many. Beyond that a search *skips* the message, and the release
+//! restarts all searches.
 
 use super::Digest;
 use super::cursor::Position;
@@ -58,7 +60,10 @@ impl Membership {
             return None;
         };
         let closes = fields.get(Field::GroupSequence) == Value::Integer(-1);
-        (!group.is_empty()).then(|| Membership {
+        if group.is_empty() {
+            return None;
+        }
+        Some(Membership {
             group: seed.digest(&*group),
             closes,
         })
@@ -87,7 +92,8 @@ pub(super) struct Groups {
     pending: SortedSet<(ConsumerId, Position)>,
     /// When entries arrived from other brokers.
     arrivals: SortedMap<Position, u64>,
-    /// Owners and groups that are being released, in slices. Nothing is dispatched meanwhile, which keeps the order.
+    /// Owners and groups that are being released, in slices. Nothing is dispatched meanwhile, which
+    /// keeps the order.
     leaving: Vec<Owner>,
     closing: Vec<Digest>,
     /// A group with skipped messages was released.
@@ -139,14 +145,14 @@ impl Groups {
         self.parked_by_group
             .range((group, Position::FIRST)..(group, Position::LAST))
             .next()
-            .map(|entry| entry.1)
+            .map(|(_, position)| *position)
     }
 
     pub(super) fn first_pending(&self, id: ConsumerId) -> Option<Position> {
         self.pending
             .range((id, Position::FIRST)..(id, Position::LAST))
             .next()
-            .map(|entry| entry.1)
+            .map(|(_, position)| *position)
     }
 
     pub(super) fn remove_pending(&mut self, owner: Owner, position: Position) {
@@ -164,9 +170,13 @@ impl Groups {
     ) -> Option<ConsumerId> {
         self.parked.insert(position, (group, owner));
         let is_new = self.parked_by_group.insert((group, position));
-        owner
-            .consumer()
-            .filter(|id| is_new && self.pending.insert((*id, position)))
+        if !is_new {
+            return None;
+        }
+
+        let id = owner.consumer()?;
+        let is_newly_pending = self.pending.insert((id, position));
+        if is_newly_pending { Some(id) } else { None }
     }
 
     pub(super) fn remove_entry(&mut self, position: Position) {
@@ -191,21 +201,23 @@ impl Groups {
     /// Records that `owner` got a message. `is_live` tells whether an entry is still in the queue.
     pub(super) fn claim(
         &mut self,
-        of: Membership,
+        membership: Membership,
         owner: Owner,
         latest: Position,
         is_live: impl Fn(Position) -> bool,
     ) {
-        if of.closes {
-            return self.close(of.group);
+        if membership.closes {
+            return self.close(membership.group);
         }
-        if !self.all.contains_key(&of.group) {
-            // Two for each new one, so that the table shrinks again after many groups were in progress.
+
+        if !self.all.contains_key(&membership.group) {
+            // Two for each new one, so that the table shrinks again after many groups were in
+            // progress.
             self.forget_oldest(&is_live);
             self.forget_oldest(&is_live);
-            self.by_owner.insert((owner, of.group));
+            self.by_owner.insert((owner, membership.group));
             self.all.insert(
-                of.group,
+                membership.group,
                 Group {
                     owner,
                     latest,
@@ -215,26 +227,27 @@ impl Groups {
                 },
             );
         }
-        self.touch(of.group).latest = latest;
+        self.touch(membership.group).latest = latest;
     }
 
     fn touch(&mut self, id: Digest) -> &mut Group {
         let group = self.all.get_mut(&id).expect("a group in use has an owner");
         self.clock += 1;
-        self.by_use
-            .remove(&core::mem::replace(&mut group.used_at, self.clock));
+        self.by_use.remove(&group.used_at);
+        group.used_at = self.clock;
         self.by_use.insert(self.clock, id);
         group
     }
 
+    /// In a full table, closes the least recently used group unless it has a message in progress.
     fn forget_oldest(&mut self, is_live: impl Fn(Position) -> bool) {
-        let Some((_, &oldest)) = self
-            .by_use
-            .first_key_value()
-            .filter(|_| self.len() >= MAX_GROUPS)
-        else {
+        if self.len() < MAX_GROUPS {
+            return;
+        }
+        let Some((_, &oldest)) = self.by_use.first_key_value() else {
             return;
         };
+
         let Group {
             latest, skipped, ..
         } = *self.touch(oldest);
@@ -250,12 +263,17 @@ impl Groups {
             self.by_use.remove(&group.used_at);
             self.needs_restart |= group.skipped.is_some();
             self.skipping -= usize::from(group.skipped.is_some());
-            self.closing.extend(self.first_parked(id).map(|_| id));
+            if self.first_parked(id).is_some() {
+                self.closing.push(id);
+            }
         }
     }
 
+    /// Starts releasing all groups of an owner.
     pub(super) fn disown(&mut self, owner: Owner) {
-        self.leaving.extend(self.first_of(owner).map(|_| owner));
+        if self.first_of(owner).is_some() {
+            self.leaving.push(owner);
+        }
     }
 
     pub(super) fn is_releasing(&self) -> bool {

@@ -32,8 +32,8 @@ impl ByValue for SetsByDigest<Position> {
     }
 }
 
-/// For millions of values with one entry each: the first 32 bits of the value and the position, in 12 bytes. Unlike a
-/// hash table, it never needs a second copy in order to grow.
+/// For millions of values with one entry each: the first 32 bits of the value and the position, in
+/// 12 bytes. Unlike a hash table, it never needs a second copy in order to grow.
 #[derive(Debug, Default)]
 pub(super) struct Prefixes(SortedSet<(u32, (u32, u32))>);
 
@@ -84,13 +84,11 @@ impl Index {
 impl Index<Prefixes> {
     /// Returns an entry other than `except` that has exactly this value.
     pub(super) fn other_entry(&self, value: Digest, except: Position) -> Option<Position> {
-        let candidates = self
-            .by_value
-            .0
-            .range((value.0 as u32, (0, 0))..)
-            .take_while(|it| it.0 == value.0 as u32);
+        let prefix = value.0 as u32;
+        let candidates = self.by_value.0.range((prefix, (0, 0))..);
         candidates
-            .map(|it| Position::from_halves(it.1))
+            .take_while(|(other, _)| *other == prefix)
+            .map(|(_, halves)| Position::from_halves(*halves))
             .find(|at| *at != except && self.by_entry.get(at) == Some(&value))
     }
 }
@@ -116,7 +114,9 @@ impl<V: ByValue> Index<V> {
     }
 
     pub(super) fn on_loaded(&mut self, load: Option<Load>) {
-        self.loading.take_if(|loading| Some(*loading) == load);
+        if self.loading == load {
+            self.loading = None;
+        }
     }
 
     /// Adds and returns the next entry that has a value. `None` means that the index is complete.
@@ -128,22 +128,25 @@ impl<V: ByValue> Index<V> {
         out: &mut Vec<Effect>,
     ) -> Result<Option<(Digest, Position)>, Pause> {
         loop {
+            // If the cursor pauses, the whole index counts as incomplete.
             self.invalidate();
             self.frontier = self.cursor.peek(log, scan)?;
             let Some(position) = self.frontier else {
                 return Ok(None);
             };
             scan.spend(cost(None))?;
+
             let value = match self.by_entry.get(&position) {
                 Some(known) => Ok(Some(*known)),
                 None => {
-                    let slot = scan
-                        .ready(position)
-                        .ok_or_else(|| scan.want_page(position))?;
+                    let Some(slot) = scan.ready(position) else {
+                        return Err(scan.want_page(position));
+                    };
                     scan.read(slot, &value_of)
                 }
             };
-            if let (Err(Pause::Body(_)), None) = (value, self.loading) {
+
+            if matches!(value, Err(Pause::Body(_))) && self.loading.is_none() {
                 let level = position.level();
                 let from = position.sequence();
                 let load = Load {
@@ -153,8 +156,10 @@ impl<V: ByValue> Index<V> {
                     count: LOAD_COUNT,
                     bytes: LOAD_BYTES,
                 };
-                out.push(Effect::Load(*self.loading.insert(load)));
+                self.loading = Some(load);
+                out.push(Effect::Load(load));
             }
+
             let value = value?;
             self.cursor.pass(position);
             if let Some(value) = value {

@@ -20,7 +20,8 @@ pub(super) struct LastValues {
     key: String,
     pub(super) index: Index<Prefixes>,
     paged: PagedKeys,
-    /// No superseded message was ready when the consumers began to wait, so they get each value that arrives.
+    /// No superseded message was ready when the consumers began to wait, so they get each value
+    /// that arrives.
     passes_values: bool,
 }
 
@@ -32,7 +33,8 @@ impl LastValues {
     }
 }
 
-/// Returns whether the entry of a paged key is still ready and unchanged. One that has returned is indexed again.
+/// Returns whether the entry of a paged key is still ready and unchanged. One that has returned is
+/// indexed again.
 fn is_unchanged(scan: &Scan<'_>, position: Position) -> bool {
     match scan.ready(position) {
         Some(slot) => slot.packed.history == NONE,
@@ -74,10 +76,8 @@ impl Matching {
     }
 
     pub(crate) fn set_passes_values(&mut self, passes_values: bool) {
-        if let Some(Matcher {
-            last_values: Some(last_values),
-            ..
-        }) = self.matcher_mut()
+        if let Some(matcher) = self.matcher_mut()
+            && let Some(last_values) = &mut matcher.last_values
         {
             last_values.passes_values = passes_values;
         }
@@ -95,7 +95,12 @@ impl Matching {
                 entries.id().kind(),
                 QueueKind::Queue | QueueKind::Subscription
             );
-        let key = entries.policy().last_value_key.clone().filter(|_| applies);
+        let key = if applies {
+            entries.policy().last_value_key.clone()
+        } else {
+            None
+        };
+
         if key.as_ref() != self.last_values().map(|last_values| &last_values.key) {
             let mut index = Index::default();
             index.invalidate();
@@ -109,31 +114,42 @@ impl Matching {
     }
 }
 
-/// Removes superseded messages. Nothing may be delivered before that is complete, except to consumers that
-/// were already waiting.
+/// Removes superseded messages. Nothing may be delivered before that is complete, except to
+/// consumers that were already waiting.
 ///
-/// The removal needs no flush: if a crash undoes it, the newer message is back as well and supersedes again.
+/// The removal needs no flush: if a crash undoes it, the newer message is back as well and
+/// supersedes again.
 pub(crate) fn supersede(cx: &mut Context<'_, '_>, contents: &mut dyn Contents) -> Progress {
     let mut steps = SCAN_STEPS;
     let seed = cx.entries.matching().seed();
-    let mut depth = Some(cx.entries.counts().live().0);
-    while let (
-        Some(Matcher {
-            last_values: Some(LastValues {
-                key, index, paged, ..
-            }),
+    let mut depth = Some(cx.entries.counts().live_count());
+
+    loop {
+        let (matcher, mut scan) = cx
+            .entries
+            .scan(contents, cx.turn.oldest_resident, &mut steps);
+        let Some(Matcher {
+            last_values,
             log,
             gate,
             ..
-        }),
-        mut scan,
-    ) = cx
-        .entries
-        .scan(contents, cx.turn.oldest_resident, &mut steps)
-    {
+        }) = matcher
+        else {
+            break;
+        };
+        let Some(LastValues {
+            key, index, paged, ..
+        }) = last_values
+        else {
+            break;
+        };
+
+        // Stale keys are collected once per call.
         if let Some(depth) = depth.take() {
             paged.collect(depth, |position| is_unchanged(&scan, position));
         }
+
+        // Index the next entry, and look for another one with the same key.
         let field = Field::header(key).unwrap_or(Field::Property(key));
         let (value, added) = match index.advance(
             |fields| digest(seed, fields.get(field)),
@@ -146,12 +162,14 @@ pub(crate) fn supersede(cx: &mut Context<'_, '_>, contents: &mut dyn Contents) -
             Err(Pause::Yield) => return Progress::OutOfBudget,
             Err(_) => return Progress::Blocked,
         };
+
         let paged = paged
             .get(value)
             .filter(|(at, _)| *at != added && is_unchanged(&scan, *at));
         let Some(other) = index.other_entry(value, added).or(paged.map(|(at, _)| at)) else {
             continue;
         };
+
         let precedes = |at: Position| {
             gate.as_ref()
                 .is_some_and(|gate| gate.precedes(scan.entries.origin(at.sequence())))
@@ -162,7 +180,10 @@ pub(crate) fn supersede(cx: &mut Context<'_, '_>, contents: &mut dyn Contents) -
         } else {
             added
         };
-        if let Some((_, length)) = paged.filter(|_| cx.entries.is_paged(older.sequence())) {
+
+        if let Some((_, length)) = paged
+            && cx.entries.is_paged(older.sequence())
+        {
             cx.entries.paging().restore_for_discard(
                 older.level(),
                 older.sequence(),

@@ -1,7 +1,9 @@
-//! The consumers of a matching queue, and whose turn it is: the highest priority, then the longest without a delivery.
+//! The consumers of a matching queue, and whose turn it is: the highest priority, then the longest
+//! without a delivery.
 //!
-//! Only *awake* consumers take turns. Of those that share a search, one is woken, and it wakes the next when it has been
-//! served. So a message costs nothing for consumers that it is not offered to.
+//! Only *awake* consumers take turns. Of those that share a search, one is woken, and it wakes the
+//! next when it has been served. So a message costs nothing for consumers that it is not offered
+//! to.
 
 use super::gate::Serving;
 use super::searches::SearchId;
@@ -31,13 +33,21 @@ pub(super) struct Member {
     rank: Rank,
 }
 
+/// Sorts the candidates for the role of exclusive consumer, the best first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Seniority {
+    is_exclusive: Reverse<bool>,
+    priority: Reverse<i32>,
+    id: ConsumerId,
+}
+
 impl Member {
-    fn seniority(&self) -> (Reverse<bool>, Reverse<i32>, ConsumerId) {
-        (
-            Reverse(self.options.exclusive),
-            self.rank.priority,
-            self.rank.id,
-        )
+    fn seniority(&self) -> Seniority {
+        Seniority {
+            is_exclusive: Reverse(self.options.exclusive),
+            priority: self.rank.priority,
+            id: self.rank.id,
+        }
     }
 }
 
@@ -47,15 +57,15 @@ pub(super) struct Members {
     all: Vec<Option<Member>>,
     indexes: SortedMap<ConsumerId, u32>,
     /// The order in which they become the exclusive consumer. Passive ones are left out.
-    by_seniority: SortedSet<(Reverse<bool>, Reverse<i32>, ConsumerId)>,
-    /// Those that are [`Passive::Polling`].
+    by_seniority: SortedSet<Seniority>,
+    /// The members that are [`Passive::Polling`].
     polling: SortedSet<ConsumerId>,
-    /// Those that may have credit.
+    /// For each search, its members that may have credit.
     by_search: Vec<SmallSet<Rank>>,
     awake: SortedSet<Rank>,
-    /// Those that wait for a load or for expected credit. Lower priorities wait with them.
+    /// The members that wait for a load or for expected credit. Lower priorities wait with them.
     stalled: SortedSet<Rank>,
-    /// Those that wait for an index, and try again in each dispatch.
+    /// The members that wait for an index, and try again in each dispatch.
     deferred: SortedSet<Rank>,
     exclusive: Option<ConsumerId>,
     serving: Serving,
@@ -129,6 +139,7 @@ impl Members {
     ) {
         self.with_selector += u64::from(options.selector.is_some());
         self.with_priority += u64::from(options.priority != 0);
+
         let rank = Rank {
             priority: Reverse(options.priority),
             last_turn: 0,
@@ -142,6 +153,7 @@ impl Members {
             further: 0,
             rank,
         };
+
         self.by_seniority.insert(member.seniority());
         self.indexes.insert(id, index);
         *grow_to(&mut self.all, index as usize) = Some(member);
@@ -152,6 +164,7 @@ impl Members {
     pub(super) fn remove(&mut self, id: ConsumerId) -> Option<SearchId> {
         let index = self.indexes.remove(&id)?;
         self.withdraw(index);
+
         let member = self.all[index as usize].take()?;
         self.with_selector -= u64::from(member.options.selector.is_some());
         self.with_priority -= u64::from(member.options.priority != 0);
@@ -178,14 +191,15 @@ impl Members {
                 && self.by_seniority.contains(&member.seniority())
         };
 
-        let senior = self.by_seniority.first().map(|(.., id)| *id);
+        let senior = self.by_seniority.first().map(|senior| senior.id);
         for id in [self.exclusive, senior].into_iter().flatten() {
             if self.get(id).is_some_and(is_eligible) {
                 return Some(id);
             }
         }
 
-        // In a cluster, an exclusive queue sends its messages only to a node that has an exclusive consumer.
+        // In a cluster, an exclusive queue sends its messages only to a node that has an exclusive
+        // consumer.
         if is_exclusive_queue {
             self.polling.first().copied()
         } else {
@@ -193,12 +207,15 @@ impl Members {
         }
     }
 
-    /// Chooses the exclusive consumer, which keeps that role until it leaves or becomes passive. Returns it if it is new.
+    /// Chooses the exclusive consumer, which keeps that role until it leaves or becomes passive.
+    /// Returns it if it is new.
     pub(super) fn elect(&mut self, is_exclusive_queue: bool) -> Option<ConsumerId> {
         let elected = self.candidate(is_exclusive_queue);
-        if core::mem::replace(&mut self.exclusive, elected) == elected {
+        if self.exclusive == elected {
             return None;
         }
+
+        self.exclusive = elected;
         self.resume_stalled();
         if let Some(id) = elected {
             self.wake(id);
@@ -222,18 +239,22 @@ impl Members {
         }
     }
 
-    /// Returns whose turn it is. While an index is incomplete, a higher priority may yet want any message.
+    /// Returns whose turn it is. While an index is incomplete, a higher priority may yet want any
+    /// message.
     pub(super) fn next(&self, is_indexing: bool) -> Option<(ConsumerId, &Member)> {
-        let highest = (is_indexing && self.exclusive.is_none())
-            .then(|| self.by_seniority.first())
-            .flatten();
-        let awaited = highest
-            .map(|(_, priority, _)| *priority)
-            .or(self.stalled.first().map(|rank| rank.priority));
-        let next = self
-            .awake
-            .first()
-            .filter(|next| awaited.is_none_or(|awaited| next.priority <= awaited))?;
+        let awaited = if is_indexing
+            && self.exclusive.is_none()
+            && let Some(senior) = self.by_seniority.first()
+        {
+            Some(senior.priority)
+        } else {
+            self.stalled.first().map(|rank| rank.priority)
+        };
+
+        let next = self.awake.first()?;
+        if awaited.is_some_and(|awaited| next.priority > awaited) {
+            return None;
+        }
         Some((next.id, self.at(next.index)))
     }
 
@@ -251,12 +272,14 @@ impl Members {
     }
 
     pub(super) fn wake_search(&mut self, search: SearchId) {
-        let first = self.by_search.get(search).and_then(SmallSet::first);
-        self.awake
-            .extend(first.filter(|rank| !self.stalled.contains(rank)));
+        if let Some(first) = self.by_search.get(search).and_then(SmallSet::first)
+            && !self.stalled.contains(&first)
+        {
+            self.awake.insert(first);
+        }
     }
 
-    /// The consumer has found nothing.
+    /// Takes a consumer that has found nothing out of the rotation, until it is woken.
     pub(super) fn sleep(&mut self, index: u32) {
         let rank = self.at(index).rank;
         self.awake.remove(&rank);
@@ -282,7 +305,8 @@ impl Members {
         }
     }
 
-    /// The consumer can take nothing, and leaves its search to the next one.
+    /// Takes out a consumer that cannot take messages, and wakes the next one that shares its
+    /// search.
     pub(super) fn withdraw(&mut self, index: u32) {
         let &Member { search, rank, .. } = self.at(index);
         self.by_search[search].remove(rank);
@@ -294,6 +318,7 @@ impl Members {
     /// Moves a consumer behind the others of its priority, where it continues with `search`.
     pub(super) fn rotate(&mut self, index: u32, search: SearchId) {
         self.withdraw(index);
+
         self.turns += 1;
         let turn = self.turns;
         let member = self.at_mut(index);

@@ -1,7 +1,8 @@
-//! The last-value keys of entries that were paged out, with enough to remove such an entry without loading it.
+//! The last-value keys of entries that were paged out, with enough to remove such an entry without
+//! loading it.
 //!
-//! A key outlives its entry, because an entry that is loaded and consumed does not know its key. Stale keys are collected
-//! once they are the majority.
+//! A key outlives its entry, because an entry that is loaded and consumed does not know its key.
+//! Stale keys are collected once they are the majority.
 
 use super::Digest;
 use super::cursor::Position;
@@ -47,10 +48,14 @@ impl PagedKeys {
         if depth == 0 {
             *self = PagedKeys::default();
         }
+
         let is_due = self.entries.len() as u64 > 2 * depth;
-        let Some(from) = self.collecting.or(is_due.then_some([0; 3])) else {
-            return;
+        let from = match self.collecting {
+            Some(key) => key,
+            None if is_due => [0; 3],
+            None => return,
         };
+
         self.collecting = self.entries.range(from..).nth(SLICE).map(|(key, _)| *key);
         let slice = from..=self.collecting.unwrap_or([u32::MAX; 3]);
         self.entries

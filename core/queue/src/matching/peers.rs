@@ -1,4 +1,5 @@
-//! Consumers at other brokers. A peer has one search per selector, and owns the groups that have moved to it.
+//! Consumers at other brokers. A peer has one search per selector, and owns the groups that have
+//! moved to it.
 
 use super::cursor::{Cursor, Position};
 use super::dispatch::Found;
@@ -60,7 +61,7 @@ impl Peer {
 /// Merges a peer's searches in queue order.
 pub(crate) struct Merge<'a, F> {
     peer: BrokerId,
-    /// Each search with credit, under a position that its next match is not before.
+    /// Each search with credit, keyed by a lower bound of its next match.
     heads: SortedSet<(Position, SearchId)>,
     found: Option<(Found, SearchId)>,
     eligible: F,
@@ -83,22 +84,25 @@ impl<'a, F: FnMut(Sequence, u64, Option<&Origin>) -> bool> Merge<'a, F> {
         let matcher = entries.matching_mut().matcher_mut()?;
         if matcher.has_news
             || matcher.groups.is_releasing()
-            || is_serving && matcher.members.any_awake()
+            || (is_serving && matcher.members.any_awake())
         {
             return None;
         }
+
         let peer = matcher.peers.get_mut(&id)?;
-        if !core::mem::replace(&mut cursor.has_matched, true) {
+        if !cursor.has_matched {
+            cursor.has_matched = true;
             peer.awake.extend(peer.credit.keys().copied());
-            peer.awake
-                .iter()
-                .for_each(|search| matcher.searches.get_mut(*search).cursor = Cursor::default());
+            for &search in &peer.awake {
+                matcher.searches.get_mut(search).cursor = Cursor::default();
+            }
         }
+
         let heads = peer
             .awake
             .iter()
-            .filter(|s| peer.has_credit(**s))
-            .map(|s| (Position::FIRST, *s))
+            .filter(|search| peer.has_credit(**search))
+            .map(|search| (Position::FIRST, *search))
             .collect();
         let oldest_resident = turn.oldest_resident;
         Some(Merge {
@@ -123,13 +127,16 @@ impl<'a, F: FnMut(Sequence, u64, Option<&Origin>) -> bool> Merge<'a, F> {
             matching.claim_for_peer(entries, found, self.peer, search);
             let peer = matching.active().peer(self.peer);
             *peer.sent.entry(search).or_default() += 1;
-            self.heads
-                .extend(peer.has_credit(search).then_some((found.position, search)));
+            if peer.has_credit(search) {
+                self.heads.insert((found.position, search));
+            }
         }
+
         let result = self.seek(entries);
         let matcher = entries.matching_mut().active();
         matcher.wants_dispatch |=
-            matcher.groups.is_releasing() || matcher.members.any_awake() && matcher.grouped > 0;
+            matcher.groups.is_releasing() || (matcher.members.any_awake() && matcher.grouped > 0);
+
         match result {
             Ok(Some(position)) => Ok((position.level(), position.place_in(&entries.base))),
             Ok(None) if !matcher.searches.is_indexing() => Err(Backlog::Empty),
@@ -148,14 +155,13 @@ impl<'a, F: FnMut(Sequence, u64, Option<&Origin>) -> bool> Merge<'a, F> {
         else {
             return Ok(None);
         };
+
         let reader = scan.entries;
-        let mut eligible = |s: &Slot| {
-            (self.eligible)(
-                s.sequence,
-                s.packed.length(),
-                reader.origin(s.sequence).as_ref(),
-            )
+        let mut eligible = |slot: &Slot| {
+            let origin = reader.origin(slot.sequence);
+            (self.eligible)(slot.sequence, slot.packed.length(), origin.as_ref())
         };
+
         while let Some((_, search)) = self.heads.pop_first() {
             let found = matcher.find(
                 search,
@@ -164,7 +170,8 @@ impl<'a, F: FnMut(Sequence, u64, Option<&Origin>) -> bool> Merge<'a, F> {
                 &mut scan,
             );
             let position = match found {
-                // Only the earliest body is loaded, because the cache may not hold one for every search.
+                // Only the earliest body is loaded, because the cache may not hold one for every
+                // search.
                 Ok(Some(Found { position, .. })) | Err(Pause::Body(position)) => position,
                 Ok(None) => {
                     matcher.peer(self.peer).awake.remove(&search);
@@ -172,6 +179,7 @@ impl<'a, F: FnMut(Sequence, u64, Option<&Origin>) -> bool> Merge<'a, F> {
                 }
                 Err(pause) => return Err(pause),
             };
+
             if self
                 .heads
                 .first()
@@ -191,8 +199,9 @@ impl Matcher {
         self.peers.entry(id).or_default()
     }
 
-    /// Returns whether a peer that still has consumers has passed a group on. Its messages would circle if they kept
-    /// following it. Orphaned groups are instead released together, once all messages are back.
+    /// Returns whether a peer that still has consumers has passed a group on. Its messages would
+    /// circle if they kept following it. Orphaned groups are instead released together, once all
+    /// messages are back.
     pub(super) fn was_given_back(
         &self,
         peer: BrokerId,
@@ -201,19 +210,21 @@ impl Matcher {
         scan: &Scan<'_>,
     ) -> bool {
         // A home also gets new messages from the node that owns their group.
-        self.gate.as_ref().is_none_or(|gate| !gate.is_homed)
-            && self
-                .peers
-                .get(&peer)
-                .is_some_and(|peer| peer.orphaned_ms.is_none() && !peer.borrows)
-            && self.groups.arrived_after_claim(position, group)
-            && scan
-                .entries
-                .origin(position.sequence())
-                .is_some_and(|origin| {
-                    Origin::lender(&origin.route).is_none()
-                        && scan.contents.has_visited(&origin, peer)
-                })
+        if self.gate.as_ref().is_some_and(|gate| gate.is_homed) {
+            return false;
+        }
+
+        let may_pass_on = |peer: &Peer| peer.orphaned_ms.is_none() && !peer.borrows;
+        if !self.peers.get(&peer).is_some_and(may_pass_on)
+            || !self.groups.arrived_after_claim(position, group)
+        {
+            return false;
+        }
+
+        let Some(origin) = scan.entries.origin(position.sequence()) else {
+            return false;
+        };
+        Origin::lender(&origin.route).is_none() && scan.contents.has_visited(&origin, peer)
     }
 
     pub(crate) fn on_arrival(&mut self, level: u8, sequence: Sequence, flags: HeadFlags) {
@@ -232,45 +243,43 @@ impl Matching {
         let Matcher {
             members, searches, ..
         } = self.matcher.as_deref()?;
+
         let mut demand = BTreeMap::new();
         for (_, member) in members.iter().filter(|(id, _)| !members.is_standby(*id)) {
             let credit = entries.consumers().get(member.index).credit() + u64::from(member.further);
-            let least = prefetches
+            let needs_prefetch = prefetches
                 && (entries.counts().of(State::Available) == 0
                     || searches.is_complete(member.search));
-            *demand
-                .entry(text(member.options.selector.as_ref()))
-                .or_default() += credit.max(least.into());
+            let selector = text(member.options.selector.as_ref());
+            *demand.entry(selector).or_default() += credit.max(needs_prefetch.into());
         }
         Some(demand)
     }
 
     pub(crate) fn has_selector_demand(&self) -> bool {
-        self.matcher
-            .as_ref()
-            .is_some_and(|m| m.members.with_selector() > 0 || m.members.exclusive().is_some())
+        self.matcher.as_ref().is_some_and(|matcher| {
+            matcher.members.with_selector() > 0 || matcher.members.exclusive().is_some()
+        })
     }
 
     fn claim_for_peer(&mut self, entries: &Entries, found: Found, id: BrokerId, search: SearchId) {
-        let Some(matcher) = self
-            .matcher
-            .as_deref_mut()
-            .filter(|_| found.membership.is_some())
-        else {
+        if found.membership.is_none() {
+            return;
+        }
+        let Some(matcher) = &mut self.matcher else {
             return;
         };
+
         let peer = matcher.peers.entry(id).or_default();
-        let selector = text(
-            matcher
-                .searches
-                .get_mut(search)
-                .selector
-                .as_ref()
-                .filter(|_| !peer.searches.contains_key("")),
-        );
+        let selector = if peer.searches.contains_key("") {
+            ""
+        } else {
+            text(matcher.searches.get_mut(search).selector.as_ref())
+        };
         if !peer.claims.contains(selector) {
             peer.claims.insert(selector.into());
         }
+
         let owner = Owner::Peer(id, self.seed.digest(selector));
         self.claim_group(entries, found, owner);
     }
@@ -285,7 +294,8 @@ impl Matching {
 
 /// Consumers at other brokers.
 impl IndexedEntries {
-    /// Returns the peers that were given to [`IndexedEntries::set_peer_demand`] and not yet removed.
+    /// Returns the peers that were given to [`IndexedEntries::set_peer_demand`] and not yet
+    /// removed.
     pub fn peers(&self) -> impl Iterator<Item = BrokerId> {
         self.matching()
             .matcher
@@ -293,7 +303,8 @@ impl IndexedEntries {
             .flat_map(|matcher| matcher.peers.keys().copied())
     }
 
-    /// Returns since when a peer has owned groups whose consumers have left, in monotonic milliseconds.
+    /// Returns since when a peer has owned groups whose consumers have left, in monotonic
+    /// milliseconds.
     pub fn orphaned_groups_ms(&self, id: BrokerId) -> Option<u64> {
         self.matching()
             .matcher
@@ -305,11 +316,8 @@ impl IndexedEntries {
 
     /// Notes whether a peer only borrows the messages of its groups.
     pub fn set_peer_borrows(&mut self, id: BrokerId, borrows: bool) {
-        if let Some(peer) = self
-            .matching_mut()
-            .matcher
-            .as_mut()
-            .and_then(|matcher| matcher.peers.get_mut(&id))
+        if let Some(matcher) = self.matching_mut().matcher_mut()
+            && let Some(peer) = matcher.peers.get_mut(&id)
         {
             peer.borrows = borrows;
         }
@@ -327,6 +335,7 @@ impl IndexedEntries {
         let Some(peer) = matcher.peers.get_mut(&id) else {
             return;
         };
+
         if peer.orphaned_ms.take().is_some() {
             for text in Vec::from_iter(peer.orphans().cloned()) {
                 matcher.groups.disown(Owner::Peer(id, seed.digest(&text)));
@@ -334,6 +343,7 @@ impl IndexedEntries {
             }
             matcher.wants_dispatch = true;
         }
+
         if peer.demand.is_empty() {
             matcher.peers.remove(&id);
         }
@@ -347,8 +357,9 @@ impl IndexedEntries {
             .is_some_and(|matcher| core::mem::take(&mut matcher.wants_dispatch))
     }
 
-    /// Restricts what [`crate::Queue::leave_matching`] gives a peer to these selectors, each up to its credit, and to groups that
-    /// nobody else owns. An empty list lifts that. `is_confirmed` says that nothing is on its way to the peer.
+    /// Restricts what [`crate::Queue::leave_matching`] gives a peer to these selectors, each up to
+    /// its credit, and to groups that nobody else owns. An empty list lifts that. `is_confirmed`
+    /// says that nothing is on its way to the peer.
     pub fn set_peer_demand(
         &mut self,
         id: BrokerId,
@@ -366,34 +377,47 @@ impl IndexedEntries {
         if peer.demand == demand {
             return;
         }
+
         let mut before = core::mem::take(&mut peer.searches);
         peer.demand = demand.into();
         for (text, credit) in demand {
-            let search = before
+            let existing = before
                 .remove(text)
-                .or_else(|| peer.searches.get(text).copied())
-                .or_else(|| {
-                    let selector = if text.is_empty() {
-                        None
-                    } else {
-                        Some(Arc::new(Selector::parse(text).ok()?))
-                    };
-                    matcher.has_news = true;
-                    matcher.wants_dispatch = true;
-                    Some(matcher.searches.begin(selector, Some(id), seed))
-                        .inspect(|search| peer.wake(*search))
-                });
-            peer.searches
-                .extend(search.map(|search| (text.clone(), search)));
-            peer.credit.extend(search.map(|search| (search, *credit)));
+                .or_else(|| peer.searches.get(text).copied());
+            let search = if let Some(search) = existing {
+                search
+            } else {
+                let selector = if text.is_empty() {
+                    None
+                } else if let Ok(selector) = Selector::parse(text) {
+                    Some(Arc::new(selector))
+                } else {
+                    continue;
+                };
+
+                matcher.has_news = true;
+                matcher.wants_dispatch = true;
+                let search = matcher.searches.begin(selector, Some(id), seed);
+                peer.wake(search);
+                search
+            };
+
+            peer.searches.insert(text.clone(), search);
+            peer.credit.insert(search, *credit);
         }
+
+        // The remaining selectors are no longer wanted.
         for search in before.into_values() {
             peer.credit.remove(&search);
             peer.sent.remove(&search);
             peer.awake.remove(&search);
             matcher.searches.release(search);
         }
-        let has_orphans = peer.orphans().next().is_some();
-        peer.orphaned_ms = has_orphans.then(|| peer.orphaned_ms.unwrap_or(now_ms));
+
+        if peer.orphans().next().is_none() {
+            peer.orphaned_ms = None;
+        } else if peer.orphaned_ms.is_none() {
+            peer.orphaned_ms = Some(now_ms);
+        }
     }
 }

@@ -17,8 +17,8 @@ const SELECTOR_BYTES_PER_STEP: usize = 8;
 
 /// Decodes what is opaque to a queue.
 pub trait Contents {
-    /// Calls `read` with the fields of a message. For a large message it may instead begin to read the file, and call
-    /// [`crate::Queue::on_prefix_loaded`] later.
+    /// Calls `read` with the fields of a message. For a large message it may instead begin to read
+    /// the file, and call [`crate::Queue::on_prefix_loaded`] later.
     fn inspect(&mut self, message: Inspected<'_>, read: &mut dyn FnMut(&dyn Fields));
 
     /// Returns whether a message with this origin has been at `broker`.
@@ -88,8 +88,8 @@ pub(crate) struct Scan<'a> {
 }
 
 impl<'a> Scan<'a> {
-    /// Evaluates a browser's selector for a resident entry. `None` means that its file is being read.
-    /// A browser's steps count entries, and a long selector takes further ones.
+    /// Evaluates a browser's selector for a resident entry. `None` means that its file is being
+    /// read. A browser's steps count entries, and a long selector takes further ones.
     pub(crate) fn evaluate(&mut self, selector: &Selector, slot: &Slot) -> Option<bool> {
         let is_match = self.read(slot, |fields| matches(selector, fields)).ok()?;
         *self.steps = self
@@ -145,6 +145,7 @@ impl<'a> Scan<'a> {
         if !packed.resident(self.oldest_resident) {
             return Err(Pause::Body(Position::new(packed.level(), sequence)));
         }
+
         let history = self.entries.history_of(slot);
         let message = Inspected {
             key: EntryKey {
@@ -156,6 +157,7 @@ impl<'a> Scan<'a> {
             deliveries: history.map_or(0, |history| history.deliveries),
             overlay: history.and_then(|history| history.overlay.as_deref()),
         };
+
         let mut result = None;
         self.contents
             .inspect(message, &mut |fields| result = Some(read(fields)));
@@ -166,10 +168,8 @@ impl<'a> Scan<'a> {
 
 /// Returns the steps for reading a message and evaluating a selector.
 pub(super) fn cost(selector: Option<&Selector>) -> u32 {
-    READ_STEPS
-        + selector.map_or(0, |selector| {
-            selector.text().len() / SELECTOR_BYTES_PER_STEP
-        }) as u32
+    let text_bytes = selector.map_or(0, |selector| selector.text().len());
+    READ_STEPS + (text_bytes / SELECTOR_BYTES_PER_STEP) as u32
 }
 
 pub(super) fn matches(selector: &Selector, fields: &dyn Fields) -> bool {
@@ -179,5 +179,6 @@ pub(super) fn matches(selector: &Selector, fields: &dyn Fields) -> bool {
             self.0.get(field)
         }
     }
+
     selector.matches(&Dynamic(fields))
 }

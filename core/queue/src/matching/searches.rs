@@ -1,8 +1,8 @@
-//! A *search* is a selector with a cursor. Consumers with the same selector share one, and it outlives them for a
-//! while, so that their successors do not examine the same messages again.
+//! A *search* is a selector with a cursor. Consumers with the same selector share one, and it
+//! outlives them for a while, so that their successors do not examine the same messages again.
 //!
-//! A selector that requires `field = literal` visits only that value's entries in the field's index, and is woken
-//! only by them.
+//! A selector that requires `field = literal` visits only that value's entries in the field's
+//! index, and is woken only by them.
 
 use super::Digest;
 use super::cursor::{Cursor, Position, ReadyLog};
@@ -51,10 +51,10 @@ struct FieldIndex {
 }
 
 fn indexed_field(example: &Selector) -> Field<'_> {
-    example
+    let (field, _) = example
         .equality()
-        .expect("an index is made for an equality")
-        .0
+        .expect("an index is made for an equality");
+    field
 }
 
 pub(super) fn text(selector: Option<&Arc<Selector>>) -> &str {
@@ -84,6 +84,7 @@ impl Searches {
             self.unused.retain(|unused| *unused != id);
             return self.acquire(id);
         }
+
         let id = self.begin(selector.cloned(), None, seed);
         self.all[id].is_shared = true;
         self.shared.insert(text(selector).into(), id);
@@ -97,7 +98,8 @@ impl Searches {
         seed: Seed,
     ) -> SearchId {
         let lookup = selector.as_ref().and_then(|selector| {
-            let value = seed.digest(selector.equality()?.1);
+            let (_, literal) = selector.equality()?;
+            let value = seed.digest(literal);
             Some((self.index_for(selector)?, value))
         });
         self.insert(Search {
@@ -108,11 +110,14 @@ impl Searches {
         })
     }
 
-    /// Exchanges a shared search for a copy, whose user may pass entries that the others would take.
+    /// Exchanges a shared search for a copy, whose user may pass entries that the others would
+    /// take.
     pub(super) fn unshare(&mut self, id: SearchId) -> Option<SearchId> {
-        let shared = Some(&self.all[id])
-            .filter(|search| search.is_shared)?
-            .clone();
+        if !self.all[id].is_shared {
+            return None;
+        }
+
+        let shared = self.all[id].clone();
         let copy = self.insert(Search {
             users: 0,
             is_shared: false,
@@ -129,6 +134,7 @@ impl Searches {
         if let Some((at, _)) = search.lookup {
             self.indexes[at].users -= 1;
         }
+
         if search.users == 0 && search.is_shared && search.cursor.has_moved() {
             self.unused.push_back(id);
             self.trim_unused(MAX_UNUSED);
@@ -173,6 +179,8 @@ impl Searches {
         }
     }
 
+    /// Returns the index of a selector's field, after creating it if there is a free or unused
+    /// slot.
     fn index_for(&mut self, selector: &Arc<Selector>) -> Option<usize> {
         let field = indexed_field(selector);
         if let Some(at) = self
@@ -182,6 +190,7 @@ impl Searches {
         {
             return Some(at);
         }
+
         let new = FieldIndex {
             example: selector.clone(),
             index: Index::default(),
@@ -192,6 +201,7 @@ impl Searches {
             self.indexes.push(new);
             return Some(self.indexes.len() - 1);
         }
+
         let at = self.indexes.iter().position(|index| index.users == 0)?;
         // Unused searches may still refer to the old index.
         self.trim_unused(0);
@@ -222,12 +232,14 @@ impl Searches {
             let field = indexed_field(example);
             let value_of =
                 |fields: &dyn Fields| fields.get(field).key().map(|key| seed.digest(key));
+
             *scan.steps = SCAN_STEPS;
             while let Ok(Some((value, position))) = index.advance(value_of, log, scan, out) {
                 for id in searches.get(value, 0) {
                     self.all[id].cursor.reconsider(position, log);
-                    self.woken
-                        .extend(core::mem::take(&mut self.all[id].is_exhausted).then_some(id));
+                    if core::mem::take(&mut self.all[id].is_exhausted) {
+                        self.woken.push(id);
+                    }
                     *scan.steps = scan.steps.saturating_sub(1);
                 }
             }
@@ -243,7 +255,8 @@ impl Searches {
     }
 
     pub(super) fn frontier(&self, id: SearchId) -> Option<Position> {
-        self.indexes[self.all[id].lookup?.0].index.frontier()
+        let (at, _) = self.all[id].lookup?;
+        self.indexes[at].index.frontier()
     }
 
     /// Returns whether no ready entry is left for a search, as of the last dispatch.
@@ -251,7 +264,8 @@ impl Searches {
         self.all[id].is_exhausted && self.frontier(id).is_none()
     }
 
-    /// Returns the next entry that a search has to examine. If there is none, a new one will wake the search.
+    /// Returns the next entry that a search has to examine. If there is none, a new one will wake
+    /// the search.
     pub(super) fn peek(
         &mut self,
         id: SearchId,
@@ -270,6 +284,7 @@ impl Searches {
             }
             None => cursor.peek(log, scan)?,
         };
+
         *is_exhausted = next.is_none();
         if next.is_none() && lookup.is_none() {
             self.sleeping.insert(id);

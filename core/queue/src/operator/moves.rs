@@ -1,8 +1,8 @@
-//! An operator's move of ready entries to another queue: one record for both sides each, as for dead letters.
+//! An operator's move of ready entries to another queue. As for a dead letter, one record covers
+//! both queues.
 //!
-//! Must not know: which queue takes them, on which shard. What cannot be taken there is ready here again, in its place: until it is
-//! known what is taken, consumers get nothing, for what comes back must not find that later ones went before it. They have their turn
-//! between one window and the next.
+//! An entry that the target refuses returns to its position. So that it is not overtaken, consumers
+//! get nothing while offers are unanswered. They are served between two windows of offers.
 
 use super::Commands;
 use crate::context::Context;
@@ -13,7 +13,7 @@ use crate::marks::Marks;
 use crate::relocate::{Cause, Relocations};
 use packhorse_model::Sequence;
 
-/// Most entries of one move that are offered at once.
+/// Maximum entries that a move offers at a time.
 const WINDOW: u64 = 256;
 
 /// What a move changes about its entries.
@@ -36,14 +36,14 @@ pub enum MoveKind {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Mover {
     token: u64,
-    /// Entries from here on came after it was asked for.
+    /// Entries from this sequence number on arrived after the request, and stay.
     below: Sequence,
-    /// How many more are to be offered.
+    /// The number of entries still to offer.
     left: u64,
-    /// How many of these at once, before consumers have their turn.
+    /// The number of offers left before consumers are served.
     window: u64,
-    /// Offered and not answered.
-    under_way: u64,
+    /// The number of unanswered offers.
+    in_flight: u64,
     moved: u64,
     kind: MoveKind,
 }
@@ -57,13 +57,13 @@ impl Commands {
             below,
             left,
             window: left.min(WINDOW),
-            under_way: 0,
+            in_flight: 0,
             moved: 0,
             kind,
         });
     }
 
-    /// Goes on with moves as far as `work` goes.
+    /// Continues the moves within the budget `work`.
     pub(crate) fn run_moves(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -77,27 +77,27 @@ impl Commands {
                 below,
                 left,
                 window,
-                under_way,
+                in_flight,
                 moved,
                 kind,
             } = *mover;
+
             let oldest = cx
                 .entries
                 .oldest_ready()
                 .filter(|(_, sequence, _)| left > 0 && *sequence < below);
             let Some((level, sequence, place)) = oldest else {
                 if left > 0
-                    && cx
-                        .entries
-                        .first_barrier()
-                        .is_some_and(|(barrier, _)| barrier < below)
+                    && let Some((barrier, _)) = cx.entries.first_barrier()
+                    && barrier < below
                 {
                     return Progress::Blocked;
                 }
-                if under_way > 0 {
+                if in_flight > 0 {
                     mover.left = 0;
                     return Progress::Blocked;
                 }
+
                 self.moves.pop_front();
                 cx.out.push(Effect::Moved {
                     token,
@@ -105,56 +105,56 @@ impl Commands {
                 });
                 continue;
             };
+
             if window == 0 {
-                if under_way > 0 {
+                if in_flight > 0 {
                     return Progress::Blocked;
                 }
                 mover.window = left.min(WINDOW);
                 return Progress::Yielded;
             }
-            if !marks.may_leave(
-                cx.entries,
-                cx.entries.slot(level, place),
-                left.min(below - sequence),
-                cx.turn,
-            ) {
+
+            let slot = cx.entries.slot(level, place);
+            if !marks.may_leave(cx.entries, slot, left.min(below - sequence), cx.turn) {
                 return Progress::Blocked;
             }
             if *work == 0 {
                 return Progress::OutOfBudget;
             }
+
             *work -= 1;
             mover.left = left - 1;
             mover.window = window - 1;
-            mover.under_way = under_way + 1;
+            mover.in_flight = in_flight + 1;
             relocations.divert(cx, level, place, Cause::Move { token, kind });
         }
         Progress::Done
     }
 
-    /// Whether something was offered that may still come back.
+    /// Returns whether a move has offered an entry that may still be refused.
     pub(crate) fn move_is_open(&self) -> bool {
-        self.moves.iter().any(|mover| mover.under_way > 0)
+        self.moves.iter().any(|mover| mover.in_flight > 0)
     }
 
     fn mover(&mut self, token: u64) -> &mut Mover {
         self.moves
             .iter_mut()
-            .find(|m| m.token == token)
+            .find(|mover| mover.token == token)
             .expect("it is under way")
     }
 
-    /// An entry that was offered is there now, or cannot be taken: then the move ends.
+    /// Counts the target's answer to an offer. A refusal ends the move.
     pub(crate) fn move_answered(&mut self, token: u64, moved: bool) {
         let mover = self.mover(token);
-        mover.under_way -= 1;
-        mover.moved += u64::from(moved);
-        if !moved {
+        mover.in_flight -= 1;
+        if moved {
+            mover.moved += 1;
+        } else {
             mover.left = 0;
         }
     }
 
     pub(crate) fn on_offered(&mut self, token: u64) {
-        self.mover(token).under_way += 1;
+        self.mover(token).in_flight += 1;
     }
 }

@@ -1,7 +1,8 @@
-//! An operator's purge: all that nobody holds goes, in slices.
+//! An operator's purge, which removes in slices all entries that no consumer, transaction or lane
+//! holds.
 //!
-//! Must not know: who asked. Entries that come after the question stay. So do dead letters and expired messages on
-//! their way to another queue, unless that is full.
+//! Entries that arrive after the request stay. So do dead letters and expired messages on their way
+//! to another queue, unless that is full.
 
 use super::Commands;
 use crate::context::Context;
@@ -21,7 +22,7 @@ use packhorse_model::Sequence;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Purge {
     token: u64,
-    /// Entries from here on came after it was asked for.
+    /// Entries from this sequence number on arrived after the request, and stay.
     below: Sequence,
     count: u64,
     /// Delayed entries before this timer were purged or came later.
@@ -29,25 +30,26 @@ pub(super) struct Purge {
 }
 
 impl Purge {
-    /// Returns an entry to remove: one that nobody holds and nobody waits for.
+    /// Returns the next entry to remove: ready ones first, then scheduled ones, then damaged ones.
     fn next(
         &mut self,
         entries: &mut IndexedEntries,
         relocations: &Relocations,
     ) -> Option<(u8, Sequence)> {
-        if let Some((level, sequence, _)) = entries
-            .oldest_ready()
-            .filter(|(_, sequence, _)| *sequence < self.below)
+        if let Some((level, sequence, _)) = entries.oldest_ready()
+            && sequence < self.below
         {
             return Some((level, sequence));
         }
+
         let delayed = entries
             .timers()
             .delayed_below(self.below, &mut self.delayed);
         let scheduled = delayed.or_else(|| relocations.waiting_below(self.below));
-        scheduled
-            .map(|(sequence, level)| (level, sequence))
-            .or_else(|| entries.base.damaged_below(self.below))
+        match scheduled {
+            Some((sequence, level)) => Some((level, sequence)),
+            None => entries.base.damaged_below(self.below),
+        }
     }
 }
 
@@ -62,7 +64,7 @@ impl Commands {
         });
     }
 
-    /// Goes on with purges as far as `work` goes.
+    /// Continues the purges within the budget `work`.
     pub(crate) fn run_purges(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -84,10 +86,12 @@ impl Commands {
                 if *work == 0 {
                     return Progress::OutOfBudget;
                 }
+
                 *work -= 1;
                 relocations.discard(cx.entries, level, place, DiscardReason::Purged, cx.turn);
                 purge.count += 1;
             }
+
             if cx.entries.want_page_below(purge.below) {
                 return Progress::Blocked;
             }

@@ -1,4 +1,5 @@
-//! Loads paged entries. A queue has one load in flight, which takes entries from the front of a page.
+//! Loads paged entries. A queue has one load in flight, which takes entries from the front of a
+//! page.
 
 use super::{Pager, Paging, Window};
 use crate::entries::Entries;
@@ -19,36 +20,30 @@ impl Paging<'_> {
         if self.pager.loading.is_some() {
             return None;
         }
-        // Expired entries stay in memory until the expiry queue has them, and are loaded faster than it takes them.
+
+        // Expired entries stay in memory until the expiry queue has them, and are loaded faster
+        // than it takes them.
         let expiry_lags = expiry_queue.waiting() > window.load_entries();
         if expiry_lags && !expiry_queue.is_full() {
             return None;
         }
-        // A damaged store may have lost such an entry.
-        while let Some(&sequence) = self.pager.needed.first()
-            && !self.is_in_a_page(sequence)
+
+        self.want_needed_pages();
+
+        if let Some(&overdue) = self.pager.overdue.first()
+            && !(overdue.only_expires && expiry_lags)
         {
-            self.pager.needed.pop_first();
-            self.pager.paged.remove(sequence);
+            let pages = &self.entries.list(overdue.level).pages;
+            let first = pages.covering(overdue.last)?.summary.first;
+            self.pager.want(overdue.level, first);
         }
-        if let Some(&sequence) = self.pager.needed.first() {
-            let used = self.entries.level_bits();
-            // The entry's level is unknown.
-            for level in (0..10).filter(|level| used & (1 << level) != 0) {
-                self.pager.want(level, sequence);
-            }
-        }
-        if let Some(&(only_expires, last, level)) = self.pager.overdue.first()
-            && !(only_expires && expiry_lags)
-        {
-            let first = self.entries.list(level).pages.covering(last)?.summary.first;
-            self.pager.want(level, first);
-        }
+
         loop {
             let (level, sequence) = self.pager.wanted.pop_front()?;
             let Some(&page) = self.entries.list(level).pages.covering(sequence) else {
                 continue;
             };
+
             let Summary { first, last, .. } = page.summary;
             let count = (sequence - first + window.load_entries()).min(window.page_entries) as u32;
             let load = LoadEntries {
@@ -63,29 +58,52 @@ impl Paging<'_> {
         }
     }
 
+    /// Asks for the pages that may have the first entry in `needed`.
+    fn want_needed_pages(&mut self) {
+        // A damaged store may have lost a needed entry.
+        while let Some(&sequence) = self.pager.needed.first()
+            && !self.is_in_a_page(sequence)
+        {
+            self.pager.needed.pop_first();
+            self.pager.paged.remove(sequence);
+        }
+
+        if let Some(&sequence) = self.pager.needed.first() {
+            let used = self.entries.level_bits();
+            // The entry's level is unknown.
+            for level in (0..10).filter(|level| used & (1 << level) != 0) {
+                self.pager.want(level, sequence);
+            }
+        }
+    }
+
     fn is_in_a_page(&self, sequence: Sequence) -> bool {
         self.entries
             .lists()
             .any(|list| list.pages.covering(sequence).is_some())
     }
 
-    /// Takes the store's answer. Returns how many entries it lacks, or `None` if no such load is in flight.
+    /// Takes the store's answer. Returns how many entries it lacks, or `None` if no such load is in
+    /// flight.
     pub(crate) fn on_loaded(
         &mut self,
         LoadedEntries { load, entries }: LoadedEntries,
         turn: &mut Turn<'_>,
     ) -> Option<u64> {
         self.pager.loading.take_if(|loading| *loading == load)?;
+
         let mut page = self.take_page(load.level, load.last);
-        let end = entries
-            .last()
-            .filter(|_| entries.len() >= load.count as usize)
-            .map_or(load.last, |entry| entry.key.sequence);
+        // An answer with fewer entries than requested has covered the whole page.
+        let end = match entries.last() {
+            Some(last) if entries.len() >= load.count as usize => last.key.sequence,
+            _ => load.last,
+        };
         for entry in entries {
             if page.summary.count > 0 && self.pager.paged.remove(entry.key.sequence) {
                 self.restore(entry, &mut page.summary, turn);
             }
         }
+
         self.entries
             .list_mut(load.level)
             .pages
@@ -93,22 +111,22 @@ impl Paging<'_> {
         if let Some(matcher) = self.matching.matcher_mut() {
             matcher.on_page_loaded();
         }
-        match self
-            .pager
-            .first_from(end + 1)
-            .filter(|first| *first <= load.last)
-        {
-            _ if page.summary.count == 0 => {}
-            Some(first) => {
+
+        if page.summary.count == 0 {
+            return Some(0);
+        }
+        match self.pager.first_from(end + 1) {
+            Some(first) if first <= load.last => {
                 page.summary.first = first;
                 self.put_page(page, turn);
+                Some(0)
             }
-            None => return Some(self.write_off(&page.summary)),
+            _ => Some(self.write_off(&page.summary)),
         }
-        Some(0)
     }
 
-    /// Gives a paged, ready entry a slot without a load. Only its length is real, so the caller must discard it at once.
+    /// Gives a paged, ready entry a slot without a load. Only its length is real, so the caller
+    /// must discard it at once.
     pub(crate) fn restore_for_discard(
         &mut self,
         level: u8,
@@ -116,15 +134,10 @@ impl Paging<'_> {
         length: u32,
         turn: &mut Turn<'_>,
     ) {
-        let last = self
-            .entries
-            .list(level)
-            .pages
-            .covering(sequence)
-            .expect("a paged entry has a page")
-            .summary
-            .last;
+        let page = self.entries.list(level).pages.covering(sequence);
+        let last = page.expect("a paged entry has a page").summary.last;
         let mut page = self.take_page(level, last);
+
         let entry = RecoveredEntry {
             key: EntryKey {
                 queue: self.entries.id(),
@@ -148,15 +161,16 @@ impl Paging<'_> {
             suspect: None,
             overlay: None,
         };
+
         self.pager.paged.remove(sequence);
         self.restore(entry, &mut page.summary, turn);
+
         // The answer to a load needs its page, even an empty one.
-        if page.summary.count > 0
-            || self
-                .pager
-                .loading
-                .is_some_and(|load| (load.level, load.last) == (level, last))
-        {
+        let is_loading = self
+            .pager
+            .loading
+            .is_some_and(|load| load.level == level && load.last == last);
+        if page.summary.count > 0 || is_loading {
             self.put_page(page, turn);
         } else if let Some(matcher) = self.matching.matcher_mut() {
             matcher.on_page_loaded();
@@ -177,14 +191,17 @@ impl Paging<'_> {
         let was_delayed = head
             .due_ms()
             .is_some_and(|due_ms| due_ms >= page.first_due_ms);
-        // A recovered summary may count too many entries as delayed. The last ones then make up for it.
-        let counts_as_delayed = page.delayed == page.count || page.delayed > 0 && was_delayed;
+
+        // A recovered summary may count too many entries as delayed. The last ones then make up for
+        // it.
+        let counts_as_delayed = page.delayed == page.count || (page.delayed > 0 && was_delayed);
         page.delayed -= u64::from(counts_as_delayed);
         page.count -= 1;
         page.bytes = page.bytes.saturating_sub(entry.content.length());
         if head.due_ms().is_none() {
             page.arrived_ms = head.arrived_ms;
         }
+
         let is_delayed = self
             .timers
             .resume_delay(self.entries, sequence, &head, turn);
@@ -201,13 +218,9 @@ impl Paging<'_> {
             1,
             entry.content.length(),
         );
-        let Slot { mut packed, .. } = self.entries.unpack(
-            RecoveredEntry {
-                suspect: None,
-                ..entry
-            },
-            state(is_delayed),
-        );
+
+        entry.suspect = None;
+        let mut packed = self.entries.unpack(entry, state(is_delayed)).packed;
         if is_delayed {
             packed.set_delayed(true);
         }
@@ -218,6 +231,7 @@ impl Paging<'_> {
         if is_delayed {
             return;
         }
+
         self.matching
             .on_paged_in(self.entries, self.consumers, head.flags);
         if was_delayed || counts_as_delayed {
@@ -237,22 +251,18 @@ impl Paging<'_> {
     #[cold]
     fn write_off(&mut self, page: &Summary) -> u64 {
         self.entries.on_missing(page);
+
         let mut from = 0;
-        while let Some(sequence) = self
-            .pager
-            .first_from(from)
-            .filter(|sequence| *sequence <= page.last)
+        while let Some(sequence) = self.pager.first_from(from)
+            && sequence <= page.last
         {
             from = sequence + 1;
             if !self.is_in_a_page(sequence) {
                 self.pager.paged.remove(sequence);
             }
-            if self
-                .entries
-                .list(page.level)
-                .pages
-                .covering(sequence)
-                .is_none()
+
+            let pages = &self.entries.list(page.level).pages;
+            if pages.covering(sequence).is_none()
                 && let Some(matcher) = self.matching.matcher_mut()
             {
                 matcher.on_unready(page.level, sequence, HeadFlags::default());
@@ -263,8 +273,8 @@ impl Paging<'_> {
 }
 
 impl Pager {
-    /// Returns how many bodies to load at `from`, up to `max`, and keeps their entries in memory meanwhile.
-    /// If the entry itself must be loaded first, asks for that and returns `None`.
+    /// Returns how many bodies to load at `from`, up to `max`, and keeps their entries in memory
+    /// meanwhile. If the entry itself must be loaded first, asks for that and returns `None`.
     pub(crate) fn resident_run(
         &mut self,
         entries: &mut Entries,
@@ -278,17 +288,18 @@ impl Pager {
             self.want(level, from);
             return None;
         }
+
         let barrier = list.pages.barrier_from(from).unwrap_or(Sequence::MAX);
         let run = list.from(from).take_while(|slot| slot.sequence <= barrier);
-        let (count, last) = (1..=max.min(self.load_entries.max(1) as u32))
-            .zip(run)
-            .last()?;
+        let max = max.min(self.load_entries.max(1) as u32);
+        let (count, last) = (1..=max).zip(run).last()?;
         let last = last.sequence;
         list.pages.touch(from..=last);
         Some(count)
     }
 
-    /// Keeps the entries whose bodies have arrived, and asks for the next page if their reader is close to it.
+    /// Keeps the entries whose bodies have arrived, and asks for the next page if their reader is
+    /// close to it.
     pub(crate) fn read_ahead(&mut self, entries: &mut Entries, level: u8, from: Sequence) {
         let Some(list) = entries.try_list_mut(level) else {
             return;

@@ -1,5 +1,5 @@
-//! Drops entries from memory. A *sweep* visits all resident entries in slices, and leaves those that are in use or
-//! will be soon.
+//! Drops entries from memory. A *sweep* visits all resident entries in slices, and leaves those
+//! that are in use or will be soon.
 
 use super::pages::Page;
 use super::{Paging, Window};
@@ -30,7 +30,8 @@ pub(super) struct Sweep {
 }
 
 impl Paging<'_> {
-    /// Drops entries that exceed `window`, except those that `is_in_use`. Returns whether more can be done at once.
+    /// Drops entries that exceed `window`, except those that `is_in_use`. Returns whether more can
+    /// be done at once.
     pub(crate) fn sweep(
         &mut self,
         window: Window,
@@ -43,6 +44,7 @@ impl Paging<'_> {
         pager.left = pager.left.min(resident);
         pager.window_entries = window.entries;
         pager.load_entries = window.load_entries();
+
         // The margin keeps the cost of sweeps proportional to new entries, however many must stay.
         let is_worthwhile =
             resident > pager.left + pager.left / 4 || window.entries < pager.swept_for;
@@ -56,23 +58,23 @@ impl Paging<'_> {
                 return false;
             }
         };
+
         if !self.sweep_slice(&mut sweep, window, is_in_use, turn) {
             let higher = self.entries.level_bits() >> (sweep.level + 1);
             if higher == 0 {
                 return true;
             }
-            *sweep = Sweep {
-                level: sweep.level + 1 + higher.trailing_zeros() as u8,
-                from: 0,
-                head: 0,
-                ..*sweep
-            };
+            sweep.level += 1 + higher.trailing_zeros() as u8;
+            sweep.from = 0;
+            sweep.head = 0;
         }
+
         self.pager.sweep = Some(sweep);
         true
     }
 
-    /// Under the smallest windows there are very many queues, and one without consumers keeps neither head nor tail.
+    /// Under the smallest windows there are very many queues, and one without consumers keeps
+    /// neither head nor tail.
     fn kept(&self, window: Window) -> Window {
         let is_bare = window.entries < window.threshold() && self.consumers.len() == 0;
         Window {
@@ -83,8 +85,9 @@ impl Paging<'_> {
 
     fn begin_sweep(&mut self, window: Window) -> Sweep {
         self.pager.left = self.pager.resident(self.entries);
-        let has_shrunk =
-            core::mem::replace(&mut self.pager.swept_for, window.entries) > window.entries;
+        let has_shrunk = self.pager.swept_for > window.entries;
+        self.pager.swept_for = window.entries;
+
         let ranges = 2 * window.part()
             / window.load_entries()
             / u64::from(self.entries.level_bits().count_ones());
@@ -98,6 +101,7 @@ impl Paging<'_> {
                 pages.limit_recent(ranges)
             }
         }
+
         let tail = self
             .entries
             .next_sequence()
@@ -125,6 +129,7 @@ impl Paging<'_> {
             .kept(window)
             .part()
             .div_ceil(self.entries.level_bits().count_ones().into());
+
         let mut victims = Vec::new();
         let mut recent = 0;
         let start = sweep.from;
@@ -147,35 +152,40 @@ impl Paging<'_> {
                 victims.push(*slot);
             }
         }
+
         let mut rest = &victims[..];
         while !rest.is_empty() {
-            rest = &rest[self.fill_page(sweep.level, rest, window, turn)..];
+            let handled = self.fill_page(sweep.level, rest, window, turn);
+            rest = &rest[handled..];
         }
         sweep.from > start
     }
 
-    /// Returns whether the store can restore an entry, and neither a flag, a back-off nor a pin keeps its slot.
-    fn may_page(
-        &self,
-        &Slot {
+    /// Returns whether the store can restore an entry, and neither a flag, a back-off nor a pin
+    /// keeps its slot.
+    fn may_page(&self, slot: &Slot) -> bool {
+        let Slot {
             sequence,
             ref packed,
-        }: &Slot,
-    ) -> bool {
+        } = *slot;
         let is_waiting = match packed.state() {
             State::Available => true,
             State::Scheduled => !self.timers.backs_off(sequence),
             _ => false,
         };
+
         // A redelivery can change a last-value key, and a group may have the entry parked.
         let must_stay_indexed =
             packed.history != NONE || packed.head().flags.has(HeadFlags::GROUPED);
+        let is_pageable =
+            !(packed.has(Flag::Large) || packed.has(Flag::Held) || packed.has(Flag::Restricted));
+        if must_stay_indexed && self.matching.keeps_last_values() {
+            return false;
+        }
+
         is_waiting
-            && !(must_stay_indexed && self.matching.keeps_last_values())
+            && is_pageable
             && packed.has(Flag::Stored)
-            && ![Flag::Large, Flag::Held, Flag::Restricted]
-                .into_iter()
-                .any(|flag| packed.has(flag))
             && !self
                 .pager
                 .pins
@@ -197,6 +207,7 @@ impl Paging<'_> {
             .filter(|load| load.level == level)
             .map(|load| load.last);
         let is_busy = |page: &Page| page.is_overdue || Some(page.summary.last) == loading;
+
         let pages = &self.entries.list(level).pages;
         let first = victims[0].sequence;
         let below = |end| victims.partition_point(|slot| slot.sequence < end);
@@ -214,24 +225,22 @@ impl Paging<'_> {
                     .at_or_after(first)
                     .map_or(Sequence::MAX, |next| next.summary.first);
                 let free = window.page_entries - page.map_or(0, |page| page.summary.count);
-                (
-                    page,
-                    below(next.min(pages.recent_from(first))).min(free as usize),
-                )
+                let end = next.min(pages.recent_from(first));
+                (page, below(end).min(free as usize))
             }
         };
-        let last = page.map(|page| page.summary.last);
-        let mut summary = last.map_or(Summary::new(level), |last| {
-            self.take_page(level, last).summary
-        });
+
+        let mut summary = match page {
+            Some(page) => self.take_page(level, page.summary.last).summary,
+            None => Summary::new(level),
+        };
         for slot in &victims[..count] {
-            summary.add(
-                slot.sequence,
-                &self.timers.suspend(slot),
-                slot.packed.length(),
-            );
+            let head = self.timers.suspend(slot);
+            summary.add(slot.sequence, &head, slot.packed.length());
             self.drop_slot(slot, window, turn);
         }
+
+        // An empty batch is not submitted, so then the previous ticket covers the entries.
         let stored_by = Ticket(turn.ticket.0 - u64::from(turn.batch.is_empty()));
         self.put_page(
             Page {
@@ -244,15 +253,11 @@ impl Paging<'_> {
         count
     }
 
-    fn drop_slot(
-        &mut self,
-        slot @ &Slot {
+    fn drop_slot(&mut self, slot: &Slot, window: Window, turn: &mut Turn<'_>) {
+        let Slot {
             sequence,
             ref packed,
-        }: &Slot,
-        window: Window,
-        turn: &mut Turn<'_>,
-    ) {
+        } = *slot;
         if packed.history != NONE {
             let history = self.entries.histories().get(packed.history);
             let entry = EntryKey {
@@ -272,13 +277,13 @@ impl Paging<'_> {
                 });
             }
         }
-        if let Some(matcher) = self
-            .matching
-            .matcher_mut()
-            .filter(|_| packed.state() == State::Available)
+
+        if packed.state() == State::Available
+            && let Some(matcher) = self.matching.matcher_mut()
         {
             matcher.on_paged_out(slot, window);
         }
+
         self.entries.list_mut(packed.level()).page_out(sequence);
         let pager = &mut **self.pager;
         pager.paged.insert(sequence..sequence + 1);

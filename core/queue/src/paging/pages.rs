@@ -24,11 +24,14 @@ pub(super) struct Page {
 impl Page {
     pub(super) fn timer(&self) -> Option<Timer> {
         let at_ms = self.summary.first_due_ms.min(self.summary.expires_ms);
-        (at_ms != u64::MAX && !self.is_overdue).then_some((
+        if at_ms == u64::MAX || self.is_overdue {
+            return None;
+        }
+        Some(Timer {
             at_ms,
-            self.summary.last,
-            self.summary.level,
-        ))
+            sequence: self.summary.last,
+            level: self.summary.level,
+        })
     }
 }
 
@@ -129,15 +132,15 @@ impl Pages {
             .iter()
             .position(|known| known.contains(range.start()) && known.contains(range.end()));
         let range = known.and_then(|at| self.recent.remove(at)).unwrap_or(range);
+
         self.recent.truncate(MAX_RECENT - 1);
         self.recent.push_front(range);
     }
 
     pub(super) fn limit_recent(&mut self, ranges: u64) {
-        self.recent
-            .allocated()
-            .into_iter()
-            .for_each(|recent| recent.truncate(MIN_RECENT.max(ranges as usize)));
+        if let Some(recent) = self.recent.allocated() {
+            recent.truncate(MIN_RECENT.max(ranges as usize));
+        }
     }
 
     pub(super) fn clear_recent(&mut self) {

@@ -60,6 +60,7 @@ impl SequenceSet {
         } else {
             self.range.clone()
         };
+
         if self.bitmaps.is_empty() && old.end == new.start && new.end - old.start <= SPAN {
             self.range = old.start..new.end;
         } else {
@@ -76,20 +77,20 @@ impl SequenceSet {
     fn set_bits(&mut self, Range { mut start, end }: Range<Sequence>) {
         while start < end {
             let count = (end - start).min(64 - start % 64);
-            *self
-                .bitmaps
-                .entry(start / SPAN)
-                .or_default()
-                .word(start % SPAN) |= (u64::MAX >> (64 - count)) << (start % 64);
+            let mask = (u64::MAX >> (64 - count)) << (start % 64);
+            let bitmap = self.bitmaps.entry(start / SPAN).or_default();
+            *bitmap.word(start % SPAN) |= mask;
             start += count;
         }
     }
 
     /// Returns whether the number was in the set.
     pub(super) fn remove(&mut self, sequence: Sequence) -> bool {
-        if self.range.start == sequence && self.range.next().is_some() {
+        if self.range.start == sequence && !self.range.is_empty() {
+            self.range.start += 1;
             return true;
         }
+
         self.expand();
         let Some(bitmap) = self
             .bitmaps
@@ -98,6 +99,7 @@ impl SequenceSet {
         else {
             return false;
         };
+
         bitmap.remove(sequence % SPAN);
         if bitmap.is_empty() {
             self.bitmaps.remove(&(sequence / SPAN));
@@ -117,6 +119,7 @@ impl SequenceSet {
         if !self.range.is_empty() {
             return (from < self.range.end).then(|| from.max(self.range.start));
         }
+
         let mut bitmaps = self.bitmaps.range(from / SPAN..);
         bitmaps.find_map(|(at, bitmap)| {
             Some(at * SPAN + bitmap.first_from(from.saturating_sub(at * SPAN))?)

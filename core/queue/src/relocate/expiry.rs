@@ -1,4 +1,5 @@
-//! Expired entries. They are first hidden from consumers, which is cheap, and then moved out a few at a time.
+//! Expired entries. They are first hidden from consumers, which is cheap, and then moved out a few
+//! at a time.
 
 use super::{Cause, Relocations};
 use crate::context::Context;
@@ -15,22 +16,20 @@ impl Relocations {
             .entries
             .find(level, sequence)
             .expect("a ready entry is in its list");
+
         if cx.entries.base.dead_letters() || cx.entries.base.name().as_str() == DELAY_QUEUE {
-            // The entry arrived before the queue got this role, or its time to live is meant for a later queue.
+            // The entry arrived before the queue got this role, or its time to live is meant for a
+            // later queue.
             cx.entries.slot_mut(level, place).packed.clear_ttl();
         } else if cx.entries.policy().discard_expired {
             cx.entries
                 .discard(level, place, DiscardReason::Expired, cx.turn);
         } else {
-            self.divert_later(
-                cx,
-                level,
-                place,
-                Cause::Letter {
-                    reason: Reason::Expired,
-                    detail: String::new(),
-                },
-            );
+            let cause = Cause::Letter {
+                reason: Reason::Expired,
+                detail: String::new(),
+            };
+            self.divert_later(cx, level, place, cause);
             self.expired.defer((sequence, level));
         }
     }
@@ -40,6 +39,7 @@ impl Relocations {
             let Some((sequence, level)) = self.expired.pop_due(cx.turn.now.mono_us) else {
                 return;
             };
+
             if cx.entries.policy().discard_expired {
                 // The setting changed while the entry waited.
                 let place = cx

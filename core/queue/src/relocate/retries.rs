@@ -1,11 +1,13 @@
 //! Retry schedule of entries that wait for capacity in a dead-letter or expiry queue.
 //!
-//! At most [`ACTIVE_MAX`] entries are retried on a timer. The rest wait in a backlog, oldest first, and become
-//! active as others leave. A full dead-letter queue therefore costs the same however many entries wait for it.
+//! At most [`ACTIVE_MAX`] entries are retried on a timer. The rest wait in a backlog, oldest first,
+//! and become active as others leave. A full dead-letter queue therefore costs the same however
+//! many entries wait for it.
 
 use packhorse_model::{Sequence, SortedMap, SortedSet};
 
-/// Maximum entries that are offered again in one retry interval while the dead-letter queue stays full.
+/// Maximum entries that are offered again in one retry interval while the dead-letter queue stays
+/// full.
 const ACTIVE_MAX: usize = 256;
 
 /// Sequence and priority level.
@@ -14,7 +16,8 @@ type Entry = (Sequence, u8);
 /// The dead-letter queue or the expiry queue, as this queue sees it.
 #[derive(Debug, Default)]
 pub(crate) struct Target {
-    /// Time of each active entry's next offer, in microseconds; `None` while an offer awaits its answer.
+    /// Time of each active entry's next offer, in microseconds; `None` while an offer awaits its
+    /// answer.
     active: SortedMap<Entry, Option<u64>>,
     timers: SortedSet<(u64, Entry)>,
     backlog: SortedSet<Entry>,
@@ -62,17 +65,17 @@ impl Target {
 
     /// Returns the next entry to offer now. The entry stays active until it is removed.
     pub(super) fn pop_due(&mut self, now_us: u64) -> Option<Entry> {
-        let entry = if self
-            .timers
-            .first()
-            .is_some_and(|(at_us, _)| *at_us <= now_us)
+        let entry = if let Some(&(at_us, entry)) = self.timers.first()
+            && at_us <= now_us
         {
-            self.timers.pop_first()?.1
+            self.timers.pop_first();
+            entry
         } else if self.can_activate() {
             self.backlog.pop_first()?
         } else {
             return None;
         };
+
         self.active.insert(entry, None);
         Some(entry)
     }
@@ -100,8 +103,9 @@ impl Target {
         if self.is_full { self.waiting() } else { 0 }
     }
 
-    /// Returns an entry with a sequence below `below` that waits because the target is full. The backlog comes first: a
-    /// purge that removed active entries first would activate others and then miss them while they are being offered.
+    /// Returns an entry with a sequence below `below` that waits because the target is full. The
+    /// backlog comes first: a purge that removed active entries first would activate others and
+    /// then miss them while they are being offered.
     pub(super) fn waiting_below(&self, below: Sequence) -> Option<Entry> {
         if !self.is_full {
             return None;

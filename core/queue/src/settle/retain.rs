@@ -1,7 +1,7 @@
 //! Consumers whose clients redeliver and expire messages themselves, from their own copies.
 //!
-//! A rollback gives such a consumer its deliveries back under their old keys, and nothing is dispatched. The delivery
-//! limit applies only when an entry returns to the queue.
+//! A rollback gives such a consumer its deliveries back under their old keys, and nothing is
+//! dispatched. The delivery limit applies only when an entry returns to the queue.
 
 use super::Settlement;
 use crate::entry::{Event, State};
@@ -30,35 +30,33 @@ impl Settlement<'_, '_> {
 
     /// Returns whether a delivery has used up its attempts while its consumer retained it.
     pub(crate) fn is_spent(&self, consumer: u32, history: u32) -> bool {
-        self.cx.entries.consumers().get(consumer).retains
-            && (1..=self.cx.entries.base.histories().get(history).attempts)
-                .contains(&self.cx.entries.base.settings().delivery_limit)
-            && !self.cx.entries.base.dead_letters()
+        let entries = &*self.cx.entries;
+        if !entries.consumers().get(consumer).retains || entries.base.dead_letters() {
+            return false;
+        }
+
+        let limit = entries.base.settings().delivery_limit;
+        limit > 0 && entries.history(history).attempts >= limit
     }
 
-    /// Expires a delivery whatever the broker's clock says, because its client would only discard it again.
+    /// Expires a delivery whatever the broker's clock says, because its client would only discard
+    /// it again.
     #[cold]
     pub(crate) fn expire_delivery(&mut self, key: DeliveryKey) {
         let Some(place) = self.delivery(key) else {
             return;
         };
+
         if self.cx.entries.base.dead_letters() || self.cx.entries.policy().expiry.is_none() {
-            self.settle(
-                key,
-                Outcome::Reject {
-                    detail: String::from("the consumer found it expired"),
-                },
-            );
+            let detail = String::from("the consumer found it expired");
+            self.settle(key, Outcome::Reject { detail });
             return;
         }
+
         let history = self.cx.entries.slot(key.level, place).packed.history;
-        self.cx
-            .entries
-            .base
-            .histories_mut()
-            .get_mut(history)
-            .owes_backoff = false;
+        self.cx.entries.history_mut(history).owes_backoff = false;
         self.settle(key, Outcome::ReturnUnseen);
+
         if self.cx.entries.slot(key.level, place).packed.state() == State::Available {
             self.relocations
                 .expire(&mut self.cx, key.level, key.sequence);

@@ -1,4 +1,5 @@
-//! The delay after a failed delivery. The store keeps its end as a keyed value for as long as the entry waits.
+//! The delay after a failed delivery. The store keeps its end as a keyed value for as long as the
+//! entry waits.
 
 use super::{Timer, Timers};
 use crate::entries::Entries;
@@ -46,7 +47,8 @@ pub(super) fn record(queue: QueueId, sequence: Sequence, due_ms: Option<u64>) ->
 }
 
 impl Timers {
-    /// Records the back-off of an entry whose delivery has failed. Returns when it ends, or `None` if there is none.
+    /// Records the back-off of an entry whose delivery has failed. Returns when it ends, or `None`
+    /// if there is none.
     pub(crate) fn begin_backoff(
         &mut self,
         entries: &Entries,
@@ -60,8 +62,9 @@ impl Timers {
             return None;
         }
 
-        // All users share a system queue. One more millisecond for each waiting retry keeps the retries below 1,000 a
-        // second, so that those for a full target cannot crowd out later messages.
+        // All users share a system queue. One more millisecond for each waiting retry keeps the
+        // retries below 1,000 a second, so that those for a full target cannot crowd out later
+        // messages.
         if is_system_queue(entries.name().as_str()) {
             delay_ms += self.backoffs.len() as u64;
         }
@@ -69,6 +72,7 @@ impl Timers {
         // Part of the current millisecond has passed.
         let due_ms = (turn.broker_ms + 1 + delay_ms)
             .min(slot.packed.head().expires_ms().unwrap_or(u64::MAX));
+
         if slot.packed.persistent() {
             turn.batch
                 .push(record(entries.id(), slot.sequence, Some(due_ms)));
@@ -77,7 +81,8 @@ impl Timers {
         Some(due_ms)
     }
 
-    /// Restores a back-off. Returns its timer if the entry is resident, so that the caller schedules it.
+    /// Restores a back-off. Returns its timer if the entry is resident, so that the caller
+    /// schedules it.
     pub(crate) fn recover_backoff(
         &mut self,
         entries: &Entries,
@@ -85,18 +90,20 @@ impl Timers {
         backoff: Backoff,
         turn: &mut Turn<'_>,
     ) -> Option<(Timer, Place)> {
-        let Backoff {
-            entry: EntryKey { sequence, .. },
-            due_ms,
-        } = backoff;
+        let sequence = backoff.entry.sequence;
+        let due_ms = backoff.due_ms;
+
         if let Some((level, place, State::Available)) = entries.find_live(sequence) {
             self.backoffs.insert(sequence, due_ms);
-            return Some(((due_ms, sequence, level), place));
-        } else if pager.contains(sequence) {
+            return Some((Timer::new(due_ms, sequence, level), place));
+        }
+
+        if pager.contains(sequence) {
             self.backoffs.insert(sequence, due_ms);
             pager.need(sequence);
         } else {
-            // Another shard's transaction record took the entry before the end of its delay was durable.
+            // Another shard's transaction record took the entry before the end of its delay was
+            // durable.
             turn.batch.push(record(entries.id(), sequence, None));
         }
         None

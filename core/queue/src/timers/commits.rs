@@ -1,7 +1,8 @@
-//! The times of commits whose messages were stored earlier, because they were written ahead or prepared.
+//! The times of commits whose messages were stored earlier, because they were written ahead or
+//! prepared.
 //!
-//! The stored heads of such messages count their time to live from the send. A keyed value has the time of the commit,
-//! and corrects each head that is read from the store.
+//! The stored heads of such messages count their time to live from the send. A keyed value has the
+//! time of the commit, and corrects each head that is read from the store.
 
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -69,7 +70,8 @@ impl Commits {
         self.0.insert(commit.first, commit);
     }
 
-    /// Stores a commit, and deletes the oldest ones as far as their messages have expired or are below `floor`.
+    /// Stores a commit, and deletes the oldest ones as far as their messages have expired or are
+    /// below `floor`.
     pub(crate) fn store(
         &mut self,
         queue: QueueId,

@@ -5,9 +5,10 @@ use crate::entries::Entries;
 use crate::entry::State;
 use crate::input::Turn;
 use crate::slot::Slot;
-use packhorse_model::{Head, Sequence};
+use packhorse_model::{Head, Sequence, SortedSet};
 
-/// Entries with earlier timers stay in memory. Otherwise, times in random order would cost a page load each.
+/// Entries with earlier timers stay in memory. Otherwise, times in random order would cost a page
+/// load each.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Horizon {
     delayed: Option<Timer>,
@@ -21,17 +22,21 @@ fn timer_of(Slot { sequence, packed }: &Slot) -> Option<Timer> {
     } else {
         packed.head().expires_ms()
     };
-    Some((at_ms?, *sequence, packed.level()))
+    Some(Timer::new(at_ms?, *sequence, packed.level()))
 }
 
 impl Timers {
     /// Returns the horizon after `count` timers of each kind.
     pub(crate) fn horizon(&self, count: u64) -> Horizon {
-        let [delayed, expiring] = [&self.delayed, &self.expiring]
-            .map(|timers| timers.iter().take(count as usize).max().copied());
-        Horizon { delayed, expiring }
+        let last_kept =
+            |timers: &SortedSet<Timer>| timers.iter().take(count as usize).max().copied();
+        Horizon {
+            delayed: last_kept(&self.delayed),
+            expiring: last_kept(&self.expiring),
+        }
     }
 
+    /// Returns whether an entry must stay in memory because of its timer.
     pub(crate) fn is_near(&self, slot: &Slot, horizon: Horizon, turn: &Turn<'_>) -> bool {
         let (timers, horizon) = match slot.packed.state() {
             State::Scheduled => (&self.delayed, horizon.delayed),
@@ -40,8 +45,9 @@ impl Timers {
         let Some(timer) = timer_of(slot) else {
             return false;
         };
+
         if timers.contains(&timer) {
-            Some(timer) <= horizon || timer.0 <= turn.broker_ms
+            Some(timer) <= horizon || timer.at_ms <= turn.broker_ms
         } else {
             // A consumer may be waiting for the entry, which would expire when it is loaded again.
             self.has_deferred() && slot.packed.state() == State::Available
@@ -61,14 +67,17 @@ impl Timers {
         } else {
             &mut self.expiring
         };
-        if !timer_of(slot).is_some_and(|timer| timers.remove(&timer)) || is_delayed {
+        let had_timer = timer_of(slot).is_some_and(|timer| timers.remove(&timer));
+
+        if !had_timer || is_delayed {
             packed.clear_ttl();
         }
         packed.set_delayed(is_delayed);
         packed.head()
     }
 
-    /// Starts the timer of a loaded entry whose delay or back-off continues. Returns whether it does.
+    /// Starts the timer of a loaded entry whose delay or back-off continues. Returns whether it
+    /// does.
     pub(crate) fn resume_delay(
         &mut self,
         entries: &Entries,
@@ -82,7 +91,7 @@ impl Timers {
         let Some(due_ms) = self.backoffs.get(&sequence).copied().or(delay) else {
             return false;
         };
-        self.add_delay((due_ms, sequence, head.level()), turn);
+        self.add_delay(Timer::new(due_ms, sequence, head.level()), turn);
         true
     }
 

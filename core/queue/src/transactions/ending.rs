@@ -1,8 +1,9 @@
-//! The end of a transaction's part: what it did happens, or is undone, in slices.
+//! Carries out the commit or rollback of a part, in slices.
 //!
-//! Must not know: who decided. While an end is under way nothing else is done in a dispatch, so that nobody sees half of it.
+//! Between the first slice and the last, a dispatch does nothing else, so that no consumer sees
+//! half a transaction.
 
-use super::part::{Add, Part, Remove};
+use super::part::{Add, Part, PartSize, Remove};
 use super::{Parts, Transactions};
 use crate::entries::Entries;
 use crate::entry::Event;
@@ -31,28 +32,33 @@ impl Ending {
         }
     }
 
-    /// Adds and removes that are not done.
-    pub(super) fn left(&self) -> (usize, usize) {
+    /// Returns the operations that have not been carried out.
+    pub(super) fn remaining(&self) -> PartSize {
         let adds = self.part.adds.len();
-        (
-            adds.saturating_sub(self.done),
-            self.part.removes.len() - self.done.saturating_sub(adds),
-        )
+        PartSize {
+            adds: adds.saturating_sub(self.done),
+            removes: self.part.removes.len() - self.done.saturating_sub(adds),
+        }
     }
 
-    /// Adds that will not be, and are counted still.
+    /// Returns the number of rolled-back messages that still count as staged.
     pub(super) fn rolling_back(&self) -> usize {
-        if self.commit { 0 } else { self.left().0 }
+        if self.commit {
+            0
+        } else {
+            self.remaining().adds
+        }
     }
 
-    /// Files of what is not added yet that no store knows, see [`Part::unknown_file`]; of what is committed it knows those that are persistent.
+    /// As [`Part::unknown_file`], for the remaining adds. After a commit, the store knows all
+    /// persistent ones.
     pub(super) fn unknown_files(&self) -> impl Iterator<Item = LargeId> {
         let left = self.part.adds.iter().skip(self.done);
         let left = left.filter(|add| !(self.commit && add.packed.persistent()));
         left.filter_map(|add| self.part.unknown_file(add))
     }
 
-    /// The number of an add.
+    /// Returns the sequence number of a committed message.
     fn number(&self, add: &Add) -> Sequence {
         let numbers = self
             .part
@@ -61,9 +67,13 @@ impl Ending {
         numbers.first + u64::from(add.index)
     }
 
-    /// What came before its numbers were drawn is seen first (G3), though the record of the transaction was durable sooner.
+    /// Returns whether a commit must wait for earlier entries to become durable, so that it does
+    /// not overtake them (G3).
     fn must_wait(&self, entries: &Entries) -> bool {
-        let Some(numbers) = self.part.numbers.filter(|_| self.commit) else {
+        if !self.commit {
+            return false;
+        }
+        let Some(numbers) = self.part.numbers else {
             return false;
         };
         entries
@@ -102,14 +112,16 @@ impl Transactions {
             else {
                 continue;
             };
+
             let packed = ending.part.adds[at].packed;
             let Content::Body(body) = packed.content() else {
                 return None;
             };
-            let body = ending.part.at(body);
+            let body = ending.part.locate(body);
             if at < ending.done || packed.has(Flag::Stored) || body.buffer != buffer {
                 return None;
             }
+
             ending.part.adds[at].packed.set(Flag::Stored, true);
             return Some((packed.head(), body));
         }
@@ -118,14 +130,15 @@ impl Transactions {
 }
 
 impl Parts<'_, '_> {
-    /// Goes on with the ends of transactions as far as `work` goes; false: there is more to be done at once.
+    /// Carries out decided parts. Returns false if `work` ran out.
     pub(crate) fn end_parts(&mut self, work: &mut u32) -> bool {
         while let Some(mut ending) = self.transactions.ending.pop_front() {
             if ending.must_wait(&self.cx.entries.base) {
                 self.transactions.ending.push_front(ending);
                 return true;
             }
-            while ending.left() != (0, 0) {
+
+            while ending.remaining() != PartSize::ZERO {
                 if *work == 0 {
                     self.transactions.ending.push_front(ending);
                     return false;
@@ -134,6 +147,7 @@ impl Parts<'_, '_> {
                 self.end_one(&ending);
                 ending.done += 1;
             }
+
             if let Some(numbers) = ending.part.numbers {
                 self.transactions.drawn.remove(&numbers.first);
             }
@@ -149,40 +163,40 @@ impl Parts<'_, '_> {
             Some(add) if ending.commit && !(adds > 1 && planted(Planted::HalveCommit)) => {
                 self.commit_add(add, ending.number(add), part)
             }
-            Some(add) => {
-                let mut slot = Slot {
-                    sequence: 0,
-                    packed: add.packed,
-                };
-                let gone = slot
-                    .apply(Event::Rollback)
-                    .expect("what is added is staged");
-                self.cx
-                    .entries
-                    .counts_mut()
-                    .changed(&gone, slot.packed.length(), 0);
-                self.cx.entries.counts_mut().headers.forget_latest();
-                self.cx
-                    .out
-                    .extend(part.unknown_file(add).map(Effect::Discard));
-            }
+            Some(add) => self.roll_back_add(add, part),
             None => self.end_remove(&part.removes[ending.done - adds], ending.commit, prepared),
         }
     }
 
-    /// A message that was added is in the queue from now on.
+    /// Discards a rolled-back message, which was never in a list.
+    fn roll_back_add(&mut self, add: &Add, part: &Part) {
+        let mut slot = Slot {
+            sequence: 0,
+            packed: add.packed,
+        };
+        let transition = slot
+            .apply(Event::Rollback)
+            .expect("what is added is staged");
+
+        let counts = self.cx.entries.counts_mut();
+        counts.on_transition(&transition, slot.packed.length(), 0);
+        counts.headers.forget_latest();
+
+        if let Some(file) = part.unknown_file(add) {
+            self.cx.out.push(Effect::Discard(file));
+        }
+    }
+
+    /// Inserts a committed message into its list.
     fn commit_add(&mut self, add: &Add, sequence: Sequence, part: &Part) {
         let mut packed = add.packed;
         match packed.content() {
             Content::Body(body) => {
-                let Resident {
-                    buffer,
-                    offset,
-                    length,
-                } = part.at(body);
-                packed.place(buffer, offset, length);
+                let body = part.locate(body);
+                packed.place(body.buffer, body.offset, body.length);
             }
-            // The record has those that are persistent. A file must be somebody's, to be dropped with its entry or after a crash.
+            // The commit's record names only persistent messages. The store must know this file
+            // too, to delete it with its entry or after a crash.
             Content::Large { id, length } if !packed.persistent() => {
                 packed.set(Flag::Stored, true);
                 self.cx.entries.base.store(
@@ -194,13 +208,14 @@ impl Parts<'_, '_> {
             }
             Content::Large { .. } => {}
         }
-        // It changes its state before it is in the list, where nobody has seen it as staged.
+
+        // The entry was never in its list as staged, so it changes its state before it is inserted.
         let mut slot = Slot { sequence, packed };
-        let come = slot.apply(Event::Commit).expect("what is added is staged");
+        let transition = slot.apply(Event::Commit).expect("what is added is staged");
         self.cx
             .entries
             .counts_mut()
-            .changed(&come, packed.length(), 0);
+            .on_transition(&transition, packed.length(), 0);
         self.cx
             .entries
             .base
@@ -218,10 +233,12 @@ impl Parts<'_, '_> {
             .find(level, sequence)
             .expect("what is being removed is in its list");
         let history = self.cx.entries.slot(level, place).packed.history;
+
         if !commit && !prepared && self.transactions.is_stopping {
             self.cx.transition(level, place, Event::ReturnLost);
             return;
         }
+
         if !commit && self.settlement().is_exhausted(history) {
             let cause = Cause::Letter {
                 reason: Reason::DeliveryLimit,
@@ -230,11 +247,13 @@ impl Parts<'_, '_> {
             self.relocations.divert(&mut self.cx, level, place, cause);
             return;
         }
-        if let Some(on_commit) = remove.on_commit.as_deref().filter(|_| commit) {
+
+        if commit && let Some(on_commit) = remove.on_commit.as_deref() {
             self.settlement()
                 .commit_outcome(level, place, on_commit.clone());
             return;
         }
+
         let event = match (commit, prepared) {
             (true, _) => Event::Commit,
             (false, true) => Event::DecideRollback,
@@ -245,7 +264,8 @@ impl Parts<'_, '_> {
 
     /// Gives the entries of a rolled-back part back to their consumers, unless those have left.
     ///
-    /// This is not sliced, because the client may settle the entries again as soon as the rollback is answered.
+    /// This is not sliced, because the client may settle the entries again as soon as the rollback
+    /// is answered.
     #[cold]
     pub(super) fn restore_retained(&mut self, part: &mut Part) {
         let event = if part.prepared {
@@ -253,28 +273,27 @@ impl Parts<'_, '_> {
         } else {
             Event::Retain
         };
-        part.removes.retain(
-            |&Remove {
-                 level,
-                 sequence,
-                 holder,
-                 ..
-             }| {
-                let Some(consumer) = holder.and_then(|id| self.cx.entries.consumers().index(id))
-                else {
-                    return true;
-                };
-                let place = self
-                    .cx
-                    .entries
-                    .find(level, sequence)
-                    .expect("an entry that is being removed is in its list");
-                let history = self.cx.entries.slot(level, place).packed.history;
-                self.cx.transition(level, place, event);
-                let (consumers, histories) = self.cx.entries.split_consumers();
-                consumers.attach(histories, consumer, history);
-                false
-            },
-        );
+
+        part.removes.retain(|remove| {
+            let Remove {
+                level,
+                sequence,
+                holder,
+                ..
+            } = *remove;
+            let Some(consumer) = holder.and_then(|id| self.cx.entries.consumers().index(id)) else {
+                return true;
+            };
+            let place = self
+                .cx
+                .entries
+                .find(level, sequence)
+                .expect("an entry that is being removed is in its list");
+            let history = self.cx.entries.slot(level, place).packed.history;
+            self.cx.transition(level, place, event);
+            let (consumers, histories) = self.cx.entries.split_consumers();
+            consumers.attach(histories, consumer, history);
+            false
+        });
     }
 }

@@ -1,7 +1,8 @@
-//! A transaction's part in a queue, as a value: what it adds and removes, how much of that was written ahead, where bodies are.
+//! A transaction's part in one queue: its sends and settlements, which of them were written ahead,
+//! and where their bodies are.
 //!
-//! Must not know: the queue's lists and counts. What is added has no number here, so it stands in no list; its number will be that
-//! of the first add + its index.
+//! A sent message has only an index. At the commit, its sequence number becomes the part's first
+//! number plus that index.
 
 use crate::ConsumerId;
 use crate::entry::{Event, State};
@@ -18,21 +19,22 @@ use packhorse_store::{
     Ahead, Body, Figures, Numbers, Redelivery, Stored, Ticket, TxOps, TxnOp, TxnPart,
 };
 
-/// What is not written weighs so much at most, bytes: bodies, overlays, and [`OP_BYTES`] for each operation.
+/// A part is written ahead when its unwritten operations reach this size. Bodies, overlays and
+/// [`OP_BYTES`] per operation count.
 const AHEAD_BYTES: u64 = 1 << 20;
 
-/// The same while memory is short.
+/// As [`AHEAD_BYTES`], while memory is short.
 const AHEAD_SHORT_BYTES: u64 = 16 << 10;
-/// A new part has room for so many adds, and removes, at most: an empty one is to stay small.
+/// Maximum adds, and removes, that a new part preallocates.
 const PREALLOCATED_OPS: usize = 128;
-/// What an operation weighs beside its body.
+/// The estimated size of an operation without its body.
 const OP_BYTES: u64 = 64;
 
 /// A message that is added.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Add {
     pub(super) index: u32,
-    /// Its body's place is a piece of the transaction's, see [`Part::at`].
+    /// Its buffer number names one of the transaction's pieces. See [`Part::locate`].
     pub(super) packed: Packed,
 }
 
@@ -41,7 +43,7 @@ pub(super) struct Add {
 pub(super) struct Remove {
     pub(super) level: u8,
     pub(super) sequence: Sequence,
-    /// What a commit makes of it; `None`: it is gone.
+    /// What a commit does with the entry. `None` removes it.
     pub(super) on_commit: Option<Box<OnCommit>>,
     /// The consumer that gets it back after a rollback.
     pub(super) holder: Option<ConsumerId>,
@@ -53,7 +55,7 @@ pub(crate) struct OnCommit {
     pub(crate) destination: Destination,
     /// Its whole overlay, if that changes.
     pub(crate) overlay: Option<Box<Overlay>>,
-    /// Who does not get it any more.
+    /// The consumer that must not get the entry again.
     pub(crate) refused_by: Option<ConsumerId>,
 }
 
@@ -67,7 +69,8 @@ pub(crate) enum Destination {
 }
 
 impl OnCommit {
-    /// Returns what the transaction's record says of the entry with this history, in the queue `address`.
+    /// Returns what the transaction's record says of the entry with this history, in the queue
+    /// `address`.
     pub(super) fn to_record(&self, address: &QueueName, history: &History) -> Redelivery {
         let History {
             sequence,
@@ -108,14 +111,16 @@ impl OnCommit {
         }
     }
 
-    /// Reverses [`OnCommit::to_record`]. `deliveries` excludes the delivery that ended in the transaction.
+    /// Reverses [`OnCommit::to_record`]. `deliveries` excludes the delivery that ended in the
+    /// transaction.
     pub(super) fn recovered(record: &Redelivery, deliveries: u32) -> OnCommit {
         let mut overlay = record.overlay.clone();
-        let destination = match overlay
-            .as_mut()
-            .filter(|overlay| overlay.leaves())
-            .and_then(|o| o.dead_letter.take())
-        {
+        let letter = match &mut overlay {
+            Some(overlay) if overlay.leaves() => overlay.dead_letter.take(),
+            _ => None,
+        };
+
+        let destination = match letter {
             Some(letter) => Destination::Letter {
                 reason: letter.reason,
                 detail: letter.detail,
@@ -131,9 +136,23 @@ impl OnCommit {
     }
 }
 
-/// A question for the part that is not answered.
+/// Numbers of adds and removes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct PartSize {
+    pub(super) adds: usize,
+    pub(super) removes: usize,
+}
+
+impl PartSize {
+    pub(super) const ZERO: PartSize = PartSize {
+        adds: 0,
+        removes: 0,
+    };
+}
+
+/// An unanswered [`crate::Input::Gather`].
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Question {
+pub(super) struct GatherRequest {
     pub(super) operations: u64,
     pub(super) purpose: Purpose,
 }
@@ -144,16 +163,16 @@ pub(super) struct Part {
     /// Bytes of the messages added while the part was open.
     pub(super) added_bytes: u64,
     pub(super) removes: Vec<Remove>,
-    /// Operations that have come, refused and stale ones too.
+    /// The operations that have arrived, including refused and stale ones.
     pub(super) received: u64,
-    /// All have come.
+    /// All operations have arrived.
     pub(super) closed: bool,
     /// The branch is in doubt.
     pub(super) prepared: bool,
-    pub(super) question: Option<Question>,
-    /// The answer to it waits for this ticket.
-    pub(super) until: Option<Ticket>,
-    /// Drawn for the adds.
+    pub(super) gather_request: Option<GatherRequest>,
+    /// The part is not gathered until this ticket is durable.
+    pub(super) awaits: Option<Ticket>,
+    /// The sequence numbers assigned to the adds.
     pub(super) numbers: Option<Numbers>,
     pub(super) persistent: bool,
     /// Messages in it that do not survive a crash.
@@ -164,27 +183,26 @@ pub(super) struct Part {
     pub(super) duplicates: Figures,
     /// The next add's index.
     next_index: u32,
-    /// What is to be written.
+    /// The operations that have not been written.
     ops: Vec<TxnOp>,
-    /// What that weighs, bytes.
-    weight: u64,
-    /// That much of it is overlays.
-    overlays: u64,
+    /// Their estimated size.
+    unwritten_bytes: u64,
+    /// The share of overlays in that size.
+    overlay_bytes: u64,
     ahead: Ahead,
-    /// Adds of lower indexes went ahead, if they are persistent.
+    /// The persistent adds below this index were written ahead.
     index_ahead: u32,
     /// Pieces that the caller keeps, ascending: of persistent messages, and of others.
     pieces: Vec<u64>,
     volatile_pieces: Vec<u64>,
-    /// Pieces that are in the ring, ascending, each with its buffer.
+    /// The pieces that have moved to the body cache, ascending, each with its buffer number.
     places: Vec<(u64, u64)>,
 }
 
 impl Part {
-    /// An empty part, with room for so many operations, of few.
-    pub(super) fn with_capacity(adds: usize, removes: usize) -> Part {
-        let adds = adds.min(PREALLOCATED_OPS);
-        let removes = removes.min(PREALLOCATED_OPS);
+    pub(super) fn with_capacity(size: PartSize) -> Part {
+        let adds = size.adds.min(PREALLOCATED_OPS);
+        let removes = size.removes.min(PREALLOCATED_OPS);
         Part {
             adds: Vec::with_capacity(adds),
             removes: Vec::with_capacity(removes),
@@ -193,14 +211,22 @@ impl Part {
         }
     }
 
+    pub(super) fn size(&self) -> PartSize {
+        PartSize {
+            adds: self.adds.len(),
+            removes: self.removes.len(),
+        }
+    }
+
     pub(super) fn add(&mut self, head: Head, content: Content) {
         let index = self.next_index;
-        let mut packed = Packed::new(head, content, State::birth(true));
+        let mut packed = Packed::new(head, content, State::Staged);
         let persistent = head.persistent();
         packed.set(Flag::Stored, persistent);
         self.adds.push(Add { index, packed });
         self.added_bytes += content.length();
         self.next_index += 1;
+
         let pieces = if persistent {
             &mut self.pieces
         } else {
@@ -211,17 +237,19 @@ impl Part {
         {
             pieces.push(buffer);
         }
+
         if !persistent {
             self.volatile += 1;
             return;
         }
+
         let content = match content {
             Content::Body(Resident {
                 buffer,
                 offset,
                 length,
             }) => {
-                self.weight += u64::from(length);
+                self.unwritten_bytes += u64::from(length);
                 Stored::Body(Body {
                     piece: buffer as u32,
                     offset,
@@ -237,27 +265,22 @@ impl Part {
         });
     }
 
-    /// `op`: of an entry that survives a crash.
+    /// Adds a settlement. Only that of a persistent entry has an `op`.
     pub(super) fn remove(&mut self, remove: Remove, op: Option<TxnOp>) {
         self.removes.push(remove);
         let Some(op) = op else {
             self.volatile += 1;
             return;
         };
-        if let TxnOp::Acknowledge {
-            redelivery: Some(back),
-            ..
-        } = &op
+
+        if let TxnOp::Acknowledge { redelivery, .. } = &op
+            && let Some(redelivery) = redelivery
+            && let Some(overlay) = &redelivery.overlay
         {
-            let bytes = back.overlay.as_ref().map_or(0, |overlay| {
-                overlay.annotations.len()
-                    + overlay
-                        .dead_letter
-                        .as_ref()
-                        .map_or(0, |letter| letter.detail.len())
-            });
-            self.overlays += bytes as u64;
-            self.weight += bytes as u64;
+            let letter = overlay.dead_letter.as_ref();
+            let bytes = overlay.annotations.len() + letter.map_or(0, |letter| letter.detail.len());
+            self.overlay_bytes += bytes as u64;
+            self.unwritten_bytes += bytes as u64;
         }
         self.write(op);
     }
@@ -284,60 +307,62 @@ impl Part {
 
     fn write(&mut self, op: TxnOp) {
         self.persistent = true;
-        self.weight += OP_BYTES;
+        self.unwritten_bytes += OP_BYTES;
         self.ops.push(op);
     }
 
-    /// An add from before this start.
+    /// Restores a message of a branch in doubt.
     pub(super) fn recovered_add(&mut self, index: u32, head: Head, content: Content) {
-        let mut packed = Packed::new(head, content, State::birth(true));
+        let mut packed = Packed::new(head, content, State::Staged);
         packed.set(Flag::Stored, true);
         self.adds.push(Add { index, packed });
         self.next_index = self.next_index.max(index + 1);
     }
 
-    /// From before this start: nothing comes any more.
+    /// Marks the part as that of a recovered branch in doubt.
     pub(super) fn set_recovered(&mut self) {
         self.closed = true;
         self.prepared = true;
         self.persistent = true;
     }
 
-    /// Whether something may follow from the operation that has come: enough is there to go ahead, or somebody waits for the last one.
-    /// `short`: memory is.
+    /// Returns whether the part must be written ahead, or may be ready to gather.
     #[inline]
-    pub(super) fn is_due(&self, short: bool) -> bool {
-        self.goes_ahead(short) || self.question.is_some()
+    pub(super) fn is_due(&self, is_memory_short: bool) -> bool {
+        self.must_write_ahead(is_memory_short) || self.gather_request.is_some()
     }
 
     #[inline]
-    fn goes_ahead(&self, short: bool) -> bool {
-        self.weight
-            >= if short {
-                AHEAD_SHORT_BYTES
-            } else {
-                AHEAD_BYTES
-            }
+    fn must_write_ahead(&self, is_memory_short: bool) -> bool {
+        let limit = if is_memory_short {
+            AHEAD_SHORT_BYTES
+        } else {
+            AHEAD_BYTES
+        };
+        self.unwritten_bytes >= limit
     }
 
-    /// What goes ahead, if that is enough by now.
+    /// Takes the unwritten operations if they are large enough to be written ahead.
     pub(super) fn take_ahead(
         &mut self,
         txn: TxnId,
         queue: QueueId,
-        short: bool,
+        is_memory_short: bool,
     ) -> Option<Box<TxOps>> {
-        if !self.goes_ahead(short) {
+        if !self.must_write_ahead(is_memory_short) {
             return None;
         }
+
         let ops = core::mem::take(&mut self.ops);
         let record = self.ahead.records;
         self.ahead.records += 1;
         self.index_ahead = self.next_index;
+
         self.ahead.ops += ops.iter().filter(|op| op.counts()).count() as u64;
-        let others = OP_BYTES * ops.len() as u64 + core::mem::take(&mut self.overlays);
-        self.ahead.bytes += core::mem::take(&mut self.weight) - others;
+        let others = OP_BYTES * ops.len() as u64 + core::mem::take(&mut self.overlay_bytes);
+        self.ahead.bytes += core::mem::take(&mut self.unwritten_bytes) - others;
         self.pieces.clear();
+
         Some(Box::new(TxOps {
             txn,
             queue,
@@ -346,13 +371,14 @@ impl Part {
         }))
     }
 
-    /// Whether something went ahead that no record will name once it is rolled back.
+    /// Returns whether a rollback must drop operations that were written ahead.
     pub(super) fn leaves_ahead(&self) -> bool {
         self.ahead.records > 0 && !self.prepared
     }
 
-    /// Makes the time to live count from the commit, for the messages that `restarts` selects. Returns when the last
-    /// of them expires, if the store has earlier heads and must therefore be told the time of the commit.
+    /// Makes the time to live count from the commit, for the messages that `restarts` selects.
+    /// Returns when the last of them expires, if the store has earlier heads and must therefore be
+    /// told the time of the commit.
     pub(super) fn restart_ttls(
         &mut self,
         commit_ms: u64,
@@ -385,41 +411,36 @@ impl Part {
         None
     }
 
-    /// Numbers that its adds need.
+    /// Returns how many sequence numbers the adds need.
     pub(super) fn numbers_needed(&self) -> u32 {
         self.next_index
     }
 
-    /// What the record is told.
+    /// Takes this queue's share of the transaction's record.
     pub(super) fn take_record(&mut self, purpose: Purpose) -> TxnPart {
         match purpose {
             Purpose::Decide => TxnPart {
                 numbers: self.numbers,
                 ..TxnPart::default()
             },
-            Purpose::Commit | Purpose::Prepare => {
-                let ops = core::mem::take(&mut self.ops);
-                let ahead = self.ahead;
-                let numbers = self.numbers;
-                let duplicates = self.duplicates;
-                TxnPart {
-                    ops,
-                    pieces: Vec::new(),
-                    ahead,
-                    numbers,
-                    duplicates,
-                }
-            }
+            Purpose::Commit | Purpose::Prepare => TxnPart {
+                ops: core::mem::take(&mut self.ops),
+                pieces: Vec::new(),
+                ahead: self.ahead,
+                numbers: self.numbers,
+                duplicates: self.duplicates,
+            },
         }
     }
 
-    /// It is prepared: bodies of persistent messages are in the ring.
+    /// Marks the part as prepared. Its pieces with persistent bodies have become the cache's
+    /// `buffers`.
     pub(super) fn prepare(&mut self, buffers: &[u64]) {
         self.prepared = true;
         self.places = self.pieces.drain(..).zip(buffers.iter().copied()).collect();
     }
 
-    /// It is committed: all pieces that are left are in the ring.
+    /// Notes that the commit has made all remaining pieces the cache's `buffers`.
     pub(super) fn commit(&mut self, buffers: &[u64]) {
         let mut left: Vec<u64> = self
             .pieces
@@ -427,13 +448,15 @@ impl Part {
             .chain(self.volatile_pieces.drain(..))
             .collect();
         left.sort_unstable();
+
         self.places
             .extend(left.into_iter().zip(buffers.iter().copied()));
         self.places.sort_unstable();
     }
 
-    /// Where the body of an add is in the ring; what went ahead, or is from before this start, is not there.
-    pub(super) fn at(&self, body: Resident) -> Resident {
+    /// Translates the location of an add's body from its piece to the cache. A body that was
+    /// written ahead or recovered is only in the store.
+    pub(super) fn locate(&self, body: Resident) -> Resident {
         let found = self
             .places
             .binary_search_by_key(&body.buffer, |(piece, _)| *piece);
@@ -443,7 +466,8 @@ impl Part {
         }
     }
 
-    /// Of what is persistent and went ahead, or is a branch's in doubt, the store keeps the files, and drops them itself.
+    /// Returns the file of a large message, unless the store knows it and so deletes it. The store
+    /// knows persistent messages that are prepared or written ahead.
     pub(super) fn unknown_file(&self, add: &Add) -> Option<LargeId> {
         let known = add.packed.persistent() && (self.prepared || add.index < self.index_ahead);
         match add.packed.content() {

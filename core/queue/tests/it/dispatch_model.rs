@@ -1,9 +1,11 @@
-//! A model check of dispatch, acknowledge, return, disconnect and crash: two consumers, up to three messages, every order in which
-//! these can happen, every flush between them.
+//! A model check of dispatch, acknowledge, return, disconnect and crash: two consumers, up to three
+//! messages, every order in which these can happen, every flush between them.
 //!
-//! What is checked is no copy of the rules but the queue itself over the store in memory: a state of the model is the way to
-//! it, walked again from the start, and two ways that lead to the same queue, store and clients are one state. So whatever is wrong in
-//! `packhorse_queue::entry::transition`, or in what a queue makes of it, is found, with a way that leads there.
+//! What is checked is no copy of the rules but the queue itself over the store in memory: a state
+//! of the model is the way to it, walked again from the start, and two ways that lead to the same
+//! queue, store and clients are one state. So whatever is wrong in
+//! `packhorse_queue::entry::transition`, or in what a queue makes of it, is found, with a way that
+//! leads there.
 
 use crate::rig::{DLQ, Got, Q, Rig, seen};
 use packhorse_model::Outcome;
@@ -114,7 +116,8 @@ impl World {
         self.credit(who);
     }
 
-    /// A consumer takes so many at a time: less than there is, so that they compete, and one of them may hold two.
+    /// A consumer takes so many at a time: less than there is, so that they compete, and one of
+    /// them may hold two.
     fn credit(&mut self, who: usize) {
         let held = self.open.keys().filter(|(by, _)| *by == who).count() as u64;
         self.rig.credit(Q, self.consumers[who], [2, 1][who] - held);
@@ -315,8 +318,8 @@ impl World {
         }
     }
 
-    /// Both consumers go, and another one reads what is left: all that was confirmed and not acknowledged, once, and then nothing is
-    /// left.
+    /// Both consumers go, and another one reads what is left: all that was confirmed and not
+    /// acknowledged, once, and then nothing is left.
     fn end(mut self) -> Option<&'static str> {
         for who in 0..2 {
             self.rig.unsubscribe(Q, self.consumers[who], false);

@@ -1,4 +1,5 @@
-//! Lanes against a model: a queue on the memory store, with random handovers, arrivals, deliveries and restarts.
+//! Lanes against a model: a queue on the memory store, with random handovers, arrivals, deliveries
+//! and restarts.
 
 use bytes::Bytes;
 use packhorse_model::{

@@ -1,13 +1,14 @@
-//! FS-58 and what it is not: a message whose delivery kills the broker, and messages that only were near
-//! (`docs/decisions/0010-poison-guard.md`).
+//! FS-58 and what it is not: a message whose delivery kills the broker, and messages that only were
+//! near (`docs/decisions/0010-poison-guard.md`).
 
 use crate::rig::{DLQ, Got, Q, Rig, seen};
 use packhorse_model::{Outcome, Reason};
 use packhorse_queue::Input;
 use packhorse_store::Blame;
 
-/// An application takes messages one by one and acknowledges them, until it takes the poison: then the broker dies. `window`: its
-/// credit. Answers what it took, with the numbers of earlier deliveries, and whether the broker died.
+/// An application takes messages one by one and acknowledges them, until it takes the poison: then
+/// the broker dies. `window`: its credit. Answers what it took, with the numbers of earlier
+/// deliveries, and whether the broker died.
 fn life(rig: &mut Rig, window: u64, poison: u64) -> (Vec<(u64, u32)>, bool) {
     let consumer = rig.subscribe(Q, 1);
     let mut taken = Vec::new();
@@ -363,8 +364,9 @@ fn a_quarantined_one_that_is_purged_or_deleted_meanwhile_is_gone() {
     assert_eq!(rig.queue(Q).stats().depth, 0);
 }
 
-/// Receives what the queue gives to a consumer that settles nothing before it holds `window`, until nothing comes any more, or the
-/// poison does. Numbers in order, the virtual time it took, ms, and whether the broker died.
+/// Receives what the queue gives to a consumer that settles nothing before it holds `window`, until
+/// nothing comes any more, or the poison does. Numbers in order, the virtual time it took, ms, and
+/// whether the broker died.
 fn hoard(rig: &mut Rig, window: u64, poison: Option<u64>) -> (Vec<u64>, u64, bool) {
     let consumer = rig.subscribe(Q, 1);
     let mut taken = Vec::new();
@@ -448,8 +450,9 @@ fn a_poison_one_among_a_thousand_that_were_blamed_is_found_and_nobody_else() {
     }
 }
 
-/// How long one of several consumers waits for its next delivery at most, ms, while the queue works through entries with this blame. What
-/// the others get, they keep: nobody is at the end of their connections. So does this one, or it `settles`.
+/// How long one of several consumers waits for its next delivery at most, ms, while the queue works
+/// through entries with this blame. What the others get, they keep: nobody is at the end of their
+/// connections. So does this one, or it `settles`.
 fn longest_wait(consumers: u64, live: u64, blame: Blame, settles: bool) -> u64 {
     let mut rig = Rig::new(9);
     rig.send_all(100);
@@ -482,7 +485,8 @@ fn longest_wait(consumers: u64, live: u64, blame: Blame, settles: bool) -> u64 {
     longest
 }
 
-/// I9 of the checker. A queue with three consumers, of which two had gone unnoticed, gave the third nothing for 1.3 s.
+/// I9 of the checker. A queue with three consumers, of which two had gone unnoticed, gave the third
+/// nothing for 1.3 s.
 #[test]
 fn i9_a_consumer_gets_something_each_second_beside_others_that_say_nothing() {
     for consumers in [1, 2, 3, 4, 5, 12] {
@@ -506,7 +510,8 @@ fn i9_a_consumer_gets_something_each_second_beside_others_that_say_nothing() {
     }
 }
 
-/// The same for a broker that dies some time after the delivery, from whatever the message set going.
+/// The same for a broker that dies some time after the delivery, from whatever the message set
+/// going.
 #[test]
 fn a_poison_one_that_takes_its_time_is_found_too() {
     for (delay_ms, starts) in [(50, 5), (150, 6), (380, 6), (900, 7), (9_000, 7)] {

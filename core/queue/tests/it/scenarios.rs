@@ -299,7 +299,8 @@ fn fs_55_a_million_deliveries_of_a_killed_connection_come_back_in_slices_while_a
             "a slice is bounded: {held} before, {left} after it"
         );
         held = left;
-        // Between any two slices another queue takes, delivers and forgets a message, in the same turn.
+        // Between any two slices another queue takes, delivers and forgets a message, in the same
+        // turn.
         let sent = rig.send(DLQ, slices, 4, false);
         rig.dispatch(DLQ, SLICE);
         let got = rig.take(other);
@@ -715,7 +716,8 @@ fn a_large_one_whose_file_cannot_be_read_is_set_aside_and_the_next_is_given() {
     rig.handle(Q, Input::Purge { token: 1 });
     rig.flush();
     assert_eq!(rig.queue(Q).stats().damaged, 0);
-    // It was said of this run alone: what could not be read is asked for again after the next start.
+    // It was said of this run alone: what could not be read is asked for again after the next
+    // start.
     let mut rig = Rig::new(10);
     let bad = rig.send_large(Q, 1 << 21);
     rig.flush();

@@ -1,4 +1,5 @@
-//! The state machine of an entry, pair by pair, and its graph in `docs/states/entry.md`, which is generated from the code.
+//! The state machine of an entry, pair by pair, and its graph in `docs/states/entry.md`, which is
+//! generated from the code.
 #![expect(
     clippy::disallowed_methods,
     reason = "the snapshot is a file of the repository"
@@ -8,8 +9,9 @@ use packhorse_queue::entry::{Event, Reason, Record, State, Transition, transitio
 use std::fmt::Write as _;
 use std::path::Path;
 
-/// What each event (column) does in each state (row): `.` is illegal, otherwise the state after, `+1` for deliveries,
-/// `+1+1` for deliveries and attempts, and the record. Written independently of the code.
+/// What each event (column) does in each state (row): `.` is illegal, otherwise the state after,
+/// `+1` for deliveries, `+1+1` for deliveries and attempts, and the record. Written independently
+/// of the code.
 const TABLE: &str = "
            Durable    Abandon         Dispatch  Acknowledge                    ReturnUnseen  ReturnModified       ReturnSeen               ReturnLost             Divert     Stay       Postpone   DeadLetter                  Move                 Damage   Purge                    Remove    Commit                     CommitUnseen       CommitSeen             Rollback                 DecideRollback         Leave   Left                    Reclaim    ReclaimInDoubt         Delay      Due        Expire                 Discard                   Retain                  DecideRetain
 Staged     Available  Gone:Abandoned  .         .                              .             .                    .                        .                      .          .          .          .                           .                    .        .                        .         Available                  .                  .                      Gone:Abandoned           .                      .       .                       .          .                      .          .          .                      .                         .                       .
@@ -56,7 +58,8 @@ fn cell(state: State, event: Event) -> String {
     text
 }
 
-/// Fails to compile when a state or event is added, so that it is added here, to `ALL`, and to the table.
+/// Fails to compile when a state or event is added, so that it is added here, to `ALL`, and to the
+/// table.
 fn position(state: State, event: Event) -> (usize, usize) {
     let row = match state {
         State::Staged => 0,

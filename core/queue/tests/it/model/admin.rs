@@ -25,7 +25,8 @@ pub(crate) struct Mover {
     left: u64,
     under_way: u64,
     moved: u64,
-    /// Those that have been ready ever since it was asked for. (What comes back later, while its last ones are under way, may stay.)
+    /// Those that have been ready ever since it was asked for. (What comes back later, while its
+    /// last ones are under way, may stay.)
     waiting: BTreeSet<u64>,
 }
 
@@ -126,7 +127,8 @@ impl World {
         offer.token.is_some() || self.fresh.contains(&offer.key)
     }
 
-    /// Entries that nobody held and that leave now: moved by an operator, or dropped; each is the oldest that is ready. How many.
+    /// Entries that nobody held and that leave now: moved by an operator, or dropped; each is the
+    /// oldest that is ready. How many.
     pub(crate) fn diverted(&mut self, effects: &[Effect], work: u32, returned: bool) -> u32 {
         self.fresh.clear();
         let mut count = 0;
@@ -330,7 +332,8 @@ impl World {
         }
     }
 
-    /// What each browser was shown, and what it was to be shown. `work`: what was left for other things that come first.
+    /// What each browser was shown, and what it was to be shown. `work`: what was left for other
+    /// things that come first.
     pub(crate) fn browsed(&mut self, effects: &[Effect], work: u32, drops_last: bool) {
         let purged = effects
             .iter()
@@ -410,7 +413,8 @@ impl World {
         }
     }
 
-    /// The first visible entry of the highest level that has one; what is neither visible nor to come is passed.
+    /// The first visible entry of the highest level that has one; what is neither visible nor to
+    /// come is passed.
     fn next_for(&self, browser: &mut Browser) -> Option<u64> {
         let drawn = self.drawn();
         for level in (0..10u8).rev() {
@@ -449,7 +453,8 @@ impl World {
         moves || !drops_last && self.must_drop() && oldest.is_some()
     }
 
-    /// Whether this entry, if a crash brings it back after it was taken out, is marked as what was given out is.
+    /// Whether this entry, if a crash brings it back after it was taken out, is marked as what was
+    /// given out is.
     pub(crate) fn may_leave(&self, sequence: u64) -> bool {
         let entry = &self.entries[&sequence];
         !entry.persistent || entry.deliveries > 0 || self.marks.contains(&(sequence / 256))

@@ -133,7 +133,8 @@ impl World {
         assert_eq!(self.queue.next_deadline(), retry.chain(probation).min());
     }
 
-    /// Lets everything come to rest: all durable, all loaded, one consumer with all credit takes what is left.
+    /// Lets everything come to rest: all durable, all loaded, one consumer with all credit takes
+    /// what is left.
     pub(crate) fn come_to_rest(&mut self) {
         self.end_all_parts();
         let id = self.next_consumer;
@@ -157,7 +158,8 @@ impl World {
             self.flush(u64::MAX / 2);
             // Second arguments that read every body: no damage on the way out.
             self.load_answer(0, 16 + 3);
-            // Consumers wait for what other queues say of a move: they take it, and refuse it, by turns.
+            // Consumers wait for what other queues say of a move: they take it, and refuse it, by
+            // turns.
             while self.move_is_open() {
                 self.relocation_answer(0, round % 2 * 2);
             }

@@ -1,5 +1,6 @@
-//! The queue against a naive model: random lives of a queue, every answer and every effect judged by the rules of
-//! `docs/getting-started/guarantees.md`. The model keeps one map and looks at all of it each time; it shares no code with the queue.
+//! The queue against a naive model: random lives of a queue, every answer and every effect judged
+//! by the rules of `docs/getting-started/guarantees.md`. The model keeps one map and looks at all
+//! of it each time; it shares no code with the queue.
 
 mod admin;
 mod check;
@@ -27,7 +28,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 const LIMIT: u32 = 3;
 const ID: QueueId = QueueId(1);
 const RETRY_US: u64 = 1_000_000;
-/// So long all others wait for suspects that were blamed before; and if they had passed once when the next crash came.
+/// So long all others wait for suspects that were blamed before; and if they had passed once when
+/// the next crash came.
 const PROBATION_US: u64 = 100_000;
 const LONG_PROBATION_US: u64 = 400_000;
 /// In this time all that have credit get their turn.
@@ -142,7 +144,8 @@ struct Expected {
 struct World {
     queue: Queue,
     dead_letters: bool,
-    /// Some bodies are in memory only; then nothing is purged, for the model sees purges by their records.
+    /// Some bodies are in memory only; then nothing is purged, for the model sees purges by their
+    /// records.
     unstored: bool,
     entries: BTreeMap<u64, Entry>,
     consumers: BTreeMap<u64, Consumer>,

@@ -126,7 +126,8 @@ impl World {
         self.answers();
     }
 
-    /// An operation of a transaction of which nothing is taken any more: named before, or named later.
+    /// An operation of a transaction of which nothing is taken any more: named before, or named
+    /// later.
     fn comes_for_nothing(&mut self, number: u64, b: u32) {
         let key = self.keys.first().copied();
         if let Some(key) = key.filter(|_| b.is_multiple_of(3)) {
@@ -438,7 +439,8 @@ impl World {
         );
     }
 
-    /// An operation that ends a delivery comes: the outcome, which `b` says, or else it is acknowledged. `None`: nobody holds it.
+    /// An operation that ends a delivery comes: the outcome, which `b` says, or else it is
+    /// acknowledged. `None`: nobody holds it.
     fn removes(&mut self, number: u64, key: DeliveryKey, b: Option<u32>) -> Option<Outcome> {
         let held_by = self.entries.get(&key.sequence).and_then(|e| match e.state {
             Is::Acquired(consumer, now) if now == key => Some(consumer),

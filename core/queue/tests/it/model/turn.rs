@@ -341,7 +341,8 @@ impl World {
         work
     }
 
-    /// Judges one delivery; the answer is the overlay that must have come with it if it is pre-settled.
+    /// Judges one delivery; the answer is the overlay that must have come with it if it is
+    /// pre-settled.
     pub(crate) fn deliver(
         &mut self,
         to: u64,
@@ -415,7 +416,8 @@ impl World {
         None
     }
 
-    /// After a dispatch that says it is done: whoever has credit has nothing to get, or waits for something on its way.
+    /// After a dispatch that says it is done: whoever has credit has nothing to get, or waits for
+    /// something on its way.
     pub(crate) fn nothing_is_left_undone(&self) {
         assert!(self.leaving.is_empty());
         self.no_errand_is_left_undone();

@@ -1,4 +1,5 @@
-//! A small shard for scenarios: queues over the store in memory, a ring of bodies, one turn after the other.
+//! A small shard for scenarios: queues over the store in memory, a ring of bodies, one turn after
+//! the other.
 //!
 //! Must not judge: scenarios do.
 
@@ -78,7 +79,8 @@ pub(crate) struct Rig {
 }
 
 impl Rig {
-    /// The queue Q with this delivery limit and its dead-letter queue; batches are durable at each [`Rig::flush`].
+    /// The queue Q with this delivery limit and its dead-letter queue; batches are durable at each
+    /// [`Rig::flush`].
     pub(crate) fn new(delivery_limit: u32) -> Rig {
         let memory = Memory::new(1, false);
         let mut rig = Rig::over(memory);
@@ -466,7 +468,8 @@ impl Rig {
         }
     }
 
-    /// Everything submitted becomes durable, and everything that follows from it happens, to the end.
+    /// Everything submitted becomes durable, and everything that follows from it happens, to the
+    /// end.
     pub(crate) fn flush(&mut self) {
         loop {
             self.turns();
@@ -636,7 +639,8 @@ impl Rig {
         self.handle(id, Input::Unsubscribe { consumer, lost });
     }
 
-    /// A consumer that came for this reads all there is, and the numbers and earlier deliveries are told.
+    /// A consumer that came for this reads all there is, and the numbers and earlier deliveries are
+    /// told.
     pub(crate) fn drain(&mut self, id: QueueId, consumer: u64) -> Vec<(u64, u32)> {
         let consumer = self.subscribe(id, consumer);
         let got = self.receive(id, consumer, 1 << 40);

@@ -376,7 +376,8 @@ impl Rig {
         }
     }
 
-    /// A local transaction, or a branch in one phase, is committed; the record is written and not durable.
+    /// A local transaction, or a branch in one phase, is committed; the record is written and not
+    /// durable.
     pub(crate) fn write_commit(&mut self, id: TxnId) {
         let gathered = self.gathered(id, Purpose::Commit);
         let part = self.record(gathered);

@@ -1,4 +1,5 @@
-//! What goes ahead of a transaction's record: it is dropped in the store when the transaction is rolled back, and only then.
+//! What goes ahead of a transaction's record: it is dropped in the store when the transaction is
+//! rolled back, and only then.
 
 use super::*;
 
@@ -89,7 +90,8 @@ fn what_went_ahead_is_dropped_by_each_rollback_whatever_is_missing() {
         "they are dropped as they come"
     );
     assert_eq!(rig.dropped(), []);
-    // What the rollback did not name is a part again, from its first record on, until it is rolled back too.
+    // What the rollback did not name is a part again, from its first record on, until it is rolled
+    // back too.
     for round in 1..=3 {
         much(&mut rig, 1);
         assert_eq!(rig.side(txn(1)).ahead.len(), 1 + round);

@@ -1,4 +1,5 @@
-//! Transactions in one queue: what is seen of them, what comes back and where, and what survives a crash.
+//! Transactions in one queue: what is seen of them, what comes back and where, and what survives a
+//! crash.
 
 mod ahead;
 mod limits;
@@ -41,7 +42,8 @@ fn after(rig: Rig, fault: Fault) -> Rig {
     }
 }
 
-/// m0 to m3 are there, X has m0 and m1 and adds n0 and n1 (100 and 101), and is prepared; then the fault.
+/// m0 to m3 are there, X has m0 and m1 and adds n0 and n1 (100 and 101), and is prepared; then the
+/// fault.
 fn prepared(fault: Fault) -> Rig {
     let mut rig = Rig::new(10);
     rig.send_all(4);

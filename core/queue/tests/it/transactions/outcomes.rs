@@ -1,4 +1,5 @@
-//! Deliveries that end in a transaction otherwise than acknowledged: what a commit makes of them, and a rollback.
+//! Deliveries that end in a transaction otherwise than acknowledged: what a commit makes of them,
+//! and a rollback.
 
 use super::*;
 use bytes::Bytes;
@@ -281,7 +282,8 @@ fn an_attempt_too_many_sends_it_on_at_the_commit() {
     assert_eq!((rig.drain(Q, 2), rig.drain(DLQ, 2)), (vec![], vec![(0, 0)]));
 }
 
-/// m0 and m1 have duplicate ids, and in one transaction m0 is released, m1 is rejected, both are sent again, and a new one is sent.
+/// m0 and m1 have duplicate ids, and in one transaction m0 is released, m1 is rejected, both are
+/// sent again, and a new one is sent.
 #[test]
 fn what_is_given_back_is_not_stored_again_in_the_same_transaction() {
     let id = |n: u64| Identity::Id(DuplicateId::of(&n.to_be_bytes()));

@@ -1,5 +1,5 @@
-//! Numbers of producers in transactions: a message counts as taken once its transaction is committed, and what is sent again meanwhile is
-//! neither stored twice nor said to be stored.
+//! Numbers of producers in transactions: a message counts as taken once its transaction is
+//! committed, and what is sent again meanwhile is neither stored twice nor said to be stored.
 
 use super::*;
 use packhorse_model::{DuplicateId, Identity, Numbered, ProducerId, TxnId};
@@ -234,7 +234,8 @@ fn duplicate_ids_are_stored_once_and_counted() {
     }
 }
 
-/// Random sends, again and again under few numbers, in and out of transactions that end in all ways, with kills and stops: against sets.
+/// Random sends, again and again under few numbers, in and out of transactions that end in all
+/// ways, with kills and stops: against sets.
 #[test]
 fn each_number_is_there_once() {
     let mut state = 1u64;

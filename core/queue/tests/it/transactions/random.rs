@@ -1,4 +1,5 @@
-//! Random lives of transactions over the store in memory, with kills and stops in between, against sets of numbers.
+//! Random lives of transactions over the store in memory, with kills and stops in between, against
+//! sets of numbers.
 
 use super::*;
 use proptest::prelude::*;
@@ -148,7 +149,8 @@ impl World {
                 let txn_number = self.open(a);
                 let number = self.number(persistent);
                 let mut body = number.to_string().into_bytes();
-                // Now and then so much that some goes ahead, of which it takes less while memory is short: leading zeros.
+                // Now and then so much that some goes ahead, of which it takes less while memory is
+                // short: leading zeros.
                 self.rig.short = c.is_multiple_of(5);
                 if b.is_multiple_of(8) {
                     body = [
@@ -239,7 +241,8 @@ impl World {
         let stops = b.is_multiple_of(3);
         self.kills = if stops { 0 } else { self.kills + 1 };
         if self.kills > 2 {
-            // What is given out is to be no cause of it: it would be taken for poison and set aside, which is not looked at here.
+            // What is given out is to be no cause of it: it would be taken for poison and set
+            // aside, which is not looked at here.
             self.rig.pass(10_000);
         }
         let rig = std::mem::replace(&mut self.rig, Rig::new(0));
@@ -365,7 +368,8 @@ proptest! {
     }
 }
 
-/// Given out again and again shortly before kills: the random lives above met this, and it is not theirs to find.
+/// Given out again and again shortly before kills: the random lives above met this, and it is not
+/// theirs to find.
 #[test]
 fn kills_in_a_row_set_nothing_aside_here() {
     let mut world = World::new();

@@ -222,7 +222,8 @@ fn a_million_adds_appear_in_slices_among_others() {
         limit: 501,
     });
     slices.end(Resolution::Commit, |stats| stats.staged);
-    // The purge removes one after the other; whoever comes later gets what is left, the consumer nothing of what is gone.
+    // The purge removes one after the other; whoever comes later gets what is left, the consumer
+    // nothing of what is gone.
     while slices.dispatch() {}
     let purged: Vec<u64> = slices
         .out
