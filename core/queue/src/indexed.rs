@@ -811,6 +811,17 @@ impl IndexedEntries {
         (&mut self.matching, &self.base, &self.consumers)
     }
 
+    /// Returns whether consumers on other nodes were waiting before the ready values arrived, and
+    /// so get all of them.
+    pub(crate) fn passes_values_to_peers(&self) -> bool {
+        self.base.peer_credit() > 0 && self.matching().passes_values()
+    }
+
+    /// Returns whether superseded messages must be removed before any message leaves.
+    pub(crate) fn awaits_superseding(&self) -> bool {
+        self.matching().may_supersede() && !self.passes_values_to_peers()
+    }
+
     pub(crate) fn scan<'a>(
         &'a mut self,
         contents: &'a mut dyn Contents,

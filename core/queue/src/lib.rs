@@ -47,6 +47,7 @@ mod matching;
 mod operator;
 mod options;
 mod paging;
+mod pending;
 mod planted;
 mod queue;
 pub mod relocate;

@@ -2,12 +2,12 @@
 //! which owner is called when.
 
 use crate::backlog::BacklogView;
-use crate::browse::{Browsers, Browsing};
+use crate::browse::Browsers;
 use crate::consumers::{ConsumerId, Leaving};
 use crate::context::Context;
 use crate::counts::Stats;
 use crate::discard::{DiscardReason, Discards};
-use crate::dispatch::{Dispatcher, Progress};
+use crate::dispatch::Dispatcher;
 use crate::duplicates::{Duplicates, IdBounds, Known};
 use crate::entries::{Entries, Setting};
 use crate::entry::{Event, State};
@@ -23,10 +23,11 @@ use crate::lanes::{
 use crate::latency::Latency;
 use crate::limits::{Limit, OpenWork};
 use crate::marks::Marks;
-use crate::matching::{Contents, MatchingStats, Merge, NoContents, supersede};
+use crate::matching::{Contents, MatchingStats, Merge, NoContents};
 use crate::operator::{Commands, MoveKind};
 use crate::options::{ConsumerOptions, Passive};
 use crate::paging::Window;
+use crate::pending::PendingWork;
 use crate::relocate::{Cause, Relocations};
 use crate::settle::{Past, Settlement};
 use crate::slot::{Flag, Slot};
@@ -595,6 +596,16 @@ impl Queue {
         Answer::Nothing
     }
 
+    /// Says, after [`crate::Input::Credit`], how much more credit will follow as soon as that is
+    /// used.
+    #[inline]
+    pub fn expect_credit(&mut self, id: ConsumerId, further: u32) {
+        if self.entries.consumers().len() > 0 {
+            self.entries.consumers_mut().set_further(id, further);
+        }
+        self.entries.expect_credit(id, further);
+    }
+
     /// Takes the store's answer. Returns how many entries it lacks, which means that the store is
     /// damaged.
     pub fn on_page_loaded(&mut self, loaded: LoadedEntries, turn: &mut Turn<'_>) -> u64 {
@@ -771,12 +782,8 @@ impl Queue {
         more
     }
 
-    /// Runs, in this order: decided transactions, timers, last values, operators' commands,
-    /// overflow and browsers. With `trims_last`, overflow and new last values are left to
-    /// [`Queue::trim_backlog`].
-    ///
-    /// Breaks if consumers must wait, either for the rest of this work or for an answer that wakes
-    /// the queue. In both variants, the value says whether more can be done at once.
+    /// Carries out decided transactions, and then the [`PendingWork`]. The result is as for
+    /// [`PendingWork::run`].
     #[cold]
     fn run_pending_work(
         &mut self,
@@ -789,57 +796,30 @@ impl Queue {
         if self.transactions.has_decided() && !self.parts(turn, out).end_parts(work) {
             return ControlFlow::Break(true);
         }
-        let Queue {
-            entries,
-            marks,
-            relocations,
-            commands,
-            ..
-        } = self;
-        let cx = &mut Context::new(entries, turn, out);
-        if !run_timers(cx, relocations, work) {
-            return ControlFlow::Break(true);
-        }
-        if !(trims_last && cx.entries.matching().passes_values()) {
-            cx.entries.matching_mut().set_passes_values(false);
-            match supersede(cx, contents) {
-                Progress::OutOfBudget => return ControlFlow::Break(true),
-                Progress::Blocked => return ControlFlow::Break(false),
-                Progress::Done | Progress::Yielded => {
-                    cx.entries.matching_mut().set_passes_values(trims_last)
-                }
-            }
-        }
-        let progress = commands.allocated().map_or(Progress::Done, |commands| {
-            match commands.run_purges(cx, marks, relocations, work) {
-                Progress::Done => commands.run_moves(cx, marks, relocations, work),
-                unfinished => unfinished,
-            }
-        });
-        if progress == Progress::OutOfBudget
-            || !trims_last
-                && relocations.may_drop(&cx.entries.base, 0)
-                && !relocations.drop_overflow(cx, marks, 0, work)
-        {
-            return ControlFlow::Break(true);
-        }
-        self.has_pending_work = self.compute_pending_work();
-        let cx = Context::new(&mut self.entries, turn, out);
+
         let first_drawn = self.transactions.first_drawn();
-        let mut browsing = Browsing {
-            cx,
-            contents,
-            relocations: &self.relocations,
-            first_drawn,
-        };
-        let more = self
-            .browsers
-            .allocated()
-            .is_some_and(|browsers| browsing.show_all(browsers));
+        let mut pending = self.pending_work(contents, turn, out);
+        let has_yielded = pending.run(work, trims_last)?;
+        let has_more_to_browse = pending.serve_browsers(first_drawn);
+        self.has_pending_work = self.compute_pending_work();
+
         if self.commands.move_is_open() {
-            return ControlFlow::Break(more);
+            return ControlFlow::Break(has_more_to_browse);
         }
-        ControlFlow::Continue(more || progress == Progress::Yielded)
+        ControlFlow::Continue(has_more_to_browse || has_yielded)
+    }
+
+    #[cold]
+    fn trim_backlog(
+        &mut self,
+        work: u32,
+        contents: &mut dyn Contents,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) -> bool {
+        let demand = self.backlog_view().unserved_demand();
+        self.pending_work(contents, turn, out)
+            .trim_backlog(demand, work)
     }
 
     /// Returns whether a dispatch has work other than deliveries and timers.
@@ -1471,6 +1451,35 @@ impl Queue {
         self.entries.base.capacity.occupancy()
     }
 
+    /// Returns the limit for which a published message must be rejected, if any. `body_length` is
+    /// called only for a queue that limits the bodies of its ready messages.
+    pub fn refuses_publish(
+        &self,
+        head: &Head,
+        length: u64,
+        body_length: impl FnOnce() -> u64,
+        is_transacted: bool,
+    ) -> Option<Limit> {
+        self.backlog_view()
+            .refuses_publish(head, length, body_length, is_transacted)
+    }
+
+    /// Returns how many more messages of `mean_bytes` the queue takes, if it rejects by its ready
+    /// messages.
+    pub fn free_for_backlog(&self, mean_bytes: u64) -> Option<u64> {
+        self.backlog_view().free_for_backlog(mean_bytes)
+    }
+
+    /// Returns the credit of each of `producers`, whose messages average `mean_bytes`. It is at
+    /// least one, or `None` until the queue has capacity.
+    pub fn share(&self, producers: u64, mean_bytes: u64) -> Option<u64> {
+        self.entries.base.capacity.credit_share(
+            producers,
+            mean_bytes,
+            self.relocations.is_target_full(),
+        )
+    }
+
     // Memory.
 
     /// Returns an entry's head and body if `buffer`, which the shard is about to evict, has the
@@ -1612,16 +1621,6 @@ impl Queue {
         self.entries.counts().of(State::Available)
     }
 
-    /// Returns the credit of each of `producers`, whose messages average `mean_bytes`. It is at
-    /// least one, or `None` until the queue has capacity.
-    pub fn share(&self, producers: u64, mean_bytes: u64) -> Option<u64> {
-        self.entries.base.capacity.credit_share(
-            producers,
-            mean_bytes,
-            self.relocations.is_target_full(),
-        )
-    }
-
     /// Returns whether a message that bypassed the queue would overtake one in it.
     #[inline]
     pub fn has_backlog(&self) -> bool {
@@ -1697,7 +1696,7 @@ impl Queue {
     pub fn quiet_for(&self, consumer: ConsumerId) -> bool {
         if self.entries.consumers().leaving().is_some()
             || self.transactions.has_decided()
-            || self.awaits_superseding()
+            || self.entries.awaits_superseding()
             || self.entries.has_due_pages()
         {
             return false;
@@ -1990,6 +1989,33 @@ impl Queue {
         }
     }
 
+    #[inline]
+    fn backlog_view(&self) -> BacklogView<'_> {
+        BacklogView {
+            entries: &self.entries,
+            transactions: &self.transactions,
+            paused: self.paused,
+            ready: self.ready(),
+        }
+    }
+
+    #[inline]
+    fn pending_work<'a, 't>(
+        &'a mut self,
+        contents: &'a mut dyn Contents,
+        turn: &'a mut Turn<'t>,
+        out: &'a mut Vec<Effect>,
+    ) -> PendingWork<'a, 't> {
+        PendingWork {
+            cx: Context::new(&mut self.entries, turn, out),
+            contents,
+            marks: &mut self.marks,
+            relocations: &mut self.relocations,
+            commands: &mut self.commands,
+            browsers: &mut self.browsers,
+        }
+    }
+
     fn departures<'a, 't>(
         &'a mut self,
         turn: &'a mut Turn<'t>,
@@ -2001,7 +2027,7 @@ impl Queue {
             || self.entries.consumers().leaving().is_some()
             || self.transactions.is_ending_part(&self.entries.base)
             || self.commands.move_is_open()
-            || self.awaits_superseding()
+            || self.entries.awaits_superseding()
             || self.entries.timers().is_due(turn);
 
         Departures {
@@ -2009,136 +2035,5 @@ impl Queue {
             cx: Context::new(&mut self.entries, turn, out),
             is_blocked,
         }
-    }
-}
-
-/// Handles the timers that have run out, as far as `work` goes. Returns whether none is left.
-fn run_timers(
-    cx: &mut Context<'_, '_>,
-    relocations: &mut Lazy<Relocations>,
-    work: &mut u32,
-) -> bool {
-    cx.entries.set_timer_clock(cx.turn);
-    while cx.entries.timers().is_due(cx.turn) {
-        if *work == 0 {
-            return false;
-        }
-        *work -= 1;
-        if let Some((level, sequence)) = cx.entries.run_next_timer(cx.turn) {
-            relocations.expire(cx, level, sequence);
-        }
-    }
-    if let Some(relocations) = relocations.allocated() {
-        relocations.offer_expired(cx);
-    }
-    true
-}
-
-/// Limits and expiry, which hold back for waiting consumers.
-impl Queue {
-    #[inline]
-    fn backlog_view(&self) -> BacklogView<'_> {
-        BacklogView {
-            entries: &self.entries,
-            transactions: &self.transactions,
-            paused: self.paused,
-            ready: self.ready(),
-        }
-    }
-
-    /// Says, after [`crate::Input::Credit`], how much more credit will follow as soon as that is
-    /// used.
-    #[inline]
-    pub fn expect_credit(&mut self, id: ConsumerId, further: u32) {
-        if self.entries.consumers().len() > 0 {
-            self.entries.consumers_mut().set_further(id, further);
-        }
-        self.entries.expect_credit(id, further);
-    }
-
-    /// Returns the limit for which a published message must be rejected, if any. `body_length` is
-    /// called only for a queue that limits the bodies of its ready messages.
-    pub fn refuses_publish(
-        &self,
-        head: &Head,
-        length: u64,
-        body_length: impl FnOnce() -> u64,
-        is_transacted: bool,
-    ) -> Option<Limit> {
-        self.backlog_view()
-            .refuses_publish(head, length, body_length, is_transacted)
-    }
-
-    /// Returns how many more messages of `mean_bytes` the queue takes, if it rejects by its ready
-    /// messages.
-    pub fn free_for_backlog(&self, mean_bytes: u64) -> Option<u64> {
-        self.backlog_view().free_for_backlog(mean_bytes)
-    }
-
-    /// Returns whether consumers on other nodes were waiting before the ready values arrived, and
-    /// so get all of them.
-    fn passes_values_to_peers(&self) -> bool {
-        self.entries.base.peer_credit() > 0 && self.entries.matching().passes_values()
-    }
-
-    /// Returns whether superseded messages must be removed before any message leaves.
-    fn awaits_superseding(&self) -> bool {
-        self.entries.matching().may_supersede() && !self.passes_values_to_peers()
-    }
-
-    /// Applies expiry, last values and limits to what the consumers have left. Returns whether more
-    /// can be done at once.
-    #[cold]
-    fn trim_backlog(
-        &mut self,
-        mut work: u32,
-        contents: &mut dyn Contents,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) -> bool {
-        let demand = self.backlog_view().unserved_demand();
-        if !self
-            .entries
-            .start_deferred_expiry(demand.total(), &mut work, turn)
-        {
-            return true;
-        }
-        // Expired entries leave first, which may bring the queue within its limits.
-        if self.entries.timers().is_due(turn) {
-            return true;
-        }
-        if demand.active > 0 {
-            return false;
-        }
-
-        let ready_before = self.ready();
-        let keeps_values = self.passes_values_to_peers() && ready_before <= demand.blocked;
-        let Queue {
-            entries,
-            marks,
-            relocations,
-            ..
-        } = self;
-        let cx = &mut Context::new(entries, turn, out);
-        if !keeps_values {
-            let progress = supersede(cx, contents);
-            let has_credit =
-                cx.entries.consumers().credit() > 0 || cx.entries.base.peer_credit() > 0;
-            cx.entries
-                .matching_mut()
-                .set_passes_values(progress == Progress::Done && has_credit);
-            if progress != Progress::Done {
-                return progress == Progress::OutOfBudget;
-            }
-        }
-
-        if relocations.may_drop(&cx.entries.base, demand.blocked)
-            && !relocations.drop_overflow(cx, marks, demand.blocked, &mut work)
-        {
-            return true;
-        }
-
-        // A browser may be waiting for the body of an entry that has just gone.
-        self.browsers.len() > 0 && self.ready() < ready_before
     }
 }

@@ -1,0 +1,165 @@
+//! The work of a dispatch other than deliveries. A queue in which messages simply flow has none.
+
+use crate::browse::{Browsers, Browsing};
+use crate::consumers::Demand;
+use crate::context::Context;
+use crate::dispatch::Progress;
+use crate::entry::State;
+use crate::footprint::Lazy;
+use crate::marks::Marks;
+use crate::matching::{Contents, supersede};
+use crate::operator::Commands;
+use crate::relocate::Relocations;
+use core::ops::ControlFlow;
+use packhorse_model::Sequence;
+
+/// Runs timers, last values, operators' commands, overflow and browsers.
+pub(crate) struct PendingWork<'a, 't> {
+    pub(crate) cx: Context<'a, 't>,
+    pub(crate) contents: &'a mut dyn Contents,
+    pub(crate) marks: &'a mut Marks,
+    pub(crate) relocations: &'a mut Lazy<Relocations>,
+    pub(crate) commands: &'a mut Lazy<Commands>,
+    pub(crate) browsers: &'a mut Lazy<Browsers>,
+}
+
+impl PendingWork<'_, '_> {
+    /// Does the work that must precede deliveries. With `trims_last`, overflow and new last values
+    /// are left to [`PendingWork::trim_backlog`].
+    ///
+    /// Breaks if consumers must wait, either for the rest of this work or for an answer that wakes
+    /// the queue. In both variants, the value says whether more can be done at once.
+    pub(crate) fn run(&mut self, work: &mut u32, trims_last: bool) -> ControlFlow<bool, bool> {
+        if !self.run_timers(work) {
+            return ControlFlow::Break(true);
+        }
+        self.remove_superseded(trims_last)?;
+
+        let progress = self.run_commands(work);
+        if progress == Progress::OutOfBudget {
+            return ControlFlow::Break(true);
+        }
+
+        if !trims_last && !self.drop_overflow(0, work) {
+            return ControlFlow::Break(true);
+        }
+        ControlFlow::Continue(progress == Progress::Yielded)
+    }
+
+    /// Shows browsers the entries below `first_drawn`. Returns whether more can be shown at once.
+    pub(crate) fn serve_browsers(self, first_drawn: Option<Sequence>) -> bool {
+        let Some(browsers) = self.browsers.allocated() else {
+            return false;
+        };
+
+        let mut browsing = Browsing {
+            cx: self.cx,
+            contents: self.contents,
+            relocations: self.relocations,
+            first_drawn,
+        };
+        browsing.show_all(browsers)
+    }
+
+    /// Applies expiry, last values and limits to the entries that deliveries have left, for which
+    /// consumers still have this `demand`. Returns whether more can be done at once.
+    pub(crate) fn trim_backlog(&mut self, demand: Demand, mut work: u32) -> bool {
+        let cx = &mut self.cx;
+        if !cx
+            .entries
+            .start_deferred_expiry(demand.total(), &mut work, cx.turn)
+        {
+            return true;
+        }
+
+        // Expired entries leave first, which may bring the queue within its limits.
+        if cx.entries.timers().is_due(cx.turn) {
+            return true;
+        }
+        if demand.active > 0 {
+            return false;
+        }
+
+        let ready_before = cx.entries.counts().of(State::Available);
+        let keeps_values = cx.entries.passes_values_to_peers() && ready_before <= demand.blocked;
+        if !keeps_values {
+            let progress = supersede(cx, self.contents);
+            let has_credit =
+                cx.entries.consumers().credit() > 0 || cx.entries.base.peer_credit() > 0;
+            cx.entries
+                .matching_mut()
+                .set_passes_values(progress == Progress::Done && has_credit);
+            if progress != Progress::Done {
+                return progress == Progress::OutOfBudget;
+            }
+        }
+
+        if !self.drop_overflow(demand.blocked, &mut work) {
+            return true;
+        }
+
+        // A browser may be waiting for the body of an entry that has just gone.
+        self.browsers.len() > 0 && self.cx.entries.counts().of(State::Available) < ready_before
+    }
+
+    /// Handles the timers that have run out. Returns false if `work` ran out.
+    fn run_timers(&mut self, work: &mut u32) -> bool {
+        let cx = &mut self.cx;
+        cx.entries.set_timer_clock(cx.turn);
+
+        while cx.entries.timers().is_due(cx.turn) {
+            if *work == 0 {
+                return false;
+            }
+            *work -= 1;
+
+            if let Some((level, sequence)) = cx.entries.run_next_timer(cx.turn) {
+                self.relocations.expire(cx, level, sequence);
+            }
+        }
+
+        if let Some(relocations) = self.relocations.allocated() {
+            relocations.offer_expired(cx);
+        }
+        true
+    }
+
+    /// Removes superseded values, unless consumers were waiting before those arrived. Breaks as
+    /// [`PendingWork::run`] does.
+    fn remove_superseded(&mut self, trims_last: bool) -> ControlFlow<bool> {
+        let cx = &mut self.cx;
+        if trims_last && cx.entries.matching().passes_values() {
+            return ControlFlow::Continue(());
+        }
+
+        cx.entries.matching_mut().set_passes_values(false);
+        match supersede(cx, self.contents) {
+            Progress::OutOfBudget => ControlFlow::Break(true),
+            Progress::Blocked => ControlFlow::Break(false),
+            Progress::Done | Progress::Yielded => {
+                cx.entries.matching_mut().set_passes_values(trims_last);
+                ControlFlow::Continue(())
+            }
+        }
+    }
+
+    fn run_commands(&mut self, work: &mut u32) -> Progress {
+        let Some(commands) = self.commands.allocated() else {
+            return Progress::Done;
+        };
+
+        match commands.run_purges(&mut self.cx, self.marks, self.relocations, work) {
+            Progress::Done => commands.run_moves(&mut self.cx, self.marks, self.relocations, work),
+            unfinished => unfinished,
+        }
+    }
+
+    /// As [`Relocations::drop_overflow`], but allocates the relocations only if an entry must go.
+    fn drop_overflow(&mut self, awaited: u64, work: &mut u32) -> bool {
+        if !self.relocations.may_drop(&self.cx.entries.base, awaited) {
+            return true;
+        }
+        self.relocations
+            .drop_overflow(&mut self.cx, self.marks, awaited, work)
+    }
+}
