@@ -458,8 +458,11 @@ mod tests {
                 .chain([(1, 1), (4, 1), (3, 3), (6, 4), (20, 2)]);
         marks
             .pending
-            .extend(written.map(|(first, count)| (Ticket(1), first, count)));
-        marks.durable(Ticket(1));
+            .extend(written.map(|(first, count)| PendingMark {
+                ticket: Ticket(1),
+                ranges: first..first + count,
+            }));
+        marks.on_durable(Ticket(1));
         assert_eq!(marks.durable.len(), 2);
         assert!(
             (0..=1_000)

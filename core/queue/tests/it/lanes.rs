@@ -225,7 +225,8 @@ impl Node {
             });
             self.flush();
         }
-        (self.cursor, self.issued) = (cursor, self.issued + departed.len() as u64);
+        self.cursor = cursor;
+        self.issued += departed.len() as u64;
         departed
     }
 

@@ -74,7 +74,8 @@ impl World {
     pub(crate) fn has_moved(&mut self, token: u64) {
         self.totals.moved += 1;
         let mover = self.mover(token);
-        (mover.under_way, mover.moved) = (mover.under_way - 1, mover.moved + 1);
+        mover.under_way -= 1;
+        mover.moved += 1;
     }
 
     pub(crate) fn not_moved(&mut self, sequence: u64) {
@@ -82,7 +83,7 @@ impl World {
         entry.state = Is::Ready;
         let token = entry.moved_by.take().expect("it was on its way");
         let mover = self.mover(token);
-        mover.under_way = mover.under_way - 1;
+        mover.under_way -= 1;
         mover.left = 0;
     }
 
@@ -162,7 +163,8 @@ impl World {
                             mover.token == token && mover.left > 0 && sequence < mover.below,
                             "{sequence} by {token}: {mover:?}"
                         );
-                        (mover.left, mover.under_way) = (mover.left - 1, mover.under_way + 1);
+                        mover.left -= 1;
+                        mover.under_way += 1;
                     }
                     let entry = self.entries.get_mut(&sequence).unwrap();
                     let told = letter.map_or(offer.deliveries, |l| l.deliveries);

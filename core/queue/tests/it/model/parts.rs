@@ -758,8 +758,9 @@ impl World {
             return;
         }
         entry.state = Is::Ready;
-        (entry.deliveries, entry.attempts, entry.suspect) =
-            (entry.deliveries + 1, entry.attempts + 1, None);
+        entry.deliveries += 1;
+        entry.attempts += 1;
+        entry.suspect = None;
         // The record that decides a prepared one says it.
         if entry.persistent && !prepared {
             entry.held = Some(self.ticket);

@@ -97,7 +97,7 @@ impl Slices {
                 left - now
             );
             left = now;
-            slices = slices + 1;
+            slices += 1;
         }
         assert!(slices >= ALL / u64::from(BUDGET));
         assert_eq!(self.queue.audit(), Ok(()));
