@@ -3,6 +3,10 @@
 //!
 //! Each index has private state and borrows the entries. This layer calls them in the right order.
 
+mod loading;
+mod ready;
+mod scheduling;
+
 use crate::consumers::{ConsumerId, Consumers, Leaving};
 use crate::counts::PackedCounts;
 use crate::discard::DiscardReason;
@@ -16,12 +20,12 @@ use crate::inspect::EntryView;
 use crate::list::{List, Place};
 use crate::matching::{Contents, Matcher, Matching, Scan};
 use crate::options::ConsumerOptions;
-use crate::paging::{Pager, Paging};
+use crate::paging::Pager;
 use crate::slot::{Flag, Slot};
-use crate::timers::{Backoff, Commit, Timer, TimerKind, Timers};
+use crate::timers::Timers;
 use alloc::vec::Vec;
-use packhorse_model::{Content, Head, Policy, QueueId, Sequence};
-use packhorse_store::{Load, Loaded, Meta, RecoveredEntry, RecoveredPage, Ticket};
+use packhorse_model::{Policy, QueueId, Sequence};
+use packhorse_store::{RecoveredEntry, Ticket};
 
 /// Maximum entries per load of bodies.
 pub(crate) const LOAD_COUNT: u32 = 256;
@@ -58,88 +62,6 @@ impl IndexedEntries {
             matching: Matching::default(),
             pager: Lazy::default(),
         }
-    }
-
-    /// Returns the broker time at which the next delay or back-off ends. Visits every page.
-    pub fn next_due_ms(&self) -> Option<u64> {
-        self.timers.next_due_ms(&self.base)
-    }
-
-    /// Returns the broker time at which an entry's delay or back-off ends, or `None` if it waits
-    /// for neither.
-    pub fn due_ms(&self, level: u8, sequence: Sequence) -> Option<u64> {
-        self.timers.due_ms(&self.base, level, sequence)
-    }
-
-    /// Restores a redelivery delay, after all entries, branches and lanes.
-    pub fn recover_backoff(&mut self, backoff: Backoff, turn: &mut Turn<'_>) {
-        self.end_delay(backoff.entry.sequence, turn);
-        if let Some((timer, place)) =
-            self.timers
-                .recover_backoff(&self.base, &mut self.pager, backoff, turn)
-        {
-            self.schedule(timer, place, turn);
-        }
-    }
-
-    /// Returns the number of entries that only the store has, and the length of their contents.
-    pub fn paged(&self) -> (u64, u64) {
-        self.pager.totals()
-    }
-
-    /// Returns the number of ready and scheduled entries in memory, which is what a
-    /// [`crate::Window`] limits.
-    #[inline]
-    pub fn resident(&self) -> u64 {
-        self.pager.resident(&self.base)
-    }
-
-    /// Returns the first paged entry at or above `from`. Methods that list or name entries see only
-    /// resident ones.
-    pub fn first_paged(&self, from: Sequence) -> Option<Sequence> {
-        self.pager.first_from(from)
-    }
-
-    /// Returns whether only the store has this entry.
-    pub fn is_paged(&self, sequence: Sequence) -> bool {
-        self.pager.contains(sequence)
-    }
-
-    /// Loads entries, and keeps them in memory until [`IndexedEntries::unpin`].
-    pub fn pin(&mut self, token: u64, sequences: impl IntoIterator<Item = Sequence>) {
-        for sequence in sequences {
-            self.pager.pin(token, sequence);
-        }
-    }
-
-    /// Releases the entries that were pinned with this token.
-    pub fn unpin(&mut self, token: u64) {
-        if let Some(pager) = self.pager.allocated() {
-            pager.unpin(token);
-        }
-    }
-
-    /// Returns whether a pinned entry may not be loaded yet.
-    pub fn is_loading_pins(&self) -> bool {
-        self.pager.has_needed()
-    }
-
-    /// Returns the number of entries in memory, in any state, and the bytes of their bodies.
-    pub fn unpaged(&self) -> (u64, u64) {
-        let (count, bytes) = self.base.counts().live();
-        let (paged_count, paged_bytes) = self.paged();
-        (count - paged_count, bytes - paged_bytes)
-    }
-
-    /// Restores entries that stay in the store.
-    pub fn recover_page(&mut self, page: RecoveredPage, turn: &Turn<'_>) {
-        self.recover_joined_page(page, 0, turn);
-    }
-
-    /// As [`Self::recover_page`], but joins pages without timers that have at most `joined` entries
-    /// together.
-    pub fn recover_joined_page(&mut self, page: RecoveredPage, joined: u64, turn: &Turn<'_>) {
-        self.paging().recover_page(page, joined, turn);
     }
 
     /// Returns whether a group has an owner or a ready message.
@@ -181,14 +103,6 @@ impl IndexedEntries {
             &self.consumers,
             self.base.slot(level, place),
         ))
-    }
-
-    /// Returns the lowest sequence number among the ready entries, or a lower bound if that entry
-    /// may be paged.
-    pub fn first_ready(&mut self) -> Option<Sequence> {
-        self.oldest_ready()
-            .map(|(_, sequence, _)| sequence)
-            .or(self.first_barrier().map(|(barrier, _)| barrier))
     }
 
     /// Returns when the oldest unsettled delivery began, in milliseconds of broker time. Visits
@@ -243,54 +157,12 @@ impl IndexedEntries {
         (self.consumers.len() as u64, self.consumers.credit())
     }
 
-    /// Returns the number of ready entries if consumers have refused them all or take only some,
-    /// and otherwise 0.
-    pub fn unwanted(&self) -> u64 {
-        if self.matching.is_selective(&self.exclusions)
-            || (self.consumers.credit() > 0 && !self.has_deliverable())
-        {
-            self.base.counts().of(State::Available)
-        } else {
-            0
-        }
-    }
-
     /// Makes the entries of earlier batches ready without waiting for their flush. That is safe
     /// because their persistent copies wait for a later one, and it lets a busy topic catch up with
     /// its publishers.
     pub fn release_submitted(&mut self, turn: &mut Turn<'_>) {
         let current = turn.ticket;
         self.show_staged(|ticket| ticket < current, turn);
-    }
-
-    /// Returns the oldest ready entry. If its body is not resident, requests that and returns
-    /// `None`.
-    pub fn next_to_pass_on(
-        &mut self,
-        turn: &Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) -> Option<(Sequence, Head, Content)> {
-        let (level, sequence, place) = self.oldest_ready()?;
-        let packed = self.base.slot(level, place).packed;
-        if !packed.resident(turn.oldest_resident) {
-            self.load(level, sequence, out);
-            return None;
-        }
-
-        self.load_ahead(level, sequence, turn.oldest_resident, out);
-        Some((sequence, packed.head(), packed.content()))
-    }
-
-    /// Removes the entry that [`IndexedEntries::next_to_pass_on`] returned. Its copies must be in
-    /// the turn's batch already.
-    pub fn remove_passed_on(&mut self, level: u8, sequence: Sequence, turn: &mut Turn<'_>) {
-        let place = self
-            .base
-            .find(level, sequence)
-            .expect("a ready entry is in its list");
-        self.transition_or_panic(level, place, Event::Purge, turn);
-        // The message lives on in its copies. The caller reports one that has none.
-        self.base.counts_mut().unreported -= 1;
     }
 
     /// Estimates the memory of the entries and their indexes, without bodies.
@@ -503,106 +375,6 @@ impl IndexedEntries {
         }
     }
 
-    // Ready entries.
-
-    /// The ready entry with the lowest number, of whatever level. If it may be paged, asks for the
-    /// page and returns `None`.
-    pub(crate) fn oldest_ready(&mut self) -> Option<(u8, Sequence, Place)> {
-        let mut oldest: Option<(u8, Sequence, Place)> = None;
-        for level in 0..10u8 {
-            let first = self
-                .base
-                .try_list_mut(level)
-                .and_then(|list| list.first_ready(&mut 0, |_| true));
-            if let Some((sequence, place)) = first
-                && oldest.is_none_or(|(_, before, _)| sequence < before)
-            {
-                oldest = Some((level, sequence, place));
-            }
-        }
-
-        if let Some((barrier, level)) = self.first_barrier()
-            && oldest.is_none_or(|(_, sequence, _)| barrier < sequence)
-        {
-            self.pager.want(level, barrier);
-            return None;
-        }
-        oldest
-    }
-
-    /// Returns the priority level and the place of the entry that a full queue drops. That is the
-    /// oldest, but in a queue of AMQP 0-9-1 the next to be delivered, as in RabbitMQ. If it may be
-    /// paged, asks for the page and returns `None`.
-    pub(crate) fn next_to_drop(&mut self) -> Option<(u8, Place)> {
-        if self.base.policy().queue_type.is_none() {
-            return self.oldest_ready().map(|(level, _, place)| (level, place));
-        }
-        if let Some(returned) = self.base.first_returned() {
-            return Some(returned);
-        }
-
-        for level in (0..10u8).rev() {
-            let Some(list) = self.base.try_list_mut(level) else {
-                continue;
-            };
-            if let Some((_, place)) = list.first_ready(&mut 0, |_| true) {
-                return Some((level, place));
-            }
-            if let Some(barrier) = list.pages.barrier() {
-                self.pager.want(level, barrier);
-                return None;
-            }
-        }
-        None
-    }
-
-    /// The lowest number that may belong to a paged, ready entry, and its level.
-    pub(crate) fn first_barrier(&self) -> Option<(Sequence, u8)> {
-        self.pager.if_allocated()?;
-        (0..10)
-            .filter_map(|level| Some((self.base.reader().list(level)?.pages.barrier()?, level)))
-            .min()
-    }
-
-    /// Returns whether an entry is ready that some consumer with credit is not known to have
-    /// refused.
-    #[inline]
-    pub(crate) fn has_deliverable(&self) -> bool {
-        self.base.counts().of(State::Available) > 0
-            && (!self.consumers.all_refuse() || self.base.lists().any(List::unrestricted_ready))
-    }
-
-    /// Returns the first ready entry of a level that a consumer may get.
-    #[inline]
-    pub(crate) fn candidate(&mut self, index: u32, level: u8) -> Option<(Sequence, Place)> {
-        let list = self
-            .base
-            .try_list_mut(level)
-            .filter(|list| list.ready() > 0)?;
-        self.consumers
-            .first_ready(index, level, list, &self.exclusions)
-    }
-
-    /// Returns whether no ready entry is left for a consumer.
-    pub(crate) fn has_nothing_for(&self, id: ConsumerId, index: u32) -> bool {
-        if self.is_matching() {
-            return self.matching.is_quiet_for(id);
-        }
-        let Some(below) = &self.consumers.get(index).refused_below else {
-            return false;
-        };
-
-        (0..10).zip(**below).all(|(level, below)| {
-            let Some(list) = self.base.reader().list(level) else {
-                return true;
-            };
-            !list.unrestricted_ready()
-                && list
-                    .restricted_from(below)
-                    .all(|sequence| self.exclusions.contains(id, level, sequence))
-        })
-    }
-
     // Consumers.
 
     #[inline]
@@ -653,146 +425,6 @@ impl IndexedEntries {
     /// Forgets one exclusion of a consumer that has left. Returns whether there was one.
     pub(crate) fn forget_exclusion(&mut self, id: ConsumerId) -> bool {
         self.exclusions.forget_one_of(id)
-    }
-
-    // Timers.
-
-    #[inline]
-    pub(crate) fn timers(&self) -> &Timers {
-        &self.timers
-    }
-
-    pub(crate) fn set_timer_clock(&mut self, turn: &Turn<'_>) {
-        self.timers.set_time(turn);
-    }
-
-    /// Handles one timer that has run out. Returns an entry that has expired, which the caller must
-    /// remove.
-    pub(crate) fn run_next_timer(&mut self, turn: &mut Turn<'_>) -> Option<(u8, Sequence)> {
-        let (kind, timer) = self.timers.take_due(turn)?;
-        let Timer {
-            sequence, level, ..
-        } = timer;
-
-        match kind {
-            TimerKind::Delay => {
-                let place = self
-                    .base
-                    .find(level, sequence)
-                    .expect("a scheduled entry is in its list");
-                self.transition_or_panic(level, place, Event::Due, turn);
-            }
-            TimerKind::Page => self.paging().on_page_timer(level, sequence, turn),
-            TimerKind::Expiry => return Some((level, sequence)),
-        }
-        None
-    }
-
-    /// Schedules an entry that has just become ready if it is not due yet, and otherwise watches
-    /// its expiry time.
-    #[inline(never)]
-    pub(crate) fn start_timers(&mut self, level: u8, sequence: Sequence, turn: &mut Turn<'_>) {
-        if !self.base.runs_timers() {
-            return;
-        }
-
-        let place = self
-            .base
-            .find(level, sequence)
-            .expect("a ready entry is in its list");
-        let head = self.base.slot(level, place).packed.head();
-        if let Some(due_ms) = head.due_ms().filter(|due_ms| *due_ms > turn.broker_ms) {
-            return self.schedule(Timer::new(due_ms, sequence, level), place, turn);
-        }
-        self.timers.watch_expiry(&mut self.base, level, place, turn);
-    }
-
-    /// As [`IndexedEntries::start_timers`], for a new entry. It does not expire while a consumer is
-    /// waiting for it.
-    #[inline(never)]
-    fn start_first_timers(&mut self, level: u8, sequence: Sequence, turn: &mut Turn<'_>) {
-        let demand = self
-            .consumers
-            .max_demand()
-            .saturating_add(self.base.peer_credit().into());
-        let is_awaited = self.base.counts().of(State::Available) <= demand
-            && self.base.runs_timers()
-            && self.base.slot_at(level, sequence).is_some_and(|slot| {
-                let head = slot.packed.head();
-                head.due_ms().is_none() && self.base.ttl_starts_when_ready(&head)
-            });
-
-        if is_awaited {
-            self.timers.defer_expiry(level, sequence);
-        } else {
-            self.start_timers(level, sequence, turn);
-        }
-    }
-
-    /// See [`Timers::start_deferred`].
-    pub(crate) fn start_deferred_expiry(
-        &mut self,
-        awaited: u64,
-        work: &mut u32,
-        turn: &Turn<'_>,
-    ) -> bool {
-        if !self.timers.has_deferred() {
-            return true;
-        }
-        self.timers
-            .start_deferred(&mut self.base, awaited, work, turn)
-    }
-
-    /// Stores the time of a commit in this turn's batch. No running commit has drawn numbers below
-    /// `first_drawn`.
-    pub(crate) fn store_commit_time(
-        &mut self,
-        commit: Commit,
-        first_drawn: Sequence,
-        turn: &mut Turn<'_>,
-    ) {
-        let floor = self
-            .base
-            .lists()
-            .filter_map(List::floor)
-            .fold(first_drawn, Sequence::min);
-        self.timers
-            .commits
-            .store(self.base.id(), commit, floor, turn.batch);
-    }
-
-    /// Restores a keyed value of the kind `CommitTime`, after all entries.
-    pub fn recover_commit_time(&mut self, meta: &Meta, turn: &Turn<'_>) {
-        if let Some(commit) = Commit::decode(meta) {
-            self.timers.recover_commit(&mut self.base, commit, turn);
-        }
-    }
-
-    fn schedule(&mut self, timer: Timer, place: Place, turn: &mut Turn<'_>) {
-        let level = timer.level;
-        self.base.slot_mut(level, place).packed.set_delayed(true);
-        self.transition_or_panic(level, place, Event::Delay, turn);
-        self.timers.add_delay(timer, turn);
-    }
-
-    /// Ends the delay of a recovered entry that a branch or lane holds. It was due before, whatever
-    /// the clock says now.
-    pub(crate) fn end_delay(&mut self, sequence: Sequence, turn: &mut Turn<'_>) {
-        if let Some((level, place, _)) = self.base.find_live(sequence)
-            && self.due_ms(level, sequence).is_some()
-        {
-            self.transition_or_panic(level, place, Event::Due, turn);
-        }
-    }
-
-    /// Starts the timers of an entry that is ready again after a failed delivery.
-    #[cold]
-    fn back_off(&mut self, level: u8, place: Place, turn: &mut Turn<'_>) {
-        let slot = *self.base.slot(level, place);
-        match self.timers.begin_backoff(&self.base, &slot, turn) {
-            Some(due_ms) => self.schedule(Timer::new(due_ms, slot.sequence, level), place, turn),
-            None => self.start_timers(level, slot.sequence, turn),
-        }
     }
 
     // Matching.
@@ -851,163 +483,6 @@ impl IndexedEntries {
             examined,
         };
         (matching.matcher_mut(), scan)
-    }
-
-    // Pages and bodies.
-
-    #[inline]
-    pub(crate) fn has_pager(&self) -> bool {
-        self.pager.if_allocated().is_some()
-    }
-
-    pub(crate) fn has_due_pages(&self) -> bool {
-        self.pager.has_due_pages()
-    }
-
-    pub(crate) fn paging(&mut self) -> Paging<'_> {
-        Paging {
-            pager: &mut self.pager,
-            entries: &mut self.base,
-            timers: &mut self.timers,
-            matching: &mut self.matching,
-            consumers: &self.consumers,
-        }
-    }
-
-    /// Asks for the page that covers a position.
-    pub(crate) fn want_page(&mut self, level: u8, sequence: Sequence) {
-        self.pager.want(level, sequence);
-    }
-
-    /// Asks for a page that begins below `below`. Returns whether there is one.
-    pub(crate) fn want_page_below(&mut self, below: Sequence) -> bool {
-        let Some(pager) = self.pager.allocated() else {
-            return false;
-        };
-
-        let firsts = self
-            .base
-            .lists()
-            .filter_map(|list| list.pages.summaries().next());
-        if let Some((first, level)) = firsts.map(|page| (page.first, page.level)).min()
-            && first < below
-        {
-            pager.want(level, first);
-            return true;
-        }
-        false
-    }
-
-    /// The pager, if the queue has one.
-    pub(crate) fn pager_mut(&mut self) -> Option<&mut Pager> {
-        self.pager.allocated()
-    }
-
-    /// Asks for the bodies from a ready or acquired entry on, or first for its page.
-    pub(crate) fn load(&mut self, level: u8, from: Sequence, out: &mut Vec<Effect>) {
-        if self.base.is_loading(level) {
-            return;
-        }
-
-        let mut count = LOAD_COUNT;
-        if let Some(pager) = self.pager.allocated() {
-            let Some(resident) = pager.resident_run(&mut self.base, level, from, count) else {
-                return;
-            };
-            count = resident;
-        }
-
-        let count = self.timers.useful_load(&self.base, level, from, count);
-        let load = Load {
-            queue: self.base.id(),
-            level,
-            from,
-            count,
-            bytes: LOAD_BYTES,
-        };
-        self.base.begin_load(load);
-        out.push(Effect::Load(load));
-    }
-
-    /// Requests the next bodies once half of the latest load has been delivered.
-    #[inline(always)]
-    pub(crate) fn load_ahead(
-        &mut self,
-        level: u8,
-        given: Sequence,
-        oldest_resident: u64,
-        out: &mut Vec<Effect>,
-    ) {
-        if let Some(from) = self.base.take_read_ahead(level, given, oldest_resident) {
-            self.load(level, from, out);
-        }
-    }
-
-    /// Handles [`crate::Input::Loaded`]. Calls `skip` with each acquired entry whose body cannot be
-    /// read.
-    pub(crate) fn on_loaded(
-        &mut self,
-        buffer: u64,
-        loaded: &Loaded,
-        mut skip: impl FnMut(Sequence),
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) {
-        let level = loaded.load.level;
-        let from = loaded.load.from;
-        self.base.end_load(loaded);
-        if let Some(matcher) = self.matching.matcher_mut() {
-            matcher.on_loaded(Some(loaded.load));
-        }
-        if let Some(pager) = self.pager.allocated() {
-            pager.read_ahead(&mut self.base, level, from);
-        }
-
-        // An unreadable entry is set aside. One that a consumer holds has been read before, and
-        // stays with it.
-        let oldest_resident = turn.oldest_resident;
-        let mut on_unreadable = |entries: &mut IndexedEntries, place| {
-            let slot = entries.slot(level, place);
-            match slot.packed.state() {
-                _ if slot.packed.resident(oldest_resident) => {}
-                State::Available => entries.set_aside(level, place, turn, out),
-                State::Scheduled
-                    if slot.sequence == from && entries.due_ms(level, from).is_some() =>
-                {
-                    entries.end_delay(from, turn);
-                    entries.set_aside(level, place, turn, out);
-                }
-                State::Acquired | State::Moving => skip(slot.sequence),
-                _ => {}
-            }
-        };
-
-        for body in &loaded.bodies {
-            // The entry may have been removed during the load.
-            let Some(place) = self.base.find(level, body.sequence) else {
-                continue;
-            };
-            match body.range {
-                Some((offset, length)) => {
-                    let packed = &mut self.base.slot_mut(level, place).packed;
-                    if !packed.resident(oldest_resident) {
-                        packed.place(buffer, offset, length);
-                    }
-                }
-                None => on_unreadable(self, place),
-            }
-        }
-
-        if loaded
-            .bodies
-            .first()
-            .is_none_or(|body| body.sequence != from)
-            && let Some(place) = self.base.find(level, from)
-            && !self.base.volatile_pending()
-        {
-            // The store does not have the requested entry.
-            on_unreadable(self, place);
-        }
     }
 
     // Upkeep.

@@ -1,0 +1,58 @@
+//! Tracks the load of bodies that each priority level may have in flight.
+
+use super::{Entries, Level, ReadAhead};
+use crate::entry::State;
+use packhorse_model::Sequence;
+use packhorse_store::{Load, Loaded};
+
+impl Entries {
+    pub(crate) fn is_loading(&mut self, level: u8) -> bool {
+        self.level_mut(level).loading.is_some()
+    }
+
+    pub(crate) fn begin_load(&mut self, load: Load) {
+        self.level_mut(load.level).loading = Some(load);
+    }
+
+    pub(crate) fn end_load(&mut self, Loaded { load, bodies, .. }: &Loaded) {
+        let level = self.level_mut(load.level);
+        if level.loading == Some(*load) {
+            level.loading = None;
+        }
+
+        level.ahead = bodies.last().map(|last| ReadAhead {
+            middle: bodies[bodies.len() / 2].sequence,
+            last: last.sequence,
+        });
+    }
+
+    /// Returns where the next load should begin, once half of the latest one has been delivered.
+    #[inline(always)]
+    pub(crate) fn take_read_ahead(
+        &mut self,
+        level: u8,
+        given: Sequence,
+        oldest_resident: u64,
+    ) -> Option<Sequence> {
+        let Level {
+            list,
+            loading,
+            ahead,
+            ..
+        } = self.level_mut(level);
+        let ReadAhead { middle, last } = (*ahead)?;
+        if given < middle || loading.is_some() {
+            return None;
+        }
+        *ahead = None;
+
+        let slot = list.after(last)?;
+        let is_needed = slot.packed.state() == State::Available
+            && !slot.packed.resident(oldest_resident)
+            && list
+                .pages
+                .barrier_from(last)
+                .is_none_or(|barrier| barrier > slot.sequence);
+        is_needed.then_some(slot.sequence)
+    }
+}

@@ -1,0 +1,159 @@
+//! Finds the next ready entry to deliver, to drop, or to pass on to subscriptions.
+
+use super::IndexedEntries;
+use crate::consumers::ConsumerId;
+use crate::entry::{Event, State};
+use crate::input::{Effect, Turn};
+use crate::list::{List, Place};
+use alloc::vec::Vec;
+use packhorse_model::{Content, Head, Sequence};
+
+impl IndexedEntries {
+    /// Returns the lowest sequence number among the ready entries, or a lower bound if that entry
+    /// may be paged.
+    pub fn first_ready(&mut self) -> Option<Sequence> {
+        self.oldest_ready()
+            .map(|(_, sequence, _)| sequence)
+            .or(self.first_barrier().map(|(barrier, _)| barrier))
+    }
+
+    /// Returns the number of ready entries if consumers have refused them all or take only some,
+    /// and otherwise 0.
+    pub fn unwanted(&self) -> u64 {
+        if self.matching.is_selective(&self.exclusions)
+            || (self.consumers.credit() > 0 && !self.has_deliverable())
+        {
+            self.base.counts().of(State::Available)
+        } else {
+            0
+        }
+    }
+
+    /// Returns the oldest ready entry. If its body is not resident, requests that and returns
+    /// `None`.
+    pub fn next_to_pass_on(
+        &mut self,
+        turn: &Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) -> Option<(Sequence, Head, Content)> {
+        let (level, sequence, place) = self.oldest_ready()?;
+        let packed = self.base.slot(level, place).packed;
+        if !packed.resident(turn.oldest_resident) {
+            self.load(level, sequence, out);
+            return None;
+        }
+
+        self.load_ahead(level, sequence, turn.oldest_resident, out);
+        Some((sequence, packed.head(), packed.content()))
+    }
+
+    /// Removes the entry that [`IndexedEntries::next_to_pass_on`] returned. Its copies must be in
+    /// the turn's batch already.
+    pub fn remove_passed_on(&mut self, level: u8, sequence: Sequence, turn: &mut Turn<'_>) {
+        let place = self
+            .base
+            .find(level, sequence)
+            .expect("a ready entry is in its list");
+        self.transition_or_panic(level, place, Event::Purge, turn);
+        // The message lives on in its copies. The caller reports one that has none.
+        self.base.counts_mut().unreported -= 1;
+    }
+
+    /// The ready entry with the lowest number, of whatever level. If it may be paged, asks for the
+    /// page and returns `None`.
+    pub(crate) fn oldest_ready(&mut self) -> Option<(u8, Sequence, Place)> {
+        let mut oldest: Option<(u8, Sequence, Place)> = None;
+        for level in 0..10u8 {
+            let first = self
+                .base
+                .try_list_mut(level)
+                .and_then(|list| list.first_ready(&mut 0, |_| true));
+            if let Some((sequence, place)) = first
+                && oldest.is_none_or(|(_, before, _)| sequence < before)
+            {
+                oldest = Some((level, sequence, place));
+            }
+        }
+
+        if let Some((barrier, level)) = self.first_barrier()
+            && oldest.is_none_or(|(_, sequence, _)| barrier < sequence)
+        {
+            self.pager.want(level, barrier);
+            return None;
+        }
+        oldest
+    }
+
+    /// Returns the priority level and the place of the entry that a full queue drops. That is the
+    /// oldest, but in a queue of AMQP 0-9-1 the next to be delivered, as in RabbitMQ. If it may be
+    /// paged, asks for the page and returns `None`.
+    pub(crate) fn next_to_drop(&mut self) -> Option<(u8, Place)> {
+        if self.base.policy().queue_type.is_none() {
+            return self.oldest_ready().map(|(level, _, place)| (level, place));
+        }
+        if let Some(returned) = self.base.first_returned() {
+            return Some(returned);
+        }
+
+        for level in (0..10u8).rev() {
+            let Some(list) = self.base.try_list_mut(level) else {
+                continue;
+            };
+            if let Some((_, place)) = list.first_ready(&mut 0, |_| true) {
+                return Some((level, place));
+            }
+            if let Some(barrier) = list.pages.barrier() {
+                self.pager.want(level, barrier);
+                return None;
+            }
+        }
+        None
+    }
+
+    /// The lowest number that may belong to a paged, ready entry, and its level.
+    pub(crate) fn first_barrier(&self) -> Option<(Sequence, u8)> {
+        self.pager.if_allocated()?;
+        (0..10)
+            .filter_map(|level| Some((self.base.reader().list(level)?.pages.barrier()?, level)))
+            .min()
+    }
+
+    /// Returns whether an entry is ready that some consumer with credit is not known to have
+    /// refused.
+    #[inline]
+    pub(crate) fn has_deliverable(&self) -> bool {
+        self.base.counts().of(State::Available) > 0
+            && (!self.consumers.all_refuse() || self.base.lists().any(List::unrestricted_ready))
+    }
+
+    /// Returns the first ready entry of a level that a consumer may get.
+    #[inline]
+    pub(crate) fn candidate(&mut self, index: u32, level: u8) -> Option<(Sequence, Place)> {
+        let list = self
+            .base
+            .try_list_mut(level)
+            .filter(|list| list.ready() > 0)?;
+        self.consumers
+            .first_ready(index, level, list, &self.exclusions)
+    }
+
+    /// Returns whether no ready entry is left for a consumer.
+    pub(crate) fn has_nothing_for(&self, id: ConsumerId, index: u32) -> bool {
+        if self.is_matching() {
+            return self.matching.is_quiet_for(id);
+        }
+        let Some(below) = &self.consumers.get(index).refused_below else {
+            return false;
+        };
+
+        (0..10).zip(**below).all(|(level, below)| {
+            let Some(list) = self.base.reader().list(level) else {
+                return true;
+            };
+            !list.unrestricted_ready()
+                && list
+                    .restricted_from(below)
+                    .all(|sequence| self.exclusions.contains(id, level, sequence))
+        })
+    }
+}

@@ -1,0 +1,176 @@
+//! Starts and runs the timers of entries: delays, back-offs and expiry.
+
+use super::IndexedEntries;
+use crate::entry::{Event, State};
+use crate::input::Turn;
+use crate::list::{List, Place};
+use crate::timers::{Backoff, Commit, Timer, TimerKind, Timers};
+use packhorse_model::Sequence;
+use packhorse_store::Meta;
+
+impl IndexedEntries {
+    /// Returns the broker time at which the next delay or back-off ends. Visits every page.
+    pub fn next_due_ms(&self) -> Option<u64> {
+        self.timers.next_due_ms(&self.base)
+    }
+
+    /// Returns the broker time at which an entry's delay or back-off ends, or `None` if it waits
+    /// for neither.
+    pub fn due_ms(&self, level: u8, sequence: Sequence) -> Option<u64> {
+        self.timers.due_ms(&self.base, level, sequence)
+    }
+
+    /// Restores a redelivery delay, after all entries, branches and lanes.
+    pub fn recover_backoff(&mut self, backoff: Backoff, turn: &mut Turn<'_>) {
+        self.end_delay(backoff.entry.sequence, turn);
+        if let Some((timer, place)) =
+            self.timers
+                .recover_backoff(&self.base, &mut self.pager, backoff, turn)
+        {
+            self.schedule(timer, place, turn);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn timers(&self) -> &Timers {
+        &self.timers
+    }
+
+    pub(crate) fn set_timer_clock(&mut self, turn: &Turn<'_>) {
+        self.timers.set_time(turn);
+    }
+
+    /// Handles one timer that has run out. Returns an entry that has expired, which the caller must
+    /// remove.
+    pub(crate) fn run_next_timer(&mut self, turn: &mut Turn<'_>) -> Option<(u8, Sequence)> {
+        let (kind, timer) = self.timers.take_due(turn)?;
+        let Timer {
+            sequence, level, ..
+        } = timer;
+
+        match kind {
+            TimerKind::Delay => {
+                let place = self
+                    .base
+                    .find(level, sequence)
+                    .expect("a scheduled entry is in its list");
+                self.transition_or_panic(level, place, Event::Due, turn);
+            }
+            TimerKind::Page => self.paging().on_page_timer(level, sequence, turn),
+            TimerKind::Expiry => return Some((level, sequence)),
+        }
+        None
+    }
+
+    /// Schedules an entry that has just become ready if it is not due yet, and otherwise watches
+    /// its expiry time.
+    #[inline(never)]
+    pub(crate) fn start_timers(&mut self, level: u8, sequence: Sequence, turn: &mut Turn<'_>) {
+        if !self.base.runs_timers() {
+            return;
+        }
+
+        let place = self
+            .base
+            .find(level, sequence)
+            .expect("a ready entry is in its list");
+        let head = self.base.slot(level, place).packed.head();
+        if let Some(due_ms) = head.due_ms().filter(|due_ms| *due_ms > turn.broker_ms) {
+            return self.schedule(Timer::new(due_ms, sequence, level), place, turn);
+        }
+        self.timers.watch_expiry(&mut self.base, level, place, turn);
+    }
+
+    /// As [`IndexedEntries::start_timers`], for a new entry. It does not expire while a consumer is
+    /// waiting for it.
+    #[inline(never)]
+    pub(super) fn start_first_timers(
+        &mut self,
+        level: u8,
+        sequence: Sequence,
+        turn: &mut Turn<'_>,
+    ) {
+        let demand = self
+            .consumers
+            .max_demand()
+            .saturating_add(self.base.peer_credit().into());
+        let is_awaited = self.base.counts().of(State::Available) <= demand
+            && self.base.runs_timers()
+            && self.base.slot_at(level, sequence).is_some_and(|slot| {
+                let head = slot.packed.head();
+                head.due_ms().is_none() && self.base.ttl_starts_when_ready(&head)
+            });
+
+        if is_awaited {
+            self.timers.defer_expiry(level, sequence);
+        } else {
+            self.start_timers(level, sequence, turn);
+        }
+    }
+
+    /// See [`Timers::start_deferred`].
+    pub(crate) fn start_deferred_expiry(
+        &mut self,
+        awaited: u64,
+        work: &mut u32,
+        turn: &Turn<'_>,
+    ) -> bool {
+        if !self.timers.has_deferred() {
+            return true;
+        }
+        self.timers
+            .start_deferred(&mut self.base, awaited, work, turn)
+    }
+
+    /// Stores the time of a commit in this turn's batch. No running commit has drawn numbers below
+    /// `first_drawn`.
+    pub(crate) fn store_commit_time(
+        &mut self,
+        commit: Commit,
+        first_drawn: Sequence,
+        turn: &mut Turn<'_>,
+    ) {
+        let floor = self
+            .base
+            .lists()
+            .filter_map(List::floor)
+            .fold(first_drawn, Sequence::min);
+        self.timers
+            .commits
+            .store(self.base.id(), commit, floor, turn.batch);
+    }
+
+    /// Restores a keyed value of the kind `CommitTime`, after all entries.
+    pub fn recover_commit_time(&mut self, meta: &Meta, turn: &Turn<'_>) {
+        if let Some(commit) = Commit::decode(meta) {
+            self.timers.recover_commit(&mut self.base, commit, turn);
+        }
+    }
+
+    fn schedule(&mut self, timer: Timer, place: Place, turn: &mut Turn<'_>) {
+        let level = timer.level;
+        self.base.slot_mut(level, place).packed.set_delayed(true);
+        self.transition_or_panic(level, place, Event::Delay, turn);
+        self.timers.add_delay(timer, turn);
+    }
+
+    /// Ends the delay of a recovered entry that a branch or lane holds. It was due before, whatever
+    /// the clock says now.
+    pub(crate) fn end_delay(&mut self, sequence: Sequence, turn: &mut Turn<'_>) {
+        if let Some((level, place, _)) = self.base.find_live(sequence)
+            && self.due_ms(level, sequence).is_some()
+        {
+            self.transition_or_panic(level, place, Event::Due, turn);
+        }
+    }
+
+    /// Starts the timers of an entry that is ready again after a failed delivery.
+    #[cold]
+    pub(super) fn back_off(&mut self, level: u8, place: Place, turn: &mut Turn<'_>) {
+        let slot = *self.base.slot(level, place);
+        match self.timers.begin_backoff(&self.base, &slot, turn) {
+            Some(due_ms) => self.schedule(Timer::new(due_ms, slot.sequence, level), place, turn),
+            None => self.start_timers(level, slot.sequence, turn),
+        }
+    }
+}
