@@ -1,6 +1,7 @@
-//! Fuzz targets of the codec as plain functions. No input may make one panic. The fuzzer in `testing/fuzz` calls them,
-//! and the tests use them to replay its corpus and to mutate frames. They also check that decoded values survive being
-//! encoded and decoded again, and that a message parses the same however it is split.
+//! Fuzz targets of the codec as plain functions. No input may make one panic. The fuzzer in
+//! `testing/fuzz` calls them, and the tests use them to replay its corpus and to mutate frames.
+//! They also check that decoded values survive being encoded and decoded again, and that a message
+//! parses the same however it is split.
 
 use alloc::vec::Vec;
 
@@ -20,12 +21,14 @@ pub fn value(bytes: &[u8]) {
     }
 }
 
-/// Visits everything nested in `data`, to at most `levels` further levels. Returns the number of leaves.
+/// Visits everything nested in `data`, to at most `levels` further levels. Returns the number of
+/// leaves.
 fn count_leaves(data: Data<'_>, levels: u8) -> u64 {
     let inside = |data| {
         assert!(levels > 0, "deeper than what was validated");
         count_leaves(data, levels - 1)
     };
+
     match data {
         Data::List(list) => {
             assert_eq!(list.iter().count(), list.len() as usize);
@@ -64,6 +67,7 @@ pub fn performative(body: &[u8]) {
     let Ok(Some((performative, payload))) = Performative::decode(body, &limits) else {
         return;
     };
+
     let mut again = Vec::new();
     performative.encode(&mut again);
     again.extend_from_slice(payload);
@@ -71,6 +75,7 @@ pub fn performative(body: &[u8]) {
         Performative::decode(&again, &limits),
         Ok(Some((performative, payload)))
     );
+
     if let Performative::Transfer(_) = performative {
         message(payload);
     }
@@ -82,6 +87,7 @@ pub fn sasl(body: &[u8]) {
     let Ok(performative) = SaslPerformative::decode(body, &limits) else {
         return;
     };
+
     let mut again = Vec::new();
     performative.encode(&mut again);
     assert_eq!(SaslPerformative::decode(&again, &limits), Ok(performative));
@@ -90,23 +96,22 @@ pub fn sasl(body: &[u8]) {
 /// A message: whole, as prefixes, its body in chunks.
 pub fn message(bytes: &[u8]) {
     let limits = Limits::default();
-    let total = bytes.len() as u64;
     let Ok(view) = MessageView::parse(bytes, &limits) else {
         // A prefix of an invalid message may parse, but must not cause a panic.
-        let _ = MessageView::parse_prefix(bytes, None, &limits).map(|view| {
-            view.map(|view| {
-                view.body_scan(&limits)
-                    .push(bytes.get(view.layout().body_start()..).unwrap_or_default())
-            })
-        });
+        if let Ok(Some(view)) = MessageView::parse_prefix(bytes, None, &limits) {
+            let body = bytes.get(view.layout().body_start()..).unwrap_or_default();
+            let _ = view.body_scan(&limits).push(body);
+        }
         return;
     };
+
     let layout = *view.layout();
     assert_eq!(
         view.bare_and_footer().len() + layout.bare_start(),
         bytes.len()
     );
     assert!(view.bare_and_footer().starts_with(view.bare()));
+
     for body in view.body() {
         match body {
             BodySection::Data(_) => {}
@@ -126,6 +131,7 @@ pub fn message(bytes: &[u8]) {
     ] {
         count_leaves(map.map_or(Data::Null, Data::Map), Limits::MAX_DEPTH);
     }
+
     let properties = view.properties();
     assert_eq!(view.properties(), properties);
     if let Some(map) = view.message_annotations() {
@@ -136,6 +142,15 @@ pub fn message(bytes: &[u8]) {
             .map(|view| view.message_annotations() == Some(map));
         assert_eq!(merged, Ok(true));
     }
+
+    check_splits(&view, limits);
+}
+
+/// Checks that a valid message parses the same when it arrives in two pieces.
+fn check_splits(view: &MessageView<'_>, limits: Limits) {
+    let bytes = view.bytes();
+    let total = bytes.len() as u64;
+    let layout = view.layout();
     let body = layout.body_start();
     for cut in [
         0,
@@ -171,6 +186,7 @@ pub fn message(bytes: &[u8]) {
             }
             Err(error) => panic!("a prefix of a message that is fine: {error}"),
         }
+
         let mut scan = view.body_scan(&limits);
         let rest = bytes.get(body..).unwrap_or_default();
         let (first, second) = rest.split_at(cut.min(rest.len()));

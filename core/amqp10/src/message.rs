@@ -1,8 +1,10 @@
-//! A view of a delivery's message: the locations of its sections, and access to those before the body.
+//! A view of a delivery's message: the locations of its sections, and access to those before the
+//! body.
 //!
-//! Parsing takes one pass and copies nothing, so the bare message and the footer are forwarded byte for byte. It also
-//! works on a prefix, because a large message is routed long before its last byte arrives; [`BodyScan`] checks the rest
-//! as it streams in. This module does not decide what a value means to a queue.
+//! Parsing takes one pass and copies nothing, so the bare message and the footer are forwarded byte
+//! for byte. It also works on a prefix, because a large message is routed long before its last byte
+//! arrives; [`BodyScan`] checks the rest as it streams in. This module does not decide what a value
+//! means to a queue.
 
 mod annotations;
 mod body;
@@ -162,8 +164,8 @@ impl Span {
     }
 }
 
-/// The section offsets and the header of a message: a [`MessageView`] without the bytes. It can be stored and later
-/// combined with the same bytes.
+/// The section offsets and the header of a message: a [`MessageView`] without the bytes. It can be
+/// stored and later combined with the same bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Layout {
     /// The header, every field as sent; all `None` without a header section.
@@ -196,8 +198,8 @@ impl Layout {
         }
     }
 
-    /// Returns the offset at which the forwarded part begins: the message-annotations, or whatever follows them. The
-    /// header and the delivery-annotations apply to one hop only.
+    /// Returns the offset at which the forwarded part begins: the message-annotations, or whatever
+    /// follows them. The header and the delivery-annotations apply to one hop only.
     #[must_use]
     pub fn content_start(&self) -> usize {
         let annotations = self.message_annotations();
@@ -220,13 +222,15 @@ impl Layout {
         self.body as usize
     }
 
-    /// Returns the range of the message-annotations section with its descriptor, which is empty if there is none.
+    /// Returns the range of the message-annotations section with its descriptor, which is empty if
+    /// there is none.
     #[must_use]
     pub fn message_annotations(&self) -> Range<usize> {
         self.message_annotations.range()
     }
 
-    /// Returns the range of the application-properties section with its descriptor, which is empty if there is none.
+    /// Returns the range of the application-properties section with its descriptor, which is empty
+    /// if there is none.
     #[must_use]
     pub fn application_properties(&self) -> Range<usize> {
         self.application_properties.range()
@@ -238,7 +242,8 @@ impl Layout {
         self.has_group
     }
 
-    /// Returns the kind of the body, or `None` if there is no body or its first bytes have not arrived.
+    /// Returns the kind of the body, or `None` if there is no body or its first bytes have not
+    /// arrived.
     #[must_use]
     pub fn body_kind(&self) -> Option<Section> {
         self.body_kind
@@ -275,8 +280,9 @@ impl<'a> MessageView<'a> {
     /// Reads a whole message.
     ///
     /// # Errors
-    /// What is wrong with it: [`DecodeError::condition`] is `amqp:decode-error`, or `amqp:resource-limit-exceeded` when what
-    /// stands before the body is larger than [`Limits::message_head_bytes`].
+    /// What is wrong with it: [`DecodeError::condition`] is `amqp:decode-error`, or
+    /// `amqp:resource-limit-exceeded` when what stands before the body is larger than
+    /// [`Limits::message_head_bytes`].
     //= amqp10 3.2
     #[inline]
     pub fn parse(bytes: &'a [u8], limits: &Limits) -> Result<Self, DecodeError> {
@@ -290,9 +296,10 @@ impl<'a> MessageView<'a> {
         }
     }
 
-    /// Parses the start of a message. `total` is its length, if the delivery's last frame has arrived. Returns `None`
-    /// if the sections before the body are incomplete; call it again with more bytes. The body is checked only if the
-    /// whole message is present. Otherwise pass all bytes from [`Layout::body_start`] on to [`MessageView::body_scan`].
+    /// Parses the start of a message. `total` is its length, if the delivery's last frame has
+    /// arrived. Returns `None` if the sections before the body are incomplete; call it again with
+    /// more bytes. The body is checked only if the whole message is present. Otherwise pass all
+    /// bytes from [`Layout::body_start`] on to [`MessageView::body_scan`].
     ///
     /// # Errors
     /// As [`MessageView::parse`].
@@ -305,6 +312,7 @@ impl<'a> MessageView<'a> {
         if whole && bytes.is_empty() {
             return Err(DecodeError::EmptyMessage);
         }
+
         let mut layout = Layout::default();
         let mut last = None;
         let mut at = 0usize;
@@ -314,11 +322,12 @@ impl<'a> MessageView<'a> {
                 if whole {
                     break;
                 }
-                return Self::wait(bytes, limits);
+                return Self::need_more(bytes, limits);
             }
             let Some(next) = Self::next_section(bytes, at, whole)? else {
-                return Self::wait(bytes, limits);
+                return Self::need_more(bytes, limits);
             };
+
             next.section.follows(last)?;
             if next.section >= Section::Properties && bare.is_none() {
                 bare = Some(at);
@@ -332,8 +341,9 @@ impl<'a> MessageView<'a> {
                 };
                 break;
             }
+
             let Some(end) = Self::section_end(bytes, &next, whole, limits)? else {
-                return Self::wait(bytes, limits);
+                return Self::need_more(bytes, limits);
             };
             let span = Span {
                 start: at as u32,
@@ -342,14 +352,17 @@ impl<'a> MessageView<'a> {
             };
             let value = bytes.get(span.value()).unwrap_or_default();
             layout.check_head_section(next.section, span, value, limits)?;
+
             last = Some(next.section);
             at = end;
         }
+
         if at > limits.message_head_bytes as usize {
             return Err(DecodeError::HeadTooLarge {
                 limit: limits.message_head_bytes,
             });
         }
+
         layout.body = at as u32;
         layout.bare = bare.unwrap_or(at) as u32;
         if whole {
@@ -358,7 +371,8 @@ impl<'a> MessageView<'a> {
         Ok(Some(Self { bytes, layout }))
     }
 
-    /// As [`MessageView::stored`], for a whole message whose body is needed too. Only that is checked again.
+    /// As [`MessageView::stored`], for a whole message whose body is needed too. Only that is
+    /// checked again.
     ///
     /// # Errors
     /// As [`MessageView::parse`].
@@ -368,13 +382,15 @@ impl<'a> MessageView<'a> {
         if view.layout.body_kind.is_none() {
             return Self::parse(bytes, limits);
         }
-        view.layout.footer =
-            Some(body::check(bytes, view.layout.body as usize, None, limits)? as u64);
+
+        let footer = body::check(bytes, view.layout.body as usize, None, limits)?;
+        view.layout.footer = Some(footer as u64);
         Ok(view)
     }
 
-    /// Locates the annotations and properties of a message that was checked before, without checking them again.
-    /// A section that is cut short is left out, with all that follows it. The header is not read.
+    /// Locates the annotations and properties of a message that was checked before, without
+    /// checking them again. A section that is cut short is left out, with all that follows it. The
+    /// header is not read.
     #[must_use]
     pub fn stored(bytes: &'a [u8]) -> Self {
         let mut layout = Layout::default();
@@ -382,6 +398,7 @@ impl<'a> MessageView<'a> {
             message_head_bytes: u32::MAX,
             ..Limits::default()
         };
+
         while let Ok(Some(next)) = Self::next_section(bytes, layout.body as usize, false) {
             let span = match next.section {
                 Section::Header => &mut Span::default(),
@@ -394,6 +411,7 @@ impl<'a> MessageView<'a> {
                     break;
                 }
             };
+
             let Ok(Some(end)) = Self::section_end(bytes, &next, false, &limits) else {
                 break;
             };
@@ -410,8 +428,9 @@ impl<'a> MessageView<'a> {
         Self { bytes, layout }
     }
 
-    /// Asks for more bytes, or fails if the size limit for the sections before the body is already reached.
-    fn wait(bytes: &[u8], limits: &Limits) -> Result<Option<Self>, DecodeError> {
+    /// Asks for more bytes, or fails if the size limit for the sections before the body is already
+    /// reached.
+    fn need_more(bytes: &[u8], limits: &Limits) -> Result<Option<Self>, DecodeError> {
         if bytes.len() > limits.message_head_bytes as usize {
             return Err(DecodeError::HeadTooLarge {
                 limit: limits.message_head_bytes,
@@ -422,10 +441,11 @@ impl<'a> MessageView<'a> {
 
     /// Reads a section's descriptor. Returns `None` if it is incomplete.
     fn next_section(bytes: &[u8], at: usize, whole: bool) -> Result<Option<Next>, DecodeError> {
-        let of = |fault| DecodeError::Value {
+        let to_error = |fault| DecodeError::Value {
             what: "message section",
             fault,
         };
+
         let rest = bytes.get(at..).unwrap_or_default();
         if let Some(section) = Section::of_short(rest) {
             return Ok(Some(Next {
@@ -433,11 +453,12 @@ impl<'a> MessageView<'a> {
                 value: at + 3,
             }));
         }
+
         let mut cursor = Cursor::new(rest);
         let descriptor = match section_descriptor(&mut cursor) {
             Ok(descriptor) => descriptor,
             Err(Fault::Truncated { .. }) if !whole => return Ok(None),
-            Err(fault) => return Err(of(fault)),
+            Err(fault) => return Err(to_error(fault)),
         };
         Ok(Some(Next {
             section: Section::of(descriptor)?,
@@ -445,33 +466,26 @@ impl<'a> MessageView<'a> {
         }))
     }
 
-    /// Returns the end of a list or map section, from its size field alone, or `None` if that end has not arrived.
+    /// Returns the end of a list or map section, from its size field alone, or `None` if that end
+    /// has not arrived.
     fn section_end(
         bytes: &[u8],
         next: &Next,
         whole: bool,
         limits: &Limits,
     ) -> Result<Option<usize>, DecodeError> {
-        let of = |fault| DecodeError::Value {
+        let to_error = |fault| DecodeError::Value {
             what: next.section.name(),
             fault,
         };
+
         let mut cursor = Cursor::new(bytes.get(next.value..).unwrap_or_default());
-        let size = (|| match cursor.u8()? {
-            cursor::LIST0 => Ok(0),
-            code @ (cursor::LIST8 | cursor::MAP8 | cursor::LIST32 | cursor::MAP32) => {
-                cursor.length(code & 0x10 != 0).map(u64::from)
-            }
-            constructor => Err(Fault::WrongType {
-                expected: "list or map",
-                constructor,
-            }),
-        })();
-        let size = match size {
+        let size = match list_or_map_size(&mut cursor) {
             Ok(size) => size,
             Err(Fault::Truncated { .. }) if !whole => return Ok(None),
-            Err(fault) => return Err(of(fault)),
+            Err(fault) => return Err(to_error(fault)),
         };
+
         let start = (bytes.len() - cursor.rest().len()) as u64;
         let end = start + size;
         if end > u64::from(limits.message_head_bytes) {
@@ -479,10 +493,11 @@ impl<'a> MessageView<'a> {
                 limit: limits.message_head_bytes,
             });
         }
+
         if end <= bytes.len() as u64 {
             Ok(Some(end as usize))
         } else if whole {
-            Err(of(Fault::Truncated {
+            Err(to_error(Fault::Truncated {
                 needed: size,
                 left: bytes.len() as u64 - start,
             }))
@@ -530,18 +545,22 @@ impl<'a> MessageView<'a> {
     /// The footer, if there is one and the message is whole.
     #[must_use]
     pub fn footer(&self) -> Option<Map<'a>> {
-        [self.layout.footer? as usize, self.layout.body as usize]
-            .into_iter()
-            .find_map(|start| {
-                let mut cursor = Cursor::new(self.bytes.get(start..)?);
-                Section::of(section_descriptor(&mut cursor).ok()?)
-                    .ok()
-                    .filter(|section| *section == Section::Footer)?;
-                trusted(cursor.rest())?.as_map()
-            })
+        // Some clients send the footer before the body.
+        self.footer_at(self.layout.footer? as usize)
+            .or_else(|| self.footer_at(self.layout.body as usize))
     }
 
-    /// Decodes the properties, again on each call. All fields are `None` if there is no such section.
+    fn footer_at(&self, start: usize) -> Option<Map<'a>> {
+        let mut cursor = Cursor::new(self.bytes.get(start..)?);
+        let descriptor = section_descriptor(&mut cursor).ok()?;
+        if Section::of(descriptor).ok()? != Section::Footer {
+            return None;
+        }
+        trusted(cursor.rest())?.as_map()
+    }
+
+    /// Decodes the properties, again on each call. All fields are `None` if there is no such
+    /// section.
     #[must_use]
     pub fn properties(&self) -> Properties<'a> {
         self.bytes
@@ -565,7 +584,8 @@ impl<'a> MessageView<'a> {
         self.application_properties()?.get(key)
     }
 
-    /// Returns the encoded message-annotations section with its descriptor, which is empty if there is none.
+    /// Returns the encoded message-annotations section with its descriptor, which is empty if there
+    /// is none.
     #[must_use]
     pub fn message_annotations_bytes(&self) -> &'a [u8] {
         self.bytes
@@ -573,8 +593,9 @@ impl<'a> MessageView<'a> {
             .unwrap_or_default()
     }
 
-    /// Returns the bare message, from the properties to the body. For a prefix, that is the part which has arrived, and
-    /// may include part of the footer. A footer that was sent before the body is included.
+    /// Returns the bare message, from the properties to the body. For a prefix, that is the part
+    /// which has arrived, and may include part of the footer. A footer that was sent before the
+    /// body is included.
     #[must_use]
     pub fn bare(&self) -> &'a [u8] {
         let end = self
@@ -606,22 +627,7 @@ impl<'a> MessageView<'a> {
     /// Returns a scanner that checks the body of an incomplete message as it streams in.
     #[must_use]
     pub fn body_scan(&self, limits: &Limits) -> BodyScan {
-        let last = [
-            (
-                self.layout.application_properties,
-                Section::ApplicationProperties,
-            ),
-            (self.layout.properties, Section::Properties),
-            (self.layout.message_annotations, Section::MessageAnnotations),
-            (
-                self.layout.delivery_annotations,
-                Section::DeliveryAnnotations,
-            ),
-        ]
-        .into_iter()
-        .find(|(span, _)| span.end > 0)
-        .map(|(_, section)| section)
-        .or(self.layout.has_header.then_some(Section::Header));
+        let last = self.layout.last_head_section();
         BodyScan::after(u64::from(self.layout.body), last, limits)
     }
 
@@ -631,6 +637,23 @@ impl<'a> MessageView<'a> {
 }
 
 impl Layout {
+    /// Returns the last section before the body.
+    fn last_head_section(&self) -> Option<Section> {
+        if self.application_properties.end > 0 {
+            Some(Section::ApplicationProperties)
+        } else if self.properties.end > 0 {
+            Some(Section::Properties)
+        } else if self.message_annotations.end > 0 {
+            Some(Section::MessageAnnotations)
+        } else if self.delivery_annotations.end > 0 {
+            Some(Section::DeliveryAnnotations)
+        } else if self.has_header {
+            Some(Section::Header)
+        } else {
+            None
+        }
+    }
+
     /// Checks one section before the body, and records its location.
     fn check_head_section(
         &mut self,
@@ -686,6 +709,21 @@ fn exactly<'a, T>(
             what: section.name(),
             fault: Fault::SizeMismatch,
         })
+    }
+}
+
+/// Reads the constructor and the size field of a list or map.
+#[inline]
+fn list_or_map_size(cursor: &mut Cursor<'_>) -> Result<u64, Fault> {
+    match cursor.u8()? {
+        cursor::LIST0 => Ok(0),
+        code @ (cursor::LIST8 | cursor::MAP8 | cursor::LIST32 | cursor::MAP32) => {
+            cursor.length(cursor::is_wide(code)).map(u64::from)
+        }
+        constructor => Err(Fault::WrongType {
+            expected: "list or map",
+            constructor,
+        }),
     }
 }
 

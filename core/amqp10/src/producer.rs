@@ -1,4 +1,5 @@
-//! Producers that number their messages (`docs/formats/amqp-dedup.md`): properties of their links, and delivery-tags.
+//! Producers that number their messages (`docs/formats/amqp-dedup.md`): properties of their links,
+//! and delivery-tags.
 //!
 //! The broker's use of the numbers is not defined here.
 
@@ -20,11 +21,12 @@ pub const NEXT_PROPERTY: &str = "packhorse:next-number";
 /// The property of the reply that holds the floor: the broker remembers no number below it.
 pub const FLOOR_PROPERTY: &str = "packhorse:floor";
 
-/// The error condition for a message that may have been stored, if the broker no longer knows whether it was.
+/// The error condition for a message that may have been stored, if the broker no longer knows
+/// whether it was.
 pub const DEDUP_LOST: &str = "packhorse:dedup-lost";
 
-/// The error condition for a message that is part of an undecided transaction. It was not stored again, and may be
-/// resent later.
+/// The error condition for a message that is part of an undecided transaction. It was not stored
+/// again, and may be resent later.
 pub const DEDUP_UNDECIDED: &str = "packhorse:dedup-undecided";
 
 /// What a numbering producer states in its `attach`.
@@ -39,7 +41,8 @@ pub struct Opening {
 }
 
 impl Opening {
-    /// Reads the properties of an `attach`. Returns `None` if the producer does not number its messages.
+    /// Reads the properties of an `attach`. Returns `None` if the producer does not number its
+    /// messages.
     ///
     /// # Errors
     ///
@@ -54,6 +57,7 @@ impl Opening {
         let Data::Uuid(producer) = producer.data() else {
             return Err(format!("{PRODUCER_PROPERTY} must be a uuid"));
         };
+
         let number = |key| properties.get(key).and_then(|value| value.as_u64());
         let (Some(lowest), Some(next)) = (number(LOWEST_PROPERTY), number(NEXT_PROPERTY)) else {
             return Err(format!(
@@ -65,6 +69,7 @@ impl Opening {
                 "{LOWEST_PROPERTY} ({lowest}) must not exceed {NEXT_PROPERTY} ({next})"
             ));
         }
+
         Ok(Some(Opening {
             producer,
             lowest,
@@ -101,7 +106,8 @@ pub fn answer(producer: [u8; 16], floor: u64) -> Vec<u8> {
     out
 }
 
-/// Reads the floor from the properties of the reply. Returns `None` if the broker does not support numbering.
+/// Reads the floor from the properties of the reply. Returns `None` if the broker does not support
+/// numbering.
 #[must_use]
 pub fn floor(properties: Option<Map<'_>>) -> Option<u64> {
     properties?.get(FLOOR_PROPERTY)?.as_u64()
@@ -123,7 +129,10 @@ impl Tag {
         let (number, lowest) = tag.split_first_chunk::<8>()?;
         let number = u64::from_be_bytes(*number);
         let lowest = u64::from_be_bytes(lowest.try_into().ok()?);
-        (lowest <= number).then_some(Tag { number, lowest })
+        if lowest > number {
+            return None;
+        }
+        Some(Tag { number, lowest })
     }
 
     /// The delivery-tag.
@@ -179,8 +188,8 @@ mod tests {
             ),
             (None, None)
         );
-        // Invalid: the reply's properties, which lack the numbers; numbers in the wrong order; an id that is not a
-        // UUID.
+        // Invalid: the reply's properties, which lack the numbers; numbers in the wrong order; an
+        // id that is not a UUID.
         assert!(Opening::read(map(&answer([7; 16], 1))).is_err());
         assert!(
             Opening::read(map(&Opening {

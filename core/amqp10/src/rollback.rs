@@ -1,4 +1,5 @@
-//! The types of the extension for rollback and recover in one round trip (`docs/formats/amqp-rollback.md`).
+//! The types of the extension for rollback and recover in one round trip
+//! (`docs/formats/amqp-rollback.md`).
 
 use alloc::vec::Vec;
 
@@ -15,8 +16,10 @@ pub const PROPERTY: &str = "packhorse:rollback";
 /// Maximum consumers in one [`Rollback`], so that it fits a coordinator's message size limit.
 pub const MAX_CONSUMERS: usize = 500;
 
-const REQUEST: (u64, &str) = (0x5048_5253_0000_0020, "packhorse:rollback:list");
-const RESULT: (u64, &str) = (0x5048_5253_0000_0021, "packhorse:rollback-result:list");
+const REQUEST_CODE: u64 = 0x5048_5253_0000_0020;
+const REQUEST_SYMBOL: &str = "packhorse:rollback:list";
+const RESULT_CODE: u64 = 0x5048_5253_0000_0021;
+const RESULT_SYMBOL: &str = "packhorse:rollback-result:list";
 
 /// A delivery tag. Both numbers wrap around.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -136,10 +139,12 @@ impl<'a> Rollback<'a> {
         let Some(BodySection::Value(value)) = message.body().next() else {
             return Ok(None);
         };
+        let Some(fields) = described(value, REQUEST_CODE, REQUEST_SYMBOL) else {
+            return Ok(None);
+        };
+
         let why = "a rollback must be a list of an epoch, a list of [consumer, credit, last-seen] and a txn-id";
-        described(value, REQUEST)
-            .map(|fields| Self::from_fields(fields).ok_or(why))
-            .transpose()
+        Self::from_fields(fields).map(Some).ok_or(why)
     }
 
     fn from_fields(fields: Value<'a>) -> Option<Self> {
@@ -158,7 +163,7 @@ impl<'a> Rollback<'a> {
 
     /// Appends the request as a message.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        write_value(out, |out| put_descriptor(out, REQUEST.0));
+        write_value(out, |out| put_descriptor(out, REQUEST_CODE));
         ValueWriter::list(out, |fields| {
             put_uint(fields.next(), self.epoch);
             ValueWriter::list(fields.next(), |consumers| {
@@ -189,11 +194,9 @@ impl RollbackResult {
         let DeliveryState::Other(value) = state else {
             return None;
         };
-        let counts = described(*value, RESULT)?
-            .as_list()?
-            .iter()
-            .next()?
-            .as_list()?;
+
+        let fields = described(*value, RESULT_CODE, RESULT_SYMBOL)?.as_list()?;
+        let counts = fields.iter().next()?.as_list()?;
         let delivery_counts = counts
             .iter()
             .map(|count| optional(Some(count), Value::as_u32))
@@ -203,18 +206,18 @@ impl RollbackResult {
 
     /// Appends the delivery state.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        put_descriptor(out, RESULT.0);
+        put_descriptor(out, RESULT_CODE);
         ValueWriter::list(out, |fields| {
             ValueWriter::list(fields.next(), |counts| {
-                self.delivery_counts
-                    .iter()
-                    .for_each(|count| put_optional(counts.next(), *count, put_uint));
+                for &count in &self.delivery_counts {
+                    put_optional(counts.next(), count, put_uint);
+                }
             });
         });
     }
 }
 
-fn described<'a>(value: Value<'a>, (code, symbol): (u64, &str)) -> Option<Value<'a>> {
+fn described<'a>(value: Value<'a>, code: u64, symbol: &str) -> Option<Value<'a>> {
     value
         .as_described()
         .filter(|(descriptor, _)| descriptor.is(code, symbol))
@@ -226,9 +229,10 @@ fn optional<'a, T>(
     field: Option<Value<'a>>,
     read: fn(&Value<'a>) -> Option<T>,
 ) -> Option<Option<T>> {
-    field
-        .filter(|value| !value.is_null())
-        .map_or(Some(None), |value| read(&value).map(Some))
+    match field {
+        Some(value) if !value.is_null() => read(&value).map(Some),
+        _ => Some(None),
+    }
 }
 
 fn put_optional<T>(out: &mut Vec<u8>, value: Option<T>, put: fn(&mut Vec<u8>, T)) {

@@ -1,5 +1,5 @@
-//! Reads bytes and descriptors from a slice, and validates values of any type without recursion. It returns borrowed
-//! slices and numbers, which `value` and `fields` interpret.
+//! Reads bytes and descriptors from a slice, and validates values of any type without recursion. It
+//! returns borrowed slices and numbers, which `value` and `fields` interpret.
 
 use super::error::Fault;
 use crate::limits::Limits;
@@ -52,7 +52,8 @@ pub(crate) struct Bounds {
     pub(crate) depth: u8,
     /// Maximum elements of an array whose elements take no bytes.
     pub(crate) zero_width: u32,
-    /// Whether to validate the text of strings and symbols, the bytes of booleans and the range of chars.
+    /// Whether to validate the text of strings and symbols, the bytes of booleans and the range of
+    /// chars.
     pub(crate) content: bool,
 }
 
@@ -106,8 +107,8 @@ impl Descriptor<'_> {
     #[must_use]
     pub fn is(&self, code: u64, symbol: &str) -> bool {
         match *self {
-            Self::Code(c) => c == code,
-            Self::Symbol(s) => s == symbol,
+            Self::Code(own) => own == code,
+            Self::Symbol(own) => own == symbol,
         }
     }
 }
@@ -237,19 +238,22 @@ impl<'a> Cursor<'a> {
             }
             _ => self.walk(bounds)?,
         }
+
         let len = start.len() - self.rest.len();
         Ok(start.get(..len).unwrap_or_default())
     }
 
-    /// Reads the size and count of a list, map or array. Checks that the size fits the input, and that the count does
-    /// not exceed the bytes available for the elements.
+    /// Reads the size and count of a list, map or array. Checks that the size fits the input, and
+    /// that the count does not exceed the bytes available for the elements.
     #[inline]
     pub(crate) fn compound(&mut self, code: u8) -> Result<(u32, Cursor<'a>), Fault> {
-        let wide = code & 0x10 != 0;
+        let wide = is_wide(code);
         let size = self.length(wide)?;
-        if size < if wide { 4 } else { 1 } {
+        let count_bytes = if wide { 4 } else { 1 };
+        if size < count_bytes {
             return Err(Fault::SizeTooSmall { size });
         }
+
         let mut body = Cursor::new(self.take(size)?);
         let count = body.length(wide)?;
         if matches!(code, LIST8 | LIST32 | MAP8 | MAP32) {
@@ -266,8 +270,8 @@ impl<'a> Cursor<'a> {
         Ok((count, body))
     }
 
-    /// Reads an array's element constructor, which follows its count, and skips any descriptors. Returns the
-    /// constructor and the number of descriptors.
+    /// Reads an array's element constructor, which follows its count, and skips any descriptors.
+    /// Returns the constructor and the number of descriptors.
     pub(crate) fn element_constructor(&mut self, depth_limit: u8) -> Result<(u8, u8), Fault> {
         let mut descriptors = 0u8;
         loop {
@@ -275,6 +279,7 @@ impl<'a> Cursor<'a> {
             if code != DESCRIBED {
                 return Ok((code, descriptors));
             }
+
             descriptors += 1;
             if descriptors > depth_limit {
                 return Err(Fault::TooDeep { limit: depth_limit });
@@ -283,7 +288,8 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Skips the next value of any type. It does not recurse: its stack is an array as deep as the nesting limit.
+    /// Skips the next value of any type. It does not recurse: its stack is an array as deep as the
+    /// nesting limit.
     //= amqp10 1.2, 1.6
     #[inline(never)]
     fn walk(&mut self, bounds: Bounds) -> Result<(), Fault> {
@@ -299,6 +305,10 @@ impl<'a> Cursor<'a> {
             /// The nesting depth of its elements.
             depth: u8,
         }
+
+        let too_deep = Fault::TooDeep {
+            limit: bounds.depth,
+        };
         let mut stack = [Level {
             left: 0,
             end: 0,
@@ -306,13 +316,16 @@ impl<'a> Cursor<'a> {
             depth: 0,
         }; Limits::MAX_DEPTH as usize];
         let mut open = 0usize;
+
         loop {
             let (mut depth, element, end) = match open.checked_sub(1).and_then(|top| stack.get(top))
             {
                 Some(level) => (level.depth, level.element, level.end),
                 None => (0, None, 0),
             };
-            // An element must not extend past its compound value, so it is read from a shorter cursor than `self`.
+
+            // An element must not extend past its compound value, so it is read from a shorter
+            // cursor than `self`.
             let mut inner = Cursor::new(self.rest.get(..self.rest.len() - end).unwrap_or_default());
             let code = match element {
                 Some(code) => code,
@@ -323,13 +336,12 @@ impl<'a> Cursor<'a> {
                     }
                     depth += 1;
                     if depth > bounds.depth {
-                        return Err(Fault::TooDeep {
-                            limit: bounds.depth,
-                        });
+                        return Err(too_deep);
                     }
                     inner.descriptor()?;
                 },
             };
+
             match code {
                 LIST8 | LIST32 | MAP8 | MAP32 | ARRAY8 | ARRAY32 => {
                     let (count, mut body) = inner.compound(code)?;
@@ -340,24 +352,20 @@ impl<'a> Cursor<'a> {
                         depth: depth + 1,
                     };
                     if level.depth > bounds.depth {
-                        return Err(Fault::TooDeep {
-                            limit: bounds.depth,
-                        });
+                        return Err(too_deep);
                     }
                     if matches!(code, ARRAY8 | ARRAY32) {
                         level.left =
                             body.array_header(count, bounds, &mut level.depth, &mut level.element)?;
                     }
+
                     if level.left > 0 {
-                        *stack.get_mut(open).ok_or(Fault::TooDeep {
-                            limit: bounds.depth,
-                        })? = level;
+                        let top = stack.get_mut(open).ok_or(too_deep)?;
+                        *top = level;
                         open += 1;
                         // Continue at the first element. `body` ends where the compound value does.
-                        self.rest = self
-                            .rest
-                            .get(self.rest.len() - level.end - body.rest.len()..)
-                            .unwrap_or_default();
+                        let first_element = self.rest.len() - level.end - body.rest.len();
+                        self.rest = self.rest.get(first_element..).unwrap_or_default();
                         continue;
                     }
                     if !body.is_empty() {
@@ -366,9 +374,11 @@ impl<'a> Cursor<'a> {
                 }
                 _ => inner.skip_scalar(code, bounds.content)?,
             }
+
             // `inner` is `self` without the last `end` bytes.
             let read = self.rest.len() - end - inner.rest.len();
             self.rest = self.rest.get(read..).unwrap_or_default();
+
             // One element is complete, which may also complete the compound values that contain it.
             loop {
                 let Some(level) = open.checked_sub(1).and_then(|top| stack.get_mut(top)) else {
@@ -386,8 +396,8 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Reads an array's element constructor, and skips fixed-width elements in one step. Returns how many elements
-    /// remain to be validated.
+    /// Reads an array's element constructor, and skips fixed-width elements in one step. Returns
+    /// how many elements remain to be validated.
     fn array_header(
         &mut self,
         count: u32,
@@ -396,9 +406,10 @@ impl<'a> Cursor<'a> {
         element: &mut Option<u8>,
     ) -> Result<u32, Fault> {
         if count == 0 && self.is_empty() {
-            // Some encoders leave the constructor out when there is no element. ^
+            // Some encoders omit the constructor of an empty array.
             return Ok(0);
         }
+
         let (code, descriptors) = self.element_constructor(bounds.depth)?;
         *depth = depth.saturating_add(descriptors);
         if *depth > bounds.depth {
@@ -407,6 +418,7 @@ impl<'a> Cursor<'a> {
             });
         }
         *element = Some(code);
+
         let bytes = self.rest.len() as u64;
         let width = match fixed_width(code) {
             Some(width) => width,
@@ -418,6 +430,7 @@ impl<'a> Cursor<'a> {
             }
             None => return Err(Fault::UnknownConstructor(code)),
         };
+
         if width == 0 && count > bounds.zero_width {
             return Err(Fault::ZeroWidthArray {
                 count,
@@ -429,6 +442,7 @@ impl<'a> Cursor<'a> {
             core::cmp::Ordering::Less => return Err(Fault::SizeMismatch),
             core::cmp::Ordering::Equal => {}
         }
+
         if bounds.content && matches!(code, BOOLEAN | CHAR) {
             return Ok(count);
         }
@@ -452,9 +466,10 @@ impl<'a> Cursor<'a> {
             }
             return Ok(());
         }
+
         match code {
             BINARY8 | STRING8 | SYMBOL8 | BINARY32 | STRING32 | SYMBOL32 => {
-                let len = self.length(code & 0x10 != 0)?;
+                let len = self.length(is_wide(code))?;
                 let bytes = self.take(len)?;
                 if content {
                     match code {
@@ -487,6 +502,12 @@ pub(crate) fn fixed_width(code: u8) -> Option<u8> {
         DECIMAL128 | UUID => 16,
         _ => return None,
     })
+}
+
+/// Returns whether a variable-width or compound type has a size of four bytes rather than one.
+#[inline(always)]
+pub(crate) fn is_wide(code: u8) -> bool {
+    code & 0x10 != 0
 }
 
 /// Returns whether the constructor is followed by a size.

@@ -1,11 +1,13 @@
 //! Derives the decoder and encoder of a type from its declaration.
 //!
-//! The derived functions are inherent items, so callers need not import a trait. They hold no rules of the protocol.
+//! The derived functions are inherent items, so callers need not import a trait. They hold no rules
+//! of the protocol.
 
-/// Declares a composite type, given its name in the specification and its numeric and symbolic descriptors.
+/// Declares a composite type, given its name in the specification and its numeric and symbolic
+/// descriptors.
 ///
-/// The fields are in wire order. Each has a rule, whose `name` appears in errors and whose `kind` names a method of
-/// `Fields` and a function of [`put`]:
+/// The fields are in wire order. Each has a rule, whose `name` appears in errors and whose `kind`
+/// names a method of `Fields` and a function of [`put`]:
 ///
 /// | rule | value | null or omitted |
 /// |---|---|---|
@@ -84,7 +86,8 @@ macro_rules! composite {
     };
 }
 
-/// Declares the constants and `decode` of a composite. A type that borrows from its input also passes its lifetime.
+/// Declares the constants and `decode` of a composite. A type that borrows from its input also
+/// passes its lifetime.
 macro_rules! composite_items {
     ($name:literal, $code:literal, $symbol:literal) => {
         $crate::codec::derive::composite_items!($name, $code, $symbol, 'input, <'input>);
@@ -187,7 +190,8 @@ macro_rules! write_field {
     };
 }
 
-/// Declares a restricted type, given its name in the specification and the kind and Rust type of its wire values.
+/// Declares a restricted type, given its name in the specification and the kind and Rust type of
+/// its wire values.
 macro_rules! choice {
     (
         $(#[$meta:meta])*
@@ -229,7 +233,8 @@ macro_rules! choice {
     };
 }
 
-/// Declares the union of the composites that a frame body can hold. Each variant has the name of its type.
+/// Declares the union of the composites that a frame body can hold. Each variant has the name of
+/// its type.
 macro_rules! performatives {
     ($(#[$meta:meta])* pub enum $name:ident<$a:lifetime> { $($(#[$doc:meta])* $variant:ident($type:ty),)+ }) => {
         $(#[$meta])*

@@ -1,5 +1,6 @@
-//! Encodes values into a `Vec<u8>`, in their shortest form and without other allocations. Encoding cannot fail: the
-//! inputs are typed, and a length above the standard's maximum of 4 GiB would not fit a frame anyway.
+//! Encodes values into a `Vec<u8>`, in their shortest form and without other allocations. Encoding
+//! cannot fail: the inputs are typed, and a length above the standard's maximum of 4 GiB would not
+//! fit a frame anyway.
 
 use alloc::vec::Vec;
 
@@ -144,23 +145,21 @@ pub fn put_message_id(out: &mut Vec<u8>, value: MessageId<'_>) {
     }
 }
 
-/// Writes symbols as an array, which may be empty. A single symbol is an array too, because some peers accept no other
-/// form.
+/// Writes symbols as an array, which may be empty. A single symbol is an array too, because some
+/// peers accept no other form.
 pub fn put_symbols(out: &mut Vec<u8>, symbols: &Symbols<'_>) {
-    let wide = symbols.iter().any(|s| s.len() > 0xff);
-    put_array(
-        out,
-        if wide { code::SYMBOL32 } else { code::SYMBOL8 },
-        |out| {
-            let mut count = 0;
-            for symbol in symbols.iter() {
-                put_length(out, wide, symbol.len());
-                out.extend_from_slice(symbol.as_bytes());
-                count += 1;
-            }
-            count
-        },
-    );
+    let wide = symbols.iter().any(|symbol| symbol.len() > 0xff);
+    let element = if wide { code::SYMBOL32 } else { code::SYMBOL8 };
+
+    put_array(out, element, |out| {
+        let mut count = 0;
+        for symbol in symbols.iter() {
+            put_length(out, wide, symbol.len());
+            out.extend_from_slice(symbol.as_bytes());
+            count += 1;
+        }
+        count
+    });
 }
 
 /// Writes an encoded value unchanged.
@@ -233,8 +232,8 @@ pub(crate) fn put_compound(
     close_compound(out, start, long, count);
 }
 
-/// Writes an array with the element constructor `element`. `fill` writes the elements without constructors and returns
-/// their number.
+/// Writes an array with the element constructor `element`. `fill` writes the elements without
+/// constructors and returns their number.
 pub(crate) fn put_array(out: &mut Vec<u8>, element: u8, fill: impl FnOnce(&mut Vec<u8>) -> u32) {
     put_compound(out, code::ARRAY8, code::ARRAY32, |out| {
         out.push(element);
@@ -242,8 +241,8 @@ pub(crate) fn put_array(out: &mut Vec<u8>, element: u8, fill: impl FnOnce(&mut V
     });
 }
 
-/// Fills in the size and count of a compound value that was begun in the short form at `start`, and widens it if
-/// needed.
+/// Fills in the size and count of a compound value that was begun in the short form at `start`, and
+/// widens it if needed.
 #[inline]
 fn close_compound(out: &mut Vec<u8>, start: usize, long: u8, count: u32) {
     let items = start + 3;
@@ -257,13 +256,15 @@ fn close_compound(out: &mut Vec<u8>, start: usize, long: u8, count: u32) {
     widen(out, start, long, count);
 }
 
-/// Converts `short size count` to `long size×4 count×4`, which moves the elements by six bytes. This is rare.
+/// Converts `short size count` to `long size×4 count×4`, which moves the elements by six bytes.
+/// This is rare.
 #[cold]
 fn widen(out: &mut Vec<u8>, start: usize, long: u8, count: u32) {
     let items = start + 3;
     let len = out.len() - items;
     out.extend_from_slice(&[0; 6]);
     out.copy_within(items..items + len, items + 6);
+
     let [a, b, c, d] = (len as u32 + 4).to_be_bytes();
     let [e, f, g, h] = count.to_be_bytes();
     if let Some(header) = out.get_mut(start..start + 9) {
@@ -291,6 +292,7 @@ impl<'v> FieldsWriter<'v> {
             put_descriptor(out, descriptor);
             out.extend_from_slice(&[code::LIST8, 0, 0]);
         }
+
         let start = out.len() - 3;
         Self {
             out,
@@ -398,7 +400,8 @@ impl ValueWriter<'_> {
         writer.count
     }
 
-    /// Returns the buffer for the next element. Write exactly one value to it; a descriptor and its value count as one.
+    /// Returns the buffer for the next element. Write exactly one value to it; a descriptor and its
+    /// value count as one.
     #[expect(
         clippy::should_implement_trait,
         reason = "not an iterator: it hands out the place of the next element"

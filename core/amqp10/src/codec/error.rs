@@ -1,5 +1,5 @@
-//! Decoding errors, each with a description for people and the standard's error condition for programs. Nothing here
-//! allocates: text is formatted only when an error is displayed.
+//! Decoding errors, each with a description for people and the standard's error condition for
+//! programs. Nothing here allocates: text is formatted only when an error is displayed.
 
 use core::fmt;
 

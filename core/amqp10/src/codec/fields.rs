@@ -1,5 +1,5 @@
-//! Reads the fields of a composite type in order, for the derived codecs. It knows the types of fields, but not the
-//! composite types that contain them.
+//! Reads the fields of a composite type in order, for the derived codecs. It knows the types of
+//! fields, but not the composite types that contain them.
 
 use super::cursor::{self, Bounds, Cursor, Descriptor};
 use super::error::{DecodeError, Fault};
@@ -56,24 +56,26 @@ pub(crate) fn described(
     symbol: &str,
     composite: &'static str,
 ) -> Result<(), DecodeError> {
-    let of = |fault| DecodeError::Value {
+    let to_error = |fault| DecodeError::Value {
         what: composite,
         fault,
     };
-    match cursor.u8().map_err(of)? {
+
+    match cursor.u8().map_err(to_error)? {
         cursor::DESCRIBED => {}
         constructor => {
-            return Err(of(Fault::WrongType {
+            return Err(to_error(Fault::WrongType {
                 expected: composite,
                 constructor,
             }));
         }
     }
-    let descriptor = cursor.descriptor().map_err(of)?;
+
+    let descriptor = cursor.descriptor().map_err(to_error)?;
     if descriptor.is(code, symbol) {
         Ok(())
     } else {
-        Err(of(Fault::UnknownDescriptor {
+        Err(to_error(Fault::UnknownDescriptor {
             expected: composite,
             code: descriptor.code(),
         }))
@@ -86,20 +88,22 @@ pub(crate) fn performative_code(
     cursor: &mut Cursor<'_>,
     code_of: impl FnOnce(&str) -> Option<u64>,
 ) -> Result<Option<u64>, DecodeError> {
-    let of = |fault| DecodeError::Value {
+    let to_error = |fault| DecodeError::Value {
         what: "frame body",
         fault,
     };
-    match cursor.u8().map_err(of)? {
+
+    match cursor.u8().map_err(to_error)? {
         cursor::DESCRIBED => {}
         constructor => {
-            return Err(of(Fault::WrongType {
+            return Err(to_error(Fault::WrongType {
                 expected: "performative",
                 constructor,
             }));
         }
     }
-    Ok(match cursor.descriptor().map_err(of)? {
+
+    Ok(match cursor.descriptor().map_err(to_error)? {
         Descriptor::Code(code) => Some(code),
         Descriptor::Symbol(symbol) => code_of(symbol),
     })
@@ -113,25 +117,26 @@ impl<'a> Fields<'a> {
         bounds: Bounds,
         composite: &'static str,
     ) -> Result<Self, DecodeError> {
-        let of = |fault| DecodeError::Value {
+        let to_error = |fault| DecodeError::Value {
             what: composite,
             fault,
         };
-        match cursor.u8().map_err(of)? {
+
+        match cursor.u8().map_err(to_error)? {
             cursor::LIST0 => Ok(Self {
                 cursor: Cursor::new(&[]),
                 left: 0,
                 bounds,
             }),
             code @ (cursor::LIST8 | cursor::LIST32) => {
-                let (left, cursor) = cursor.compound(code).map_err(of)?;
+                let (left, cursor) = cursor.compound(code).map_err(to_error)?;
                 Ok(Self {
                     cursor,
                     left,
                     bounds,
                 })
             }
-            constructor => Err(of(Fault::WrongType {
+            constructor => Err(to_error(Fault::WrongType {
                 expected: "list",
                 constructor,
             })),
@@ -139,21 +144,23 @@ impl<'a> Fields<'a> {
     }
 
     /// Skips extra fields that we do not know, and checks that they fill the list exactly.
-    //= amqp10 1.3.4 (^ extra fields are ignored)
+    //= amqp10 1.3.4 (we ignore extra fields)
     #[inline]
     pub(crate) fn finish(mut self, composite: &'static str) -> Result<(), DecodeError> {
-        let of = |fault| DecodeError::Value {
+        let to_error = |fault| DecodeError::Value {
             what: composite,
             fault,
         };
+
         while self.left > 0 {
             self.left -= 1;
-            self.cursor.value(self.bounds).map_err(of)?;
+            self.cursor.value(self.bounds).map_err(to_error)?;
         }
+
         if self.cursor.is_empty() {
             Ok(())
         } else {
-            Err(of(Fault::SizeMismatch))
+            Err(to_error(Fault::SizeMismatch))
         }
     }
 
@@ -375,13 +382,14 @@ impl<'a> Fields<'a> {
         if self.left == 0 {
             return Ok(None);
         }
+
         self.left -= 1;
         let value = Value::read(&mut self.cursor, self.bounds)?;
         Ok(if value.is_null() { None } else { Some(value) })
     }
 
-    /// Reads and validates a map. Keys may have any type, because real peers are not strict here; a look-up never
-    /// matches a key of another type. ^
+    /// Reads and validates a map. Keys may have any type, because real peers are not strict here; a
+    /// look-up never matches a key of another type.
     pub(crate) fn map(&mut self) -> Result<Option<Map<'a>>, Fault> {
         let Some(value) = self.value()? else {
             return Ok(None);
@@ -411,13 +419,14 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Returns a cursor at the next field, a composite, or `None` if it is null or omitted. Reading from the cursor
-    /// advances this list.
+    /// Returns a cursor at the next field, a composite, or `None` if it is null or omitted. Reading
+    /// from the cursor advances this list.
     #[inline]
     pub(crate) fn composite(&mut self) -> Result<Option<&mut Cursor<'a>>, Fault> {
         if self.left == 0 {
             return Ok(None);
         }
+
         self.left -= 1;
         if self.cursor.peek() == Some(cursor::NULL) {
             self.cursor.u8()?;

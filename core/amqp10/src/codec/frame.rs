@@ -1,5 +1,5 @@
-//! Frame headers, and the two kinds of frame body: AMQP and SASL. This module decodes one frame from a slice. The
-//! engine finds the frames and interprets them.
+//! Frame headers, and the two kinds of frame body: AMQP and SASL. This module decodes one frame
+//! from a slice. The engine finds the frames and interprets them.
 
 use alloc::vec::Vec;
 
@@ -55,11 +55,13 @@ impl FrameHeader {
     /// Bytes of a header without extension.
     pub const LEN: usize = 8;
 
-    /// Parses and checks a header as soon as it has arrived, so that an invalid frame is never buffered. Returns `None`
-    /// for fewer than eight bytes, except that an invalid size fails as soon as its four bytes are present.
+    /// Parses and checks a header as soon as it has arrived, so that an invalid frame is never
+    /// buffered. Returns `None` for fewer than eight bytes, except that an invalid size fails as
+    /// soon as its four bytes are present.
     ///
     /// # Errors
-    /// Size below 8 or above `max_size`, data offset below 2 or past the end, another type than `expected`.
+    /// Size below 8 or above `max_size`, data offset below 2 or past the end, another type than
+    /// `expected`.
     pub fn parse(
         bytes: &[u8],
         max_size: u32,
@@ -78,6 +80,7 @@ impl FrameHeader {
                 limit: max_size,
             });
         }
+
         let Some(&[doff, kind, c, d]) = rest.first_chunk::<4>() else {
             return Ok(None);
         };
@@ -90,6 +93,7 @@ impl FrameHeader {
                 expected: expected.wire(),
             });
         }
+
         Ok(Some(Self {
             size,
             doff,
@@ -98,8 +102,8 @@ impl FrameHeader {
         }))
     }
 
-    /// Returns the body of `frame`, skipping any extended header. `frame` must be the complete frame that starts with
-    /// this header.
+    /// Returns the body of `frame`, skipping any extended header. `frame` must be the complete
+    /// frame that starts with this header.
     #[must_use]
     pub fn body<'a>(&self, frame: &'a [u8]) -> &'a [u8] {
         frame
@@ -139,11 +143,12 @@ impl FrameHeader {
 }
 
 impl<'a> Performative<'a> {
-    /// Decodes the body of an AMQP frame into its performative and payload. Only a `transfer` has a payload. Returns
-    /// `None` for an empty frame, which is a heartbeat.
+    /// Decodes the body of an AMQP frame into its performative and payload. Only a `transfer` has a
+    /// payload. Returns `None` for an empty frame, which is a heartbeat.
     ///
     /// # Errors
-    /// What is wrong with the body; [`DecodeError::TrailingBytes`] for a payload behind a performative that has none.
+    /// What is wrong with the body; [`DecodeError::TrailingBytes`] for a payload behind a
+    /// performative that has none.
     //= amqp10 2.3.2, 2.4.5
     #[inline]
     pub fn decode(
@@ -153,6 +158,7 @@ impl<'a> Performative<'a> {
         if body.is_empty() {
             return Ok(None);
         }
+
         let mut cursor = Cursor::new(body);
         let performative = Self::read(&mut cursor, Bounds::parsed(limits))?;
         let payload = cursor.rest();
@@ -176,6 +182,7 @@ impl<'a> SaslPerformative<'a> {
         if body.is_empty() {
             return Err(DecodeError::EmptyBody);
         }
+
         let mut cursor = Cursor::new(body);
         let performative = Self::read(&mut cursor, Bounds::parsed(limits))?;
         match cursor.rest().len() {

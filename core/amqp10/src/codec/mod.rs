@@ -1,7 +1,7 @@
 //! The AMQP 1.0 type system and its frames: bytes to borrowed structs and back.
 //!
-//! Decoding neither allocates nor recurses, and encoding appends to a `Vec<u8>`. The codec keeps no state between
-//! frames; the engine decides what a frame means.
+//! Decoding neither allocates nor recurses, and encoding appends to a `Vec<u8>`. The codec keeps no
+//! state between frames; the engine decides what a frame means.
 
 pub(crate) mod cursor;
 pub(crate) mod derive;

@@ -1,6 +1,6 @@
-//! Fields for which the standard allows one of several types: delivery states, outcomes, the target of an `attach`, and
-//! message ids. The composite ones have an `Other` variant, so that an unknown extension can be refused instead of
-//! causing a decoding error.
+//! Fields for which the standard allows one of several types: delivery states, outcomes, the target
+//! of an `attach`, and message ids. The composite ones have an `Other` variant, so that an unknown
+//! extension can be refused instead of causing a decoding error.
 
 use alloc::vec::Vec;
 
@@ -13,23 +13,24 @@ use super::types::{
 };
 use super::value::Value;
 
-/// Reads the descriptor at the cursor without advancing it. Also returns the position after the descriptor.
+/// Reads the descriptor at the cursor without advancing it. Also returns the position after the
+/// descriptor.
 fn peek_descriptor<'a>(
     cursor: &Cursor<'a>,
     what: &'static str,
 ) -> Result<(Descriptor<'a>, Cursor<'a>), DecodeError> {
     let mut ahead = *cursor;
-    let of = |fault| DecodeError::Value { what, fault };
-    match ahead.u8().map_err(of)? {
-        0 => Ok((ahead.descriptor().map_err(of)?, ahead)),
-        constructor => Err(of(Fault::WrongType {
+    let to_error = |fault| DecodeError::Value { what, fault };
+    match ahead.u8().map_err(to_error)? {
+        DESCRIBED => Ok((ahead.descriptor().map_err(to_error)?, ahead)),
+        constructor => Err(to_error(Fault::WrongType {
             expected: "described",
             constructor,
         })),
     }
 }
 
-/// Returns the numeric code of a descriptor, translating the symbols of the six delivery states.
+/// Returns the numeric code of a descriptor, translating the symbols of the delivery states.
 fn state_code(descriptor: Descriptor<'_>) -> Option<u64> {
     match descriptor {
         Descriptor::Code(code) => Some(code),
@@ -66,13 +67,13 @@ pub enum Outcome<'a> {
 
 impl<'a> Outcome<'a> {
     pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        // Check the descriptor first. A transactional state contains an outcome, so decoding it before refusing it
-        // would allow unbounded nesting.
-        if let Some(code @ (Received::CODE | TransactionalState::CODE)) =
-            state_code(peek_descriptor(cursor, "outcome")?.0)
-        {
+        // Check the descriptor first. A transactional state contains an outcome, so decoding it
+        // before refusing it would allow unbounded nesting.
+        let (descriptor, _) = peek_descriptor(cursor, "outcome")?;
+        if let Some(code @ (Received::CODE | TransactionalState::CODE)) = state_code(descriptor) {
             return Err(not_an_outcome(code));
         }
+
         let state = DeliveryState::read(cursor, bounds)?;
         state
             .outcome()
@@ -84,7 +85,8 @@ impl<'a> Outcome<'a> {
         DeliveryState::from(*self).encode(out);
     }
 
-    /// Returns the symbolic descriptor, as used in `source.outcomes`, or `None` for an unknown type.
+    /// Returns the symbolic descriptor, as used in `source.outcomes`, or `None` for an unknown
+    /// type.
     #[must_use]
     pub fn symbol(&self) -> Option<&'static str> {
         Some(match self {
@@ -117,38 +119,40 @@ const TRANSACTIONAL: u8 = TransactionalState::CODE as u8;
 //= amqp10 4.5.8
 const TXN_ID_MAX: usize = 32;
 
-/// The fast path for a transactional state in its shortest encoding, with no outcome or with `accepted`. Each
-/// transacted message has two of these. For any other state or encoding, returns `None` and consumes nothing.
+/// The fast path for a transactional state in its shortest encoding, with no outcome or with
+/// `accepted`. Each transacted message has two of these. For any other state or encoding, returns
+/// `None` and consumes nothing.
 #[inline]
 fn short_transactional<'a>(cursor: &mut Cursor<'a>) -> Option<TransactionalState<'a>> {
-    let (
-        &[
-            DESCRIBED,
-            ULONG8,
-            TRANSACTIONAL,
-            LIST8,
-            size,
-            count,
-            BINARY8,
-            length,
-        ],
-        behind,
-    ) = cursor.rest().split_first_chunk()?
+    let (head, behind) = cursor.rest().split_first_chunk()?;
+    let &[
+        DESCRIBED,
+        ULONG8,
+        TRANSACTIONAL,
+        LIST8,
+        size,
+        count,
+        BINARY8,
+        length,
+    ] = head
     else {
         return None;
     };
     let (txn_id, behind) = behind.split_at_checked(usize::from(length))?;
+
     // The size counts the bytes that follow it.
-    let (outcome, more) = match (count, usize::from(size).checked_sub(3 + txn_id.len())?) {
+    let (outcome, outcome_bytes) = match (count, usize::from(size).checked_sub(3 + txn_id.len())?) {
         (1, 0) => (None, 0),
         (2, 4) if behind.starts_with(&ACCEPTED) => (Some(Outcome::Accepted), ACCEPTED.len()),
         _ => return None,
     };
-    *cursor = Cursor::new(&behind[more..]);
+
+    *cursor = Cursor::new(&behind[outcome_bytes..]);
     Some(TransactionalState { txn_id, outcome })
 }
 
-/// Returns the `txn-id` of a state that has the short transactional encoding, and whether it has an outcome.
+/// Returns the `txn-id` of a state that has the short transactional encoding, and whether it has an
+/// outcome.
 #[inline]
 fn as_short_transactional<'a>(state: &DeliveryState<'a>) -> Option<(&'a [u8], bool)> {
     let DeliveryState::Transactional(TransactionalState { txn_id, outcome }) = *state else {
@@ -159,7 +163,10 @@ fn as_short_transactional<'a>(state: &DeliveryState<'a>) -> Option<(&'a [u8], bo
         Some(Outcome::Accepted) => true,
         Some(_) => return None,
     };
-    (txn_id.len() <= TXN_ID_MAX).then_some((txn_id, accepted))
+    if txn_id.len() > TXN_ID_MAX {
+        return None;
+    }
+    Some((txn_id, accepted))
 }
 
 #[inline]
@@ -208,7 +215,8 @@ pub enum DeliveryState<'a> {
     Modified(Modified<'a>),
     /// A transaction was begun.
     Declared(Declared<'a>),
-    /// Part of a transaction, optionally with the outcome that applies when the transaction commits.
+    /// Part of a transaction, optionally with the outcome that applies when the transaction
+    /// commits.
     Transactional(TransactionalState<'a>),
     /// Of a type we do not know.
     Other(Value<'a>),
@@ -249,6 +257,7 @@ impl<'a> DeliveryState<'a> {
                 return Ok(Self::Other(value));
             }
         };
+
         *cursor = list;
         Ok(state)
     }
@@ -267,7 +276,8 @@ impl<'a> DeliveryState<'a> {
     /// The maximum encoded size of a state for which [`Self::is_short`] is true.
     pub(crate) const SHORT_BYTES: usize = 48;
 
-    /// Returns whether the state is certain to be short, because it has no field of unbounded length.
+    /// Returns whether the state is certain to be short, because it has no field of unbounded
+    /// length.
     #[inline]
     pub(crate) fn is_short(&self) -> bool {
         matches!(self, Self::Accepted | Self::Released | Self::Received(_))
@@ -283,13 +293,14 @@ impl<'a> DeliveryState<'a> {
         }
     }
 
-    /// Returns whether `bytes` equal the output of [`Self::encode`]. `scratch` is for states that must be encoded to
-    /// compare.
+    /// Returns whether `bytes` equal the output of [`Self::encode`]. `scratch` is for states that
+    /// must be encoded to compare.
     #[inline]
     pub(crate) fn is_encoded_as(&self, bytes: &[u8], scratch: &mut Vec<u8>) -> bool {
         if let Self::Accepted = self {
             return bytes == ACCEPTED;
         }
+
         if let Some((txn_id, accepted)) = as_short_transactional(self) {
             let Some((head, mut rest)) = bytes.split_first_chunk() else {
                 return false;
@@ -302,6 +313,7 @@ impl<'a> DeliveryState<'a> {
             }
             return *head == short_head(txn_id, accepted) && rest == txn_id;
         }
+
         scratch.clear();
         self.encode_any(scratch);
         *scratch == bytes
@@ -374,6 +386,7 @@ impl<'a> AttachTarget<'a> {
             })?;
             return Ok(Self::Other(value));
         };
+
         *cursor = list;
         Ok(target)
     }

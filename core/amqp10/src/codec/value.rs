@@ -1,11 +1,12 @@
-//! A value of any type as a view of its bytes: validated once, decoded on demand and never copied. It builds no tree
-//! and allocates nothing. `encode` writes values.
+//! A value of any type as a view of its bytes: validated once, decoded on demand and never copied.
+//! It builds no tree and allocates nothing. `encode` writes values.
 
 use super::cursor::{self, Bounds, Cursor, Descriptor};
 use super::error::Fault;
 use crate::limits::Limits;
 
-/// One encoded value, constructor included. Always well formed, within the depth limit, its texts valid.
+/// One encoded value, constructor included. Always well formed, within the depth limit, its texts
+/// valid.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Value<'a> {
     bytes: &'a [u8],
@@ -120,6 +121,7 @@ impl<'a> Value<'a> {
         let Ok(code) = cursor.u8() else {
             return Data::Null;
         };
+
         if code == cursor::DESCRIBED {
             return match cursor.descriptor() {
                 Ok(descriptor) => Data::Described(
@@ -262,7 +264,8 @@ impl core::fmt::Debug for Value<'_> {
     }
 }
 
-/// Decodes the data that follows the constructor `code`. It excludes described values, whose constructor is longer.
+/// Decodes the data that follows the constructor `code`. It excludes described values, whose
+/// constructor is longer.
 pub(crate) fn data<'a>(code: u8, cursor: &mut Cursor<'a>) -> Result<Data<'a>, Fault> {
     Ok(match code {
         cursor::NULL => Data::Null,
@@ -331,6 +334,7 @@ fn next_value<'a>(items: &mut &'a [u8]) -> Option<Value<'a>> {
     if items.is_empty() {
         return None;
     }
+
     let mut cursor = Cursor::new(items);
     let value = Value::read(&mut cursor, Bounds::TRUSTED).ok()?;
     *items = cursor.rest();
@@ -429,7 +433,7 @@ impl<'a> Map<'a> {
             let found = match text.u8().ok()? {
                 code
                 @ (cursor::STRING8 | cursor::STRING32 | cursor::SYMBOL8 | cursor::SYMBOL32) => {
-                    let len = text.length(code & 0x10 != 0).ok()?;
+                    let len = text.length(cursor::is_wide(code)).ok()?;
                     let found = text.take(len).ok()? == key.as_bytes();
                     cursor = text;
                     found
@@ -439,6 +443,7 @@ impl<'a> Map<'a> {
                     false
                 }
             };
+
             let value = Value::read(&mut cursor, Bounds::TRUSTED).ok()?;
             if found {
                 return Some(value);
@@ -473,12 +478,14 @@ impl<'a> Array<'a> {
                 count,
             });
         }
-        let mut look = body;
-        let descriptor = match look.u8()? {
-            cursor::DESCRIBED => Some(look.descriptor()?),
+
+        let mut ahead = body;
+        let descriptor = match ahead.u8()? {
+            cursor::DESCRIBED => Some(ahead.descriptor()?),
             _ => None,
         };
         let (element, _) = body.element_constructor(Limits::MAX_DEPTH)?;
+
         Ok(Self {
             descriptor,
             element,
@@ -516,7 +523,8 @@ impl<'a> Array<'a> {
         let code = self.element;
         let count = self.count;
         let mut cursor = Cursor::new(self.items);
-        // Unvalidated text that turns out to be invalid is returned as null, so that later elements are not lost.
+        // Unvalidated text that turns out to be invalid is returned as null, so that later elements
+        // are not lost.
         (0..count).map(move |_| data(code, &mut cursor).unwrap_or(Data::Null))
     }
 }
@@ -592,16 +600,15 @@ impl<'a> Symbols<'a> {
             Repr::Slice(slice) => (None, Some(slice), None),
             Repr::Wire(array) => (None, None, Some(array)),
         };
+
+        let received = wire.into_iter().flat_map(|array| array.iter());
+        let received = received.filter_map(|data| match data {
+            Data::Symbol(symbol) => Some(symbol),
+            _ => None,
+        });
         one.into_iter()
             .chain(slice.unwrap_or_default().iter().copied())
-            .chain(
-                wire.into_iter()
-                    .flat_map(|array| array.iter())
-                    .filter_map(|data| match data {
-                        Data::Symbol(symbol) => Some(symbol),
-                        _ => None,
-                    }),
-            )
+            .chain(received)
     }
 
     /// Whether there is none.
@@ -624,7 +631,7 @@ impl<'a> Symbols<'a> {
     /// Whether `symbol` is among them.
     #[must_use]
     pub fn contains(&self, symbol: &str) -> bool {
-        self.iter().any(|s| s == symbol)
+        self.iter().any(|own| own == symbol)
     }
 }
 

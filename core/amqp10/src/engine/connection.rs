@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use super::emit::Emit;
 use super::event::{DeliveryOutcome, Event, Fault, Told};
 use super::frame::{FrameWriter, MIN_MAX_FRAME_SIZE};
-use super::input::{Input, frame_body};
+use super::input::{Extent, Input, frame_body};
 use super::link::Links;
 use super::output::Chunks;
 use super::params::{ClientConfig, Misuse, ServerConfig};
@@ -53,7 +53,8 @@ pub(crate) enum Expect {
     Frames,
 }
 
-/// One AMQP 1.0 connection, as client or server. The [module documentation](super) shows how to drive it.
+/// One AMQP 1.0 connection, as client or server. The [module documentation](super) shows how to
+/// drive it.
 #[derive(Debug)]
 pub struct Connection {
     /// The settings of either role. A client has one timeout for all steps of the handshake.
@@ -81,7 +82,8 @@ pub struct Connection {
     pub(crate) links: Links,
     /// The outcomes of the latest `disposition`.
     pub(crate) outcomes: Vec<DeliveryOutcome>,
-    /// Events for the next call of `next`, which a frame caused in addition to its own, or a command caused.
+    /// Events for the next call of `next`, which a frame caused in addition to its own, or a
+    /// command caused.
     pub(crate) pending: VecDeque<Emit>,
 }
 
@@ -91,8 +93,8 @@ pub(crate) fn role_index(role: Role) -> usize {
 }
 
 impl Connection {
-    /// Creates the server side of a connection. Call [`Self::sasl_mechanisms`] before the first [`Self::next`], unless
-    /// only connections without SASL are allowed.
+    /// Creates the server side of a connection. Call [`Self::sasl_mechanisms`] before the first
+    /// [`Self::next`], unless only connections without SASL are allowed.
     #[must_use]
     pub fn server(config: ServerConfig, now_ms: u64) -> Self {
         Self {
@@ -126,9 +128,9 @@ impl Connection {
         }
     }
 
-    /// Creates the client side of a connection and queues its first protocol header. With SASL, answer
-    /// [`Event::SaslMechanisms`] with `sasl_init`, or call that at once to save a round trip. Call `open` after the
-    /// login, or pipeline it.
+    /// Creates the client side of a connection and queues its first protocol header. With SASL,
+    /// answer [`Event::SaslMechanisms`] with `sasl_init`, or call that at once to save a round
+    /// trip. Call `open` after the login, or pipeline it.
     #[must_use]
     pub fn client(config: ClientConfig, now_ms: u64) -> Self {
         let settings = ServerConfig {
@@ -143,11 +145,13 @@ impl Connection {
             close_ms: config.close_ms,
             seed: config.seed,
         };
+
         let mut conn = Self {
             is_server: false,
             uses_sasl: config.sasl,
             ..Self::server(settings, now_ms)
         };
+
         if config.sasl {
             conn.out.header(&SASL_PROTOCOL_HEADER);
         } else {
@@ -156,16 +160,18 @@ impl Connection {
         conn
     }
 
-    /// Returns the next event. After each read, call it until it returns `None`. That means that the input is used up,
-    /// or that the caller must answer a SASL frame or the peer's `open`. After answering, call it again, even without
-    /// new bytes.
+    /// Returns the next event. After each read, call it until it returns `None`. That means that
+    /// the input is used up, or that the caller must answer a SASL frame or the peer's `open`.
+    /// After answering, call it again, even without new bytes.
     ///
-    /// `now_ms` is monotonic time in milliseconds. Its origin is arbitrary, but must be the same in all calls.
+    /// `now_ms` is monotonic time in milliseconds. Its origin is arbitrary, but must be the same in
+    /// all calls.
     ///
     /// # Errors
     ///
-    /// The peer caused a connection error. The response (a `close`, a protocol header or nothing) is queued, and
-    /// further input is discarded until the peer's `close`. Keep calling `next` until [`Self::wants_close`].
+    /// The peer caused a connection error. The response (a `close`, a protocol header or nothing)
+    /// is queued, and further input is discarded until the peer's `close`. Keep calling `next`
+    /// until [`Self::wants_close`].
     pub fn next<'i>(
         &mut self,
         input: &'i mut Input<'_>,
@@ -178,6 +184,7 @@ impl Connection {
         if !input.fresh.is_empty() {
             self.timer.on_input(now_ms);
         }
+
         loop {
             if let Some(emit) = self.pending.pop_front() {
                 return Ok(Some(emit.event(&[], &self.settings.limits)));
@@ -198,38 +205,13 @@ impl Connection {
                 }
                 return Ok(None);
             }
-            let found = match self.expect {
-                Expect::FirstHeader | Expect::AmqpHeader => {
-                    let wanted = self.expect;
-                    input.next_unit(&mut self.taken, |bytes| {
-                        header_size(bytes, wanted, self.uses_sasl)
-                    })
-                }
-                Expect::Sasl => {
-                    let limit = self.settings.limits.sasl_frame_bytes;
-                    input.next_unit(&mut self.taken, |bytes| {
-                        frame_size(bytes, limit, FrameKind::Sasl)
-                            .map_err(|error| sasl_fault(&error))
-                    })
-                }
-                Expect::Frames => {
-                    let limit = if self.open_sent && self.open_seen {
-                        self.settings.limits.frame_bytes
-                    } else {
-                        self.settings.limits.open_frame_bytes
-                    };
-                    input.next_unit(&mut self.taken, |bytes| {
-                        frame_size(bytes, limit, FrameKind::Amqp)
-                            .map_err(|error| decode_fault(&error))
-                    })
-                }
-            };
-            let extent = match found {
+
+            let extent = match self.next_unit(input) {
                 Ok(Some(extent)) => extent,
                 Ok(None) => return Ok(None),
                 Err(fault) => {
-                    // Frame boundaries are lost. The socket stays open for a while, so that the peer reads our `close`
-                    // before it sees the end of the stream.
+                    // Frame boundaries are lost. The socket stays open for a while, so that the
+                    // peer reads our `close` before it sees the end of the stream.
                     self.discards_input = true;
                     input.drop_all(&mut self.taken);
                     return if self.close_sent {
@@ -239,6 +221,7 @@ impl Connection {
                     };
                 }
             };
+
             let bytes = extent.bytes(input);
             let step = match self.expect {
                 Expect::FirstHeader | Expect::AmqpHeader => {
@@ -253,6 +236,35 @@ impl Connection {
                     return Ok(Some(emit.event(extent.bytes(input), &self.settings.limits)));
                 }
                 Err(fault) => return Err(self.fail(fault, now_ms)),
+            }
+        }
+    }
+
+    /// Finds the next complete protocol header or frame, whichever the peer must send now.
+    #[inline(always)]
+    fn next_unit<'b>(&mut self, input: &mut Input<'b>) -> Result<Option<Extent<'b>>, Fault> {
+        match self.expect {
+            Expect::FirstHeader | Expect::AmqpHeader => {
+                let wanted = self.expect;
+                input.next_unit(&mut self.taken, |bytes| {
+                    header_size(bytes, wanted, self.uses_sasl)
+                })
+            }
+            Expect::Sasl => {
+                let limit = self.settings.limits.sasl_frame_bytes;
+                input.next_unit(&mut self.taken, |bytes| {
+                    frame_size(bytes, limit, FrameKind::Sasl).map_err(|error| sasl_fault(&error))
+                })
+            }
+            Expect::Frames => {
+                let limit = if self.open_sent && self.open_seen {
+                    self.settings.limits.frame_bytes
+                } else {
+                    self.settings.limits.open_frame_bytes
+                };
+                input.next_unit(&mut self.taken, |bytes| {
+                    frame_size(bytes, limit, FrameKind::Amqp).map_err(|error| decode_fault(&error))
+                })
             }
         }
     }
@@ -290,6 +302,7 @@ impl Connection {
         if self.close_sent {
             return;
         }
+
         self.awaits_caller = false;
         if !self.open_sent {
             // A peer may time out between its login and its protocol header.
@@ -303,6 +316,7 @@ impl Connection {
             self.out.frame(0, |out| open.encode(out));
             self.open_sent = true;
         }
+
         self.flush_pending();
         self.out
             .frame_with_error(0, error, |error, out| Close { error }.encode(out));
@@ -312,36 +326,47 @@ impl Connection {
 
     //= amqp10 2.2
     fn on_header(&mut self, bytes: &[u8], now_ms: u64) -> Result<(), Fault> {
-        let sasl = bytes == SASL_PROTOCOL_HEADER;
-        if self.expect == Expect::AmqpHeader || !sasl {
-            if bytes != PROTOCOL_HEADER {
-                return Err(wrong_header(bytes, "AMQP 1.0"));
-            }
-            if self.expect == Expect::FirstHeader && self.is_server && !self.settings.allow_bare {
-                return Err(Fault::told(
-                    "amqp:unauthorized-access",
-                    "SASL authentication is required",
-                    Told::Header,
-                ));
-            }
-            if self.expect == Expect::FirstHeader && !self.is_server && self.uses_sasl {
-                return Err(wrong_header(bytes, "SASL"));
-            }
-            if self.is_server {
-                self.out.amqp_header();
-            }
-            self.expect = Expect::Frames;
-            if self.settings.open_ms > 0 {
-                self.timer.wait(now_ms, Wait::Open, self.settings.open_ms);
-            } else if !self.sasl.has_succeeded() {
-                // Only a peer that has logged in may wait without a limit.
-                self.timer.wait(now_ms, Wait::Open, self.settings.sasl_ms);
-            }
-            return Ok(());
+        if self.expect == Expect::AmqpHeader || bytes != SASL_PROTOCOL_HEADER {
+            self.on_amqp_header(bytes, now_ms)
+        } else {
+            self.on_sasl_header(bytes, now_ms)
         }
+    }
+
+    fn on_amqp_header(&mut self, bytes: &[u8], now_ms: u64) -> Result<(), Fault> {
+        if bytes != PROTOCOL_HEADER {
+            return Err(wrong_header(bytes, "AMQP 1.0"));
+        }
+        if self.expect == Expect::FirstHeader && self.is_server && !self.settings.allow_bare {
+            return Err(Fault::told(
+                "amqp:unauthorized-access",
+                "SASL authentication is required",
+                Told::Header,
+            ));
+        }
+        if self.expect == Expect::FirstHeader && !self.is_server && self.uses_sasl {
+            return Err(wrong_header(bytes, "SASL"));
+        }
+
+        if self.is_server {
+            self.out.amqp_header();
+        }
+        self.expect = Expect::Frames;
+
+        if self.settings.open_ms > 0 {
+            self.timer.wait(now_ms, Wait::Open, self.settings.open_ms);
+        } else if !self.sasl.has_succeeded() {
+            // Only a peer that has logged in may wait without a limit.
+            self.timer.wait(now_ms, Wait::Open, self.settings.sasl_ms);
+        }
+        Ok(())
+    }
+
+    fn on_sasl_header(&mut self, bytes: &[u8], now_ms: u64) -> Result<(), Fault> {
         if !self.uses_sasl || (self.is_server && !self.sasl.has_mechanisms()) {
             return Err(wrong_header(bytes, "AMQP 1.0"));
         }
+
         self.expect = Expect::Sasl;
         self.timer.wait(now_ms, Wait::Sasl, self.settings.sasl_ms);
         if self.is_server {
@@ -354,7 +379,9 @@ impl Connection {
     fn on_frame(&mut self, bytes: &[u8], now_ms: u64) -> Result<Option<Emit>, Fault> {
         let channel = u16::from_be_bytes([bytes[6], bytes[7]]);
         let body = frame_body(bytes);
-        // Nearly all frames are transfers. Decoding them directly avoids copying the much larger `Performative`.
+
+        // Nearly all frames are transfers. Decoding them directly avoids copying the much larger
+        // `Performative`.
         if let [0x00, 0x53, TRANSFER, ..] = body
             && self.open_seen
             && !self.close_sent
@@ -365,6 +392,7 @@ impl Connection {
                 Err(error) => Err(decode_fault(&error)),
             };
         }
+
         let decoded = Performative::decode(body, &self.settings.limits);
         if self.close_sent {
             //= amqp10 2.4.6 (after our `close` the peer's input is discarded until its own)
@@ -377,6 +405,7 @@ impl Connection {
             // No frame may follow the peer's `close`.
             return Ok(None);
         }
+
         let (performative, payload) = match decoded {
             Ok(Some(decoded)) => decoded,
             //= amqp10 2.4.5 (an empty frame is only a heartbeat)
@@ -393,6 +422,7 @@ impl Connection {
                 )),
             };
         }
+
         match performative {
             //= amqp10 2.4.1
             Performative::Open(_) => Err(Fault::new(
@@ -443,6 +473,7 @@ impl Connection {
                 "idle-time-out must be at least 1000 ms, got {idle}"
             )));
         }
+
         self.out.set_max_frame(open.max_frame_size);
         self.sessions.set_peer_channel_max(open.channel_max);
         self.timer.set_peer_idle_timeout(idle);
@@ -462,19 +493,22 @@ impl Connection {
         })
     }
 
-    /// Sends our `open`. A server calls it after [`Event::Opened`]; a client any time after `sasl_init`.
+    /// Sends our `open`. A server calls it after [`Event::Opened`]; a client any time after
+    /// `sasl_init`.
     ///
-    /// The engine overrides `max_frame_size`, `channel_max` and `idle_time_out` with its own settings.
+    /// The engine overrides `max_frame_size`, `channel_max` and `idle_time_out` with its own
+    /// settings.
     ///
     /// # Errors
     ///
-    /// [`Misuse::WrongState`] if it has been sent or is too early. [`Misuse::FrameTooSmall`] if it exceeds 512 bytes,
-    /// which is all that the peer must accept (amqp10 2.4.1).
+    /// [`Misuse::WrongState`] if it has been sent or is too early. [`Misuse::FrameTooSmall`] if it
+    /// exceeds 512 bytes, which is all that the peer must accept (amqp10 2.4.1).
     pub fn open(&mut self, open: &Open<'_>, now_ms: u64) -> Result<(), Misuse> {
         self.open_within(open, MIN_MAX_FRAME_SIZE, now_ms)
     }
 
-    /// Like [`Connection::open`], but once the peer's `open` has arrived, ours may be as large as that allows.
+    /// Like [`Connection::open`], but once the peer's `open` has arrived, ours may be as large as
+    /// that allows.
     ///
     /// # Errors
     /// As for [`Connection::open`].
@@ -496,6 +530,7 @@ impl Connection {
             }
             self.out.amqp_header();
         }
+
         let open = self.our_open(open);
         //= amqp10 2.4.1
         if !self
@@ -504,6 +539,7 @@ impl Connection {
         {
             return Err(Misuse::FrameTooSmall);
         }
+
         self.open_sent = true;
         if self.open_seen {
             self.awaits_caller = false;
@@ -521,18 +557,19 @@ impl Connection {
         }
     }
 
-    /// Closes the connection, or answers the peer's `close`. Pending dispositions are sent first, and so is our `open`
-    /// if it has not been sent. No frame follows the `close`, and input is discarded until the peer's `close`.
-    /// [`Self::wants_close`] tells when to close the socket.
+    /// Closes the connection, or answers the peer's `close`. Pending dispositions are sent first,
+    /// and so is our `open` if it has not been sent. No frame follows the `close`, and input is
+    /// discarded until the peer's `close`. [`Self::wants_close`] tells when to close the socket.
     ///
     /// # Errors
     ///
-    /// [`Misuse::WrongState`] if the connection is already closed, or if no protocol header was exchanged. In the
-    /// latter case, drop the connection.
+    /// [`Misuse::WrongState`] if the connection is already closed, or if no protocol header was
+    /// exchanged. In the latter case, drop the connection.
     pub fn close(&mut self, error: Option<&Error<'_>>, now_ms: u64) -> Result<(), Misuse> {
         if self.close_sent || self.ended || !self.out.has_sent_amqp_header() {
             return Err(Misuse::WrongState);
         }
+
         self.send_close(error);
         if !self.ended {
             self.timer.wait(now_ms, Wait::Close, self.settings.close_ms);
@@ -540,23 +577,24 @@ impl Connection {
         Ok(())
     }
 
-    /// Sends an empty frame, if the connection is open. A host that has forgotten the connection responds with a reset.
+    /// Sends an empty frame, if the connection is open. A host that has forgotten the connection
+    /// responds with a reset.
     pub fn heartbeat(&mut self) {
         if self.accepts_commands() {
             self.out.frame(0, |_| {});
         }
     }
 
-    /// Returns whether to close the socket once the output is written. If the peer closes it first, drop the
-    /// connection.
+    /// Returns whether to close the socket once the output is written. If the peer closes it first,
+    /// drop the connection.
     #[must_use]
     pub fn wants_close(&self) -> bool {
         self.ended
     }
 
-    /// Returns whether to read from the socket. That is false while the caller must answer a SASL frame or `open`, and
-    /// after the connection has ended. It is also false while the output holds twice `Limits::output_bytes`, because
-    /// replies to a peer that does not read would accumulate.
+    /// Returns whether to read from the socket. That is false while the caller must answer a SASL
+    /// frame or `open`, and after the connection has ended. It is also false while the output holds
+    /// twice `Limits::output_bytes`, because replies to a peer that does not read would accumulate.
     #[must_use]
     pub fn wants_read(&self) -> bool {
         !self.awaits_caller && !self.ended && self.out.len() < 2 * self.settings.limits.output_bytes
@@ -612,8 +650,8 @@ impl Connection {
         }
     }
 
-    /// Moves pending dispositions and flows to the output, so that they precede whatever is sent next. [`Self::flush`]
-    /// must still be called before writing.
+    /// Moves pending dispositions and flows to the output, so that they precede whatever is sent
+    /// next. [`Self::flush`] must still be called before writing.
     pub fn settle_now(&mut self) {
         if self.accepts_commands() {
             self.flush_pending();
@@ -628,7 +666,8 @@ impl Connection {
         self.sessions.flush_flows(&mut self.out);
     }
 
-    /// Frees empty buffers and tables. Call it when the connection has become idle; they grow again as needed.
+    /// Frees empty buffers and tables. Call it when the connection has become idle; they grow again
+    /// as needed.
     pub fn shrink_to_fit(&mut self) {
         self.out.shrink_to_fit();
         self.outcomes.shrink_to_fit();
@@ -636,8 +675,8 @@ impl Connection {
         self.sessions.shrink_to_fit();
     }
 
-    /// Returns whether [`Self::flush`] is due: bytes were queued since the last call, or dispositions or flows are
-    /// pending.
+    /// Returns whether [`Self::flush`] is due: bytes were queued since the last call, or
+    /// dispositions or flows are pending.
     #[must_use]
     pub fn needs_flush(&self) -> bool {
         self.out.wrote() || self.sessions.is_dirty() || self.links.is_dirty()
@@ -664,7 +703,8 @@ impl Connection {
         self.out.advance(n);
     }
 
-    /// Moves the outcomes of the latest [`Event::Disposition`] to the end of `to`, in delivery order.
+    /// Moves the outcomes of the latest [`Event::Disposition`] to the end of `to`, in delivery
+    /// order.
     pub fn take_outcomes(&mut self, to: &mut Vec<DeliveryOutcome>) {
         to.append(&mut self.outcomes);
     }
@@ -675,14 +715,16 @@ impl Connection {
         &self.outcomes
     }
 
-    /// Sets whether the caller is reading from the socket. While it is not, the idle timeout is suspended.
+    /// Sets whether the caller is reading from the socket. While it is not, the idle timeout is
+    /// suspended.
     ///
     //= amqp10 2.4.5
     pub fn set_reading(&mut self, reading: bool, now_ms: u64) {
         self.timer.set_reading(reading, now_ms);
     }
 
-    /// Returns when [`Self::on_tick`] is due, on the clock of `now_ms`. Any activity may change the deadline.
+    /// Returns when [`Self::on_tick`] is due, on the clock of `now_ms`. Any activity may change the
+    /// deadline.
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
         if self.ended {
@@ -701,6 +743,7 @@ impl Connection {
         if self.ended {
             return Ok(());
         }
+
         if let Some(fault) = self.timer.expired(now_ms, self.close_sent) {
             if self.close_sent {
                 // The peer has not answered our `close`, so there is nothing more to send.
@@ -709,6 +752,7 @@ impl Connection {
             }
             return Err(self.fail(fault, now_ms));
         }
+
         if self.open_sent
             && !self.close_sent
             && self.timer.is_heartbeat_due(now_ms)
@@ -721,7 +765,8 @@ impl Connection {
     }
 }
 
-/// Returns the size of a complete protocol header. A wrong prefix fails before all eight bytes have arrived.
+/// Returns the size of a complete protocol header. A wrong prefix fails before all eight bytes have
+/// arrived.
 fn header_size(bytes: &[u8], expect: Expect, sasl: bool) -> Result<Option<usize>, Fault> {
     let known = bytes.len().min(4);
     if bytes[..known] != PROTOCOL_HEADER[..known] {
@@ -732,7 +777,11 @@ fn header_size(bytes: &[u8], expect: Expect, sasl: bool) -> Result<Option<usize>
         };
         return Err(wrong_header(bytes, wanted));
     }
-    Ok((bytes.len() >= 8).then_some(8))
+
+    if bytes.len() < PROTOCOL_HEADER.len() {
+        return Ok(None);
+    }
+    Ok(Some(PROTOCOL_HEADER.len()))
 }
 
 fn frame_size(bytes: &[u8], limit: u32, kind: FrameKind) -> Result<Option<usize>, DecodeError> {
@@ -742,8 +791,7 @@ fn frame_size(bytes: &[u8], limit: u32, kind: FrameKind) -> Result<Option<usize>
 #[cold]
 fn wrong_header(bytes: &[u8], wanted: &str) -> Fault {
     // A TLS record of type handshake, major version 3.
-    let tls = bytes.len() >= 2 && bytes[0] == 0x16 && bytes[1] == 3 || bytes == [0x16];
-    if tls {
+    if matches!(bytes, [0x16] | [0x16, 3, ..]) {
         Fault::told(
             "amqp:connection:framing-error",
             "received a TLS handshake on a port without TLS",

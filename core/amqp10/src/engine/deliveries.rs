@@ -1,14 +1,15 @@
 //! A map by delivery-id, for the unsettled deliveries of one session and direction.
 //!
-//! Its memory is proportional to the number of entries, whatever ids the peer chooses and however long one delivery
-//! stays unsettled. It does not interpret its values.
+//! Its memory is proportional to the number of entries, whatever ids the peer chooses and however
+//! long one delivery stays unsettled. It does not interpret its values.
 
 use alloc::collections::{BTreeMap, VecDeque};
 
 use super::serial::Serial;
 
-/// Consecutive ids are stored in a ring and indexed by their offset from `base`. Outliers are stored in a tree:
-/// irregular ids from the peer, and old deliveries that stay unsettled while thousands of newer ones are settled.
+/// Consecutive ids are stored in a ring and indexed by their offset from `base`. Outliers are
+/// stored in a tree: irregular ids from the peer, and old deliveries that stay unsettled while
+/// thousands of newer ones are settled.
 #[derive(Debug)]
 pub(crate) struct Deliveries<T> {
     /// The id at the front of the ring.
@@ -67,6 +68,7 @@ impl<T> Deliveries<T> {
             self.ring.clear();
             self.base = id;
         }
+
         let end = self
             .base
             .plus(u32::try_from(self.ring.len()).unwrap_or(u32::MAX));
@@ -75,9 +77,10 @@ impl<T> Deliveries<T> {
             self.outliers.insert(id.0, value);
             return;
         }
+
         if gap > SLACK {
-            // Pre-settled deliveries have used the ids in between, or the peer has skipped them, so the ring restarts
-            // here. Each delivery moves to the tree at most once.
+            // Pre-settled deliveries have used the ids in between, or the peer has skipped them, so
+            // the ring restarts here. Each delivery moves to the tree at most once.
             while !self.ring.is_empty() {
                 self.pop_front();
             }
@@ -85,6 +88,7 @@ impl<T> Deliveries<T> {
         } else {
             self.ring.extend(core::iter::repeat_with(|| None).take(gap));
         }
+
         self.ring.push_back(Some(value));
         self.in_ring += 1;
         self.compact();
@@ -103,9 +107,9 @@ impl<T> Deliveries<T> {
         }
     }
 
-    /// Visits the deliveries in `first..=last`, and removes those for which `keep` returns false. `last` must not
-    /// precede `first`. Outliers come first, then the ring, each in id order. The cost depends on the number of
-    /// deliveries, not on the width of the range.
+    /// Visits the deliveries in `first..=last`, and removes those for which `keep` returns false.
+    /// `last` must not precede `first`. Outliers come first, then the ring, each in id order. The
+    /// cost depends on the number of deliveries, not on the width of the range.
     pub(crate) fn visit(
         &mut self,
         first: Serial,
@@ -126,6 +130,7 @@ impl<T> Deliveries<T> {
                 visit(0..=last.0);
             }
         }
+
         let start = i64::from(first.distance(self.base));
         let end = start + i64::from(last.since(first));
         let slots = i64::try_from(self.ring.len()).unwrap_or(i64::MAX);
@@ -141,6 +146,7 @@ impl<T> Deliveries<T> {
                 removed = true;
             }
         }
+
         if removed {
             self.compact();
         }
@@ -157,6 +163,7 @@ impl<T> Deliveries<T> {
                 self.in_ring -= 1;
             }
         }
+
         self.outliers.retain(|id, value| keep(Serial(*id), value));
         self.compact();
     }
@@ -169,7 +176,8 @@ impl<T> Deliveries<T> {
         }
     }
 
-    /// Drops empty slots at the front of the ring. Old deliveries that keep many empty slots alive move to the tree.
+    /// Drops empty slots at the front of the ring. Old deliveries that keep many empty slots alive
+    /// move to the tree.
     fn compact(&mut self) {
         while let Some(None) = self.ring.front() {
             self.pop_front();

@@ -1,7 +1,8 @@
-//! Events that hold offsets in place of references. Each becomes an [`Event`] when it is combined with its frame.
+//! Events that hold offsets in place of references. Each becomes an [`Event`] when it is combined
+//! with its frame.
 //!
-//! An [`Event`] borrows the input, which the engine still modifies while it parses frames. So the borrow begins only
-//! when the event is returned.
+//! An [`Event`] borrows the input, which the engine still modifies while it parses frames. So the
+//! borrow begins only when the event is returned.
 
 use super::event::{
     AttachEvent, AttachFrame, BeginFrame, Event, Fault, FlowFrame, MechanismsFrame, OpenFrame,
@@ -28,6 +29,7 @@ impl Part {
         if part.is_empty() {
             return Self::default();
         }
+
         let from = (part.as_ptr() as usize).wrapping_sub(frame.as_ptr() as usize);
         debug_assert!(from + part.len() <= frame.len());
         Self {
@@ -141,7 +143,8 @@ pub(crate) struct EmitTransfer {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum TransferState {
     None,
-    /// A `transactional-state` with this `txn-id` and no outcome, as every message in a transaction has.
+    /// A `transactional-state` with this `txn-id` and no outcome, as every message in a transaction
+    /// has.
     InTransaction(Part),
     /// Any other state. This is rare, so the frame is decoded a second time.
     Other,
@@ -163,9 +166,11 @@ impl TransferState {
 }
 
 impl Emit {
-    /// Builds the event. `frame` must be the frame that caused it, and may be empty for a failure or a drain.
+    /// Builds the event. `frame` must be the frame that caused it, and may be empty for a failure
+    /// or a drain.
     pub(crate) fn event<'i>(self, frame: &'i [u8], limits: &Limits) -> Event<'i> {
         let body = frame_body(frame);
+
         /// Decodes a performative that has already been decoded successfully.
         macro_rules! decode_again {
             ($of:ident) => {
@@ -174,6 +179,7 @@ impl Emit {
                     .0
             };
         }
+
         match self {
             Emit::SaslInit => {
                 let init = decode_again!(SaslInit);
@@ -292,20 +298,20 @@ impl Emit {
                 window_opened,
                 frame: FlowFrame::new(body, limits),
             },
-            Emit::Transfer(t) => Event::Transfer(TransferEvent {
-                link: t.link,
-                token: t.token,
-                delivery_id: t.delivery_id,
-                tag: t.tag.get(frame),
-                format: t.format,
-                settled: t.settled,
-                first: t.first,
-                last: t.last,
-                aborted: t.aborted,
-                resume: t.resume,
-                batchable: t.batchable,
-                settle_first: t.settle_first,
-                state: match t.state {
+            Emit::Transfer(transfer) => Event::Transfer(TransferEvent {
+                link: transfer.link,
+                token: transfer.token,
+                delivery_id: transfer.delivery_id,
+                tag: transfer.tag.get(frame),
+                format: transfer.format,
+                settled: transfer.settled,
+                first: transfer.first,
+                last: transfer.last,
+                aborted: transfer.aborted,
+                resume: transfer.resume,
+                batchable: transfer.batchable,
+                settle_first: transfer.settle_first,
+                state: match transfer.state {
                     TransferState::None => None,
                     TransferState::InTransaction(id) => {
                         let state = TransactionalState {
@@ -316,7 +322,7 @@ impl Emit {
                     }
                     TransferState::Other => decode_again!(Transfer).state,
                 },
-                payload: t.payload.get(frame),
+                payload: transfer.payload.get(frame),
             }),
             Emit::Disposition {
                 session,

@@ -1,7 +1,7 @@
 //! The engine's results: events that borrow from the input, delivery outcomes and protocol errors.
 //!
-//! An event never borrows from the connection, so the caller can issue commands while it handles one. It never owns a
-//! peer's bytes either, so nothing pins a read buffer.
+//! An event never borrows from the connection, so the caller can issue commands while it handles
+//! one. It never owns a peer's bytes either, so nothing pins a read buffer.
 
 use alloc::borrow::Cow;
 use core::fmt;
@@ -16,8 +16,8 @@ use crate::limits::Limits;
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Event<'i> {
-    /// Server: the client chose a mechanism. Answer with `sasl_challenge` or `sasl_outcome`; until then nothing
-    /// further is read.
+    /// Server: the client chose a mechanism. Answer with `sasl_challenge` or `sasl_outcome`; until
+    /// then nothing further is read.
     SaslInit {
         /// The mechanism, not checked against the list offered.
         mechanism: &'i str,
@@ -26,14 +26,15 @@ pub enum Event<'i> {
         /// The host that the client wants to reach.
         hostname: Option<&'i str>,
     },
-    /// Server: the client's answer to our challenge. Answer with `sasl_challenge` or `sasl_outcome`.
+    /// Server: the client's answer to our challenge. Answer with `sasl_challenge` or
+    /// `sasl_outcome`.
     SaslResponse(&'i [u8]),
     /// Client: the server's mechanisms, strongest first. Answer with `sasl_init`.
     SaslMechanisms(MechanismsFrame<'i>),
     /// Client: a challenge. Answer with `sasl_response`.
     SaslChallenge(&'i [u8]),
-    /// Client: the outcome. After [`SaslCode::Ok`] call `open` (if not yet called); after any other the connection is
-    /// over and [`super::Connection::wants_close`] says so.
+    /// Client: the outcome. After [`SaslCode::Ok`] call `open` (if not yet called); after any other
+    /// the connection is over and [`super::Connection::wants_close`] says so.
     SaslOutcome {
         /// The result of the login.
         code: SaslCode,
@@ -41,9 +42,11 @@ pub enum Event<'i> {
         additional_data: Option<&'i [u8]>,
     },
 
-    /// The peer's `open`. A server answers with `open` (or `open` and `close`); until then nothing further is read.
+    /// The peer's `open`. A server answers with `open` (or `open` and `close`); until then nothing
+    /// further is read.
     Opened(OpenFrame<'i>),
-    /// A session has begun. Either the peer began it and the engine has replied, or the peer answered our `begin`.
+    /// A session has begun. Either the peer began it and the engine has replied, or the peer
+    /// answered our `begin`.
     SessionBegun {
         /// The session.
         session: SessionId,
@@ -52,9 +55,9 @@ pub enum Event<'i> {
         /// The peer's `begin`.
         frame: BeginFrame<'i>,
     },
-    /// The peer has ended the session and all its links. All earlier frames have taken effect. Unless `answered`, the
-    /// caller sends its remaining settlements and then calls `end`, which invalidates the id. With `answered`, the id
-    /// is already invalid.
+    /// The peer has ended the session and all its links. All earlier frames have taken effect.
+    /// Unless `answered`, the caller sends its remaining settlements and then calls `end`, which
+    /// invalidates the id. With `answered`, the id is already invalid.
     SessionEnded {
         /// The session.
         session: SessionId,
@@ -65,8 +68,9 @@ pub enum Event<'i> {
         /// Whether we have already sent our `end`.
         answered: bool,
     },
-    /// The peer caused a session error. Our `end` with this error is queued, the session's links are removed, and
-    /// further frames on it are discarded. [`Event::SessionEnded`] with `answered` follows when the peer replies.
+    /// The peer caused a session error. Our `end` with this error is queued, the session's links
+    /// are removed, and further frames on it are discarded. [`Event::SessionEnded`] with `answered`
+    /// follows when the peer replies.
     SessionFailed {
         /// The session.
         session: SessionId,
@@ -78,9 +82,9 @@ pub enum Event<'i> {
 
     /// The peer's `attach`.
     Attach(AttachEvent<'i>),
-    /// The peer has closed (`closed`) or suspended the link. All earlier frames have taken effect. Unless `answered`,
-    /// the caller sends its remaining settlements and then calls `detach` with the same `closed`, which invalidates the
-    /// id. With `answered`, the id is already invalid.
+    /// The peer has closed (`closed`) or suspended the link. All earlier frames have taken effect.
+    /// Unless `answered`, the caller sends its remaining settlements and then calls `detach` with
+    /// the same `closed`, which invalidates the id. With `answered`, the id is already invalid.
     Detached {
         /// The link.
         link: LinkId,
@@ -95,8 +99,9 @@ pub enum Event<'i> {
         /// Whether an incoming delivery was incomplete. It counts as aborted.
         midway: bool,
     },
-    /// The peer caused a link error. Our closing `detach` with this error is queued, and further frames on the link are
-    /// discarded. [`Event::Detached`] with `answered` follows when the peer replies.
+    /// The peer caused a link error. Our closing `detach` with this error is queued, and further
+    /// frames on the link are discarded. [`Event::Detached`] with `answered` follows when the peer
+    /// replies.
     LinkFailed {
         /// The link.
         link: LinkId,
@@ -106,7 +111,8 @@ pub enum Event<'i> {
         fault: Fault,
     },
 
-    /// The peer's `flow` for a link on which we send: credit, drain, or the session window may have changed.
+    /// The peer's `flow` for a link on which we send: credit, drain, or the session window may have
+    /// changed.
     Credit {
         /// The link.
         link: LinkId,
@@ -114,9 +120,11 @@ pub enum Event<'i> {
         token: u64,
         /// Deliveries that may be sent now, computed from the delivery-counts of both sides.
         credit: u32,
-        /// Whether the peer has set `drain`. Send what is ready and then call `drained`, even if the credit is 0.
+        /// Whether the peer has set `drain`. Send what is ready and then call `drained`, even if
+        /// the credit is 0.
         drain: bool,
-        /// Whether the session's window was closed and has opened, so that its other links may resume too.
+        /// Whether the session's window was closed and has opened, so that its other links may
+        /// resume too.
         window_opened: bool,
         /// The frame, for its properties.
         frame: FlowFrame<'i>,
@@ -136,8 +144,8 @@ pub enum Event<'i> {
         /// The frame, for its properties.
         frame: FlowFrame<'i>,
     },
-    /// The peer's deliveries have used up the credit, which completes our `drain`. If the peer returns credit instead,
-    /// [`Event::SenderFlow`] reports that.
+    /// The peer's deliveries have used up the credit, which completes our `drain`. If the peer
+    /// returns credit instead, [`Event::SenderFlow`] reports that.
     Drained {
         /// The link.
         link: LinkId,
@@ -158,21 +166,24 @@ pub enum Event<'i> {
 
     /// One `transfer` frame.
     Transfer(TransferEvent<'i>),
-    /// The peer has settled deliveries or changed their state. Call `take_outcomes` before the next call of `next`.
+    /// The peer has settled deliveries or changed their state. Call `take_outcomes` before the next
+    /// call of `next`.
     Disposition {
         /// The session.
         session: SessionId,
-        /// Whether they are deliveries that *we* sent; otherwise the peer settles what it sent to us.
+        /// Whether they are deliveries that *we* sent; otherwise the peer settles what it sent to
+        /// us.
         ours: bool,
-        /// The state as sent, with its error and annotations. [`DeliveryOutcome`] has its meaning for each delivery.
+        /// The state as sent, with its error and annotations. [`DeliveryOutcome`] has its meaning
+        /// for each delivery.
         state: Option<DeliveryState<'i>>,
-        /// The number of outcomes. It is 0 only if a transactional state names deliveries of ours of which none is
-        /// unsettled. In a transaction, that is not a harmless repetition.
+        /// The number of outcomes. It is 0 only if a transactional state names deliveries of ours
+        /// of which none is unsettled. In a transaction, that is not a harmless repetition.
         count: u32,
     },
 
-    /// The peer's `close`. All earlier frames have taken effect. Unless `answered`, the caller sends its remaining
-    /// settlements and then calls `close(None)`.
+    /// The peer's `close`. All earlier frames have taken effect. Unless `answered`, the caller
+    /// sends its remaining settlements and then calls `close(None)`.
     Closed {
         /// The peer's reason.
         error: Option<Error<'i>>,
@@ -194,11 +205,12 @@ pub struct AttachEvent<'i> {
     pub role: Role,
     /// Whether this answers our own `attach`. Otherwise the caller must accept or refuse.
     pub answer: bool,
-    /// Whether the peer refuses our link: its terminus is null although we sent one, and its `detach` follows. Only set
-    /// with `answer`.
+    /// Whether the peer refuses our link: its terminus is null although we sent one, and its
+    /// `detach` follows. Only set with `answer`.
     pub refused: bool,
-    /// An older link of this connection with the same name and role, which this link has stolen. A `detach` with
-    /// `amqp:link:stolen` is queued for it. Return its deliveries before the new link gets any.
+    /// An older link of this connection with the same name and role, which this link has stolen. A
+    /// `detach` with `amqp:link:stolen` is queued for it. Return its deliveries before the new link
+    /// gets any.
     pub stolen: Option<LinkId>,
     /// The peer's `attach`.
     pub frame: AttachFrame<'i>,
@@ -225,8 +237,9 @@ pub struct TransferEvent<'i> {
     pub last: bool,
     /// Whether the sender has aborted the delivery. Discard all of it; it gets no outcome.
     pub aborted: bool,
-    /// Whether it resumes an earlier delivery. This is never true at present: the engine keeps no unsettled map, so a
-    /// resumed delivery is always unknown and is ignored, as the standard requires.
+    /// Whether it resumes an earlier delivery. This is never true at present: the engine keeps no
+    /// unsettled map, so a resumed delivery is always unknown and is ignored, as the standard
+    /// requires.
     pub resume: bool,
     /// Whether the sender allows its disposition to be delayed.
     pub batchable: bool,
@@ -251,9 +264,11 @@ pub struct DeliveryOutcome {
     pub delivery_id: u32,
     /// The peer's decision, or the source's default outcome if the peer settled without a state.
     pub state: Decision,
-    /// Whether the peer has settled: the engine has forgotten the delivery. Otherwise the caller settles it.
+    /// Whether the peer has settled: the engine has forgotten the delivery. Otherwise the caller
+    /// settles it.
     pub settled: bool,
-    /// Whether an earlier outcome has already reported the decision. That decision stands, and only `settled` is new.
+    /// Whether an earlier outcome has already reported the decision. That decision stands, and only
+    /// `settled` is new.
     pub repeated: bool,
 }
 
@@ -306,8 +321,8 @@ pub enum Told {
     Header,
     /// By our protocol header, because the peer began a TLS handshake on a port without TLS.
     TlsHello,
-    /// Only by closing the connection. This applies during SASL, which has no error frame, after a handshake timeout,
-    /// and when pipelined input exceeds its limit.
+    /// Only by closing the connection. This applies during SASL, which has no error frame, after a
+    /// handshake timeout, and when pipelined input exceeds its limit.
     Silence,
 }
 
@@ -345,7 +360,8 @@ impl Fault {
     }
 }
 
-/// Defines types that decode a peer's performative on demand. That keeps events small, and most callers decode once.
+/// Defines types that decode a peer's performative on demand. That keeps events small, and most
+/// callers decode once.
 macro_rules! frames {
     ($($(#[$doc:meta])* $name:ident => $of:ident;)*) => {$(
         $(#[$doc])*

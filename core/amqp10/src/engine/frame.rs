@@ -49,6 +49,7 @@ impl<'p> Pieces<'p> {
                 Piece::Share(bytes) if step >= SHARE_FROM_BYTES => out.share(bytes.slice(range)),
                 Piece::Share(bytes) => out.copy(&bytes[range]),
             }
+
             n -= step;
             self.offset += step;
             if self.offset == piece.len() {
@@ -122,7 +123,8 @@ impl FrameWriter {
 
     /// Queues the AMQP protocol header, unless it has been sent.
     pub(crate) fn amqp_header(&mut self) {
-        if !mem::replace(&mut self.header_sent, true) {
+        if !self.header_sent {
+            self.header_sent = true;
             self.header(&PROTOCOL_HEADER);
         }
     }
@@ -131,7 +133,8 @@ impl FrameWriter {
         self.header_sent
     }
 
-    /// Queues a frame whose body `fill` appends. Returns false, and queues nothing, if it exceeds `max` bytes.
+    /// Queues a frame whose body `fill` appends. Returns false, and queues nothing, if it exceeds
+    /// `max` bytes.
     pub(crate) fn try_within(
         &mut self,
         channel: u16,
@@ -146,12 +149,14 @@ impl FrameWriter {
             self.out.truncate(start);
             return false;
         }
+
         FrameHeader::end(tail, start);
         self.wrote = true;
         true
     }
 
-    /// Queues a frame. Returns false, and queues nothing, if it exceeds the peer's `max-frame-size`.
+    /// Queues a frame. Returns false, and queues nothing, if it exceeds the peer's
+    /// `max-frame-size`.
     pub(crate) fn try_frame(&mut self, channel: u16, fill: impl FnOnce(&mut Vec<u8>)) -> bool {
         self.try_within(channel, FrameKind::Amqp, self.max_frame, fill)
     }
@@ -162,7 +167,8 @@ impl FrameWriter {
         debug_assert!(fits, "a frame of fixed fields exceeds 512 bytes");
     }
 
-    /// Queues a `detach`, `end` or `close`. If it is too large, the error is cut to its condition, which always fits.
+    /// Queues a `detach`, `end` or `close`. If it is too large, the error is cut to its condition,
+    /// which always fits.
     pub(crate) fn frame_with_error(
         &mut self,
         channel: u16,
@@ -179,7 +185,8 @@ impl FrameWriter {
         }
     }
 
-    /// Queues a SASL frame of any size, because bearer tokens and challenges may be long. We accept such frames too.
+    /// Queues a SASL frame of any size, because bearer tokens and challenges may be long. We accept
+    /// such frames too.
     pub(crate) fn sasl_frame(&mut self, fill: impl FnOnce(&mut Vec<u8>)) {
         self.try_within(0, FrameKind::Sasl, u32::MAX, fill);
     }
@@ -193,7 +200,8 @@ impl FrameWriter {
 
     /// Queues one `transfer` with as much of `pieces` as fits, and at most `max_payload` bytes.
     ///
-    /// `last` means that nothing follows `pieces`. Returns whether the frame completes the delivery.
+    /// `last` means that nothing follows `pieces`. Returns whether the frame completes the
+    /// delivery.
     pub(crate) fn transfer(
         &mut self,
         channel: u16,
@@ -204,6 +212,9 @@ impl FrameWriter {
     ) -> bool {
         let start = self.out.position();
         let mut complete = last && pieces.left <= max_payload;
+
+        // The space for the payload is known only after encoding. If the payload does not fit, the
+        // performative is encoded again with `more`.
         let capacity = loop {
             let tail = self.out.tail();
             FrameHeader::begin(tail, FrameKind::Amqp, channel);
@@ -218,9 +229,11 @@ impl FrameWriter {
             if !complete || pieces.left <= capacity {
                 break capacity;
             }
+
             complete = false;
             self.out.truncate(start);
         };
+
         let payload = pieces.left.min(capacity);
         let size = self.out.position() - start + payload;
         self.out.patch_u32(start, size as u32);

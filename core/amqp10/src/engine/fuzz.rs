@@ -1,5 +1,6 @@
-//! A fuzz target for the engine: arbitrary bytes from a peer, split arbitrarily, with random commands from the caller.
-//! No input may cause a panic, exceed a memory limit, or produce output that the decoder rejects.
+//! A fuzz target for the engine: arbitrary bytes from a peer, split arbitrarily, with random
+//! commands from the caller. No input may cause a panic, exceed a memory limit, or produce output
+//! that the decoder rejects.
 //!
 //! The first byte selects the role and how the input is split. The rest is the peer's stream.
 
@@ -42,7 +43,12 @@ impl Caller {
             description: Some("no"),
             info: None,
         };
-        let error = Some(&error).filter(|_| self.roll(2) == 0);
+        let error = if self.roll(2) == 0 {
+            Some(&error)
+        } else {
+            None
+        };
+
         match event {
             Event::SaslInit { .. } | Event::SaslResponse(_) => {
                 let _ = match self.roll(4) {
@@ -173,6 +179,7 @@ impl Caller {
         let link = (!self.links.is_empty()).then(|| self.links[pick % self.links.len()]);
         let session =
             (!self.sessions.is_empty()).then(|| self.sessions[pick % self.sessions.len()]);
+
         match (self.roll(12), link, session) {
             (0..=3, ..) => {
                 if let Some((link, id)) = self.deliveries.pop() {
@@ -202,6 +209,7 @@ impl Caller {
         assert_eq!(conn.output().map(<[u8]>::len).sum::<usize>(), n);
         self.written.extend(conn.output().flatten());
         conn.advance_output(n);
+
         let limits = Limits::default();
         let mut rest = &self.written[..];
         while !rest.is_empty() {
@@ -209,6 +217,7 @@ impl Caller {
                 rest = &rest[8..];
                 continue;
             }
+
             let sasl = rest[5] == 1;
             let kind = if sasl {
                 FrameKind::Sasl
@@ -221,6 +230,7 @@ impl Caller {
             assert!(sasl || header.size <= conn.peer_max_frame_size().max(512));
             let (frame, behind) = rest.split_at(header.size as usize);
             rest = behind;
+
             if sasl {
                 SaslPerformative::decode(header.body(frame), &limits)
                     .expect("a SASL frame of ours");
@@ -232,11 +242,68 @@ impl Caller {
     }
 }
 
+fn server(limits: Limits) -> Connection {
+    let mut conn = Connection::server(
+        ServerConfig {
+            limits,
+            allow_bare: true,
+            incoming_window: 100,
+            seed: 3,
+            ..ServerConfig::default()
+        },
+        0,
+    );
+    conn.sasl_mechanisms(&["ANONYMOUS"]);
+    conn
+}
+
+/// Returns a client. Without SASL, it has pipelined a session with one link in each direction.
+fn client(limits: Limits, sasl: bool) -> Connection {
+    let mut conn = Connection::client(
+        ClientConfig {
+            limits,
+            sasl,
+            incoming_window: 100,
+            seed: 3,
+            ..ClientConfig::default()
+        },
+        0,
+    );
+    if sasl {
+        return conn;
+    }
+
+    let _ = conn.open(
+        &Open {
+            container_id: "us",
+            ..Open::default()
+        },
+        0,
+    );
+    if let Ok(session) = conn.begin(0) {
+        for (name, role) in [("r", Role::Receiver), ("s", Role::Sender)] {
+            let source = Some(Source::default());
+            let target = Some(AttachTarget::Target(Target::default()));
+            let attach = crate::codec::Attach {
+                name,
+                role,
+                source,
+                target,
+                ..Default::default()
+            };
+            let link = conn.attach(session, &attach, 0).expect("a first link");
+            let _ = conn.grant(link, 10);
+        }
+    }
+    conn
+}
+
 /// Feeds a peer's stream to a new connection.
 pub fn connection(data: &[u8]) {
     let Some((&first, mut stream)) = data.split_first() else {
         return;
     };
+
     let limits = Limits {
         sessions: 8,
         links: 16,
@@ -246,56 +313,11 @@ pub fn connection(data: &[u8]) {
         ..Limits::default()
     };
     let mut conn = if first & 1 == 0 {
-        let mut conn = Connection::server(
-            ServerConfig {
-                limits,
-                allow_bare: true,
-                incoming_window: 100,
-                seed: 3,
-                ..ServerConfig::default()
-            },
-            0,
-        );
-        conn.sasl_mechanisms(&["ANONYMOUS"]);
-        conn
+        server(limits)
     } else {
-        let sasl = first & 2 == 0;
-        let mut conn = Connection::client(
-            ClientConfig {
-                limits,
-                sasl,
-                incoming_window: 100,
-                seed: 3,
-                ..ClientConfig::default()
-            },
-            0,
-        );
-        if !sasl {
-            let _ = conn.open(
-                &Open {
-                    container_id: "us",
-                    ..Open::default()
-                },
-                0,
-            );
-            if let Ok(session) = conn.begin(0) {
-                for (name, role) in [("r", Role::Receiver), ("s", Role::Sender)] {
-                    let source = Some(Source::default());
-                    let target = Some(AttachTarget::Target(Target::default()));
-                    let attach = crate::codec::Attach {
-                        name,
-                        role,
-                        source,
-                        target,
-                        ..Default::default()
-                    };
-                    let link = conn.attach(session, &attach, 0).expect("a first link");
-                    let _ = conn.grant(link, 10);
-                }
-            }
-        }
-        conn
+        client(limits, first & 2 == 0)
     };
+
     let mut caller = Caller {
         random: u64::from(first),
         links: Vec::new(),
@@ -305,6 +327,7 @@ pub fn connection(data: &[u8]) {
     };
     let mut partial = Vec::new();
     let mut again = 0;
+
     while !stream.is_empty() || again < 3 {
         let piece = match first >> 2 & 3 {
             0 => stream.len(),
@@ -314,6 +337,7 @@ pub fn connection(data: &[u8]) {
         let (fresh, rest) = stream.split_at(piece.min(stream.len()));
         stream = rest;
         again += u8::from(stream.is_empty());
+
         let mut input = Input {
             partial: &mut partial,
             fresh,
@@ -325,6 +349,7 @@ pub fn connection(data: &[u8]) {
                 Err(fault) => assert!(!fault.sentence.is_empty()),
             }
         }
+
         assert!(input.fresh.is_empty());
         assert!(partial.len() <= limits.frame_bytes.max(limits.held_bytes as u32) as usize);
         caller.command(&mut conn);

@@ -4,13 +4,15 @@
 
 use alloc::vec::Vec;
 
-/// The unparsed input of one connection. The caller owns it, so that one read buffer can serve many connections.
+/// The unparsed input of one connection. The caller owns it, so that one read buffer can serve many
+/// connections.
 #[derive(Debug)]
 pub struct Input<'b> {
-    /// Bytes left over from earlier reads. Keep one such buffer per connection, initially empty. Only the engine
-    /// modifies it.
+    /// Bytes left over from earlier reads. Keep one such buffer per connection, initially empty.
+    /// Only the engine modifies it.
     pub partial: &'b mut Vec<u8>,
-    /// The bytes just read. The engine consumes them from the front, and none are left when `next` returns `None`.
+    /// The bytes just read. The engine consumes them from the front, and none are left when `next`
+    /// returns `None`.
     pub fresh: &'b [u8],
 }
 
@@ -26,7 +28,8 @@ pub(crate) fn frame_body(frame: &[u8]) -> &[u8] {
         .unwrap_or_default()
 }
 
-/// The location of one frame. Offsets into `partial` include the `taken` bytes at its front that are already consumed.
+/// The location of one frame. Offsets into `partial` include the `taken` bytes at its front that
+/// are already consumed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Extent<'b> {
     Fresh(&'b [u8]),
@@ -44,9 +47,9 @@ impl<'b> Extent<'b> {
 }
 
 impl<'b> Input<'b> {
-    /// Returns the next complete unit, or buffers an incomplete one in `partial`. `size_of` reads the size from the
-    /// unit's first bytes, and returns `None` if it needs more. Its error is returned at once, so an invalid unit is
-    /// never buffered.
+    /// Returns the next complete unit, or buffers an incomplete one in `partial`. `size_of` reads
+    /// the size from the unit's first bytes, and returns `None` if it needs more. Its error is
+    /// returned at once, so an invalid unit is never buffered.
     pub(crate) fn next_unit<E>(
         &mut self,
         taken: &mut usize,
@@ -59,6 +62,8 @@ impl<'b> Input<'b> {
                 *self.partial = Vec::new();
             }
         }
+
+        // The usual case: the unit lies entirely in the new bytes, and is not copied.
         if self.partial.is_empty() {
             if let Some(size) = size_of(self.fresh)?
                 && size <= self.fresh.len()
@@ -71,6 +76,8 @@ impl<'b> Input<'b> {
             self.fresh = &[];
             return Ok(None);
         }
+
+        // Complete the buffered unit, and copy no more than it needs.
         loop {
             let held = self.partial.len() - *taken;
             let need = match size_of(&self.partial[*taken..])? {
@@ -83,6 +90,7 @@ impl<'b> Input<'b> {
                 // Eight bytes are always enough to know the size.
                 None => 8usize.saturating_sub(held).max(1),
             };
+
             self.partial.drain(..core::mem::take(taken));
             if self.fresh.is_empty() {
                 return Ok(None);

@@ -18,6 +18,7 @@ use super::emit::Emit;
 use super::event::Fault;
 use super::params::{LinkReply, Misuse};
 use super::serial::Serial;
+use super::session::Session;
 use super::unsettled::Outcomes;
 use super::{LinkId, SessionId};
 use crate::codec::{
@@ -51,11 +52,13 @@ pub(crate) struct Link {
     detach_sent: Option<bool>,
     /// The `closed` flag of the peer's `detach`, once that has arrived.
     detach_seen: Option<bool>,
-    /// Whether our `attach` named the peer's terminus. If so, a null terminus in the reply is a refusal.
+    /// Whether our `attach` named the peer's terminus. If so, a null terminus in the reply is a
+    /// refusal.
     had_terminus: bool,
     /// Whether the peer's `attach` had an unsettled map.
     peer_unsettled: bool,
-    /// Receiver: the peer set `incomplete-unsettled`, so it may only resume deliveries until it attaches again.
+    /// Receiver: the peer set `incomplete-unsettled`, so it may only resume deliveries until it
+    /// attaches again.
     peer_incomplete: bool,
     snd_mode: SenderSettleMode,
     rcv_mode: ReceiverSettleMode,
@@ -65,7 +68,8 @@ pub(crate) struct Link {
     our_max: u64,
     /// The delivery-count, including advances that the peer has announced by `flow`.
     delivery_count: Serial,
-    /// Sender: deliveries that we may send. Negative if the peer has lowered the credit below what was already sent.
+    /// Sender: deliveries that we may send. Negative if the peer has lowered the credit below what
+    /// was already sent.
     credit: i64,
     /// Whether a drain is in progress: the peer's if we send, ours if we receive.
     drain: bool,
@@ -79,7 +83,8 @@ pub(crate) struct Link {
     limit: Serial,
     flow_due: bool,
     dirty: bool,
-    /// Whether the link has ever had an unsettled delivery. If not, closing it needs no search of the session.
+    /// Whether the link has ever had an unsettled delivery. If not, closing it needs no search of
+    /// the session.
     had_unsettled: bool,
     incoming: Option<Incoming>,
     outgoing: Option<Outgoing>,
@@ -129,13 +134,15 @@ impl Link {
         self.peer_unsettled = attach.unsettled.is_some();
         self.peer_incomplete = attach.incomplete_unsettled;
         self.peer_max = attach.max_message_size.unwrap_or(0);
+
         match self.role {
             //= amqp10 2.7.3 (snd-settle-mode belongs to the sender, rcv-settle-mode to the receiver)
             Role::Sender => self.rcv_mode = attach.rcv_settle_mode,
             Role::Receiver => {
                 self.snd_mode = attach.snd_settle_mode;
                 let count = Serial(attach.initial_delivery_count.unwrap_or(0));
-                // Credit may have been issued before the initial delivery-count was known, so it is rebased.
+                // Credit may have been issued before the initial delivery-count was known, so it is
+                // rebased.
                 self.granted_to = count.plus(self.granted_to.since(self.delivery_count));
                 self.limit = count.plus(self.limit.since(self.delivery_count));
                 self.delivery_count = count;
@@ -155,7 +162,10 @@ impl Link {
 
     /// Returns the link's session, unless we have sent our `detach`.
     pub(crate) fn session_until_detach(&self) -> Option<SessionId> {
-        self.detach_sent.is_none().then_some(self.session)
+        if self.detach_sent.is_some() {
+            return None;
+        }
+        Some(self.session)
     }
 
     /// Neither side has detached and both have attached.
@@ -175,7 +185,8 @@ impl Link {
         }
     }
 
-    /// Receiver: returns true once per drain, when the peer has been asked to drain and no credit is left.
+    /// Receiver: returns true once per drain, when the peer has been asked to drain and no credit
+    /// is left.
     fn drain_answered(&mut self) -> bool {
         let answered = self.drain && self.drain_sent && self.credit_left() == 0;
         if answered {
@@ -185,7 +196,8 @@ impl Link {
         answered
     }
 
-    /// Returns whether a multi-frame delivery is in progress. The link's `flow` must wait for its end.
+    /// Returns whether a multi-frame delivery is in progress. The link's `flow` must wait for its
+    /// end.
     fn is_mid_delivery(&self) -> bool {
         self.incoming.is_some() || self.outgoing.as_ref().is_some_and(Outgoing::begun)
     }
@@ -198,6 +210,7 @@ impl Link {
         flow.handle = Some(self.handle);
         let credit = self.credit_left();
         flow.link_credit = Some(credit);
+
         match self.role {
             Role::Sender => {
                 flow.delivery_count = Some(self.delivery_count.0);
@@ -206,7 +219,8 @@ impl Link {
                 flow.drain = self.drain && credit == 0;
             }
             Role::Receiver => {
-                // The delivery-count is unknown before the peer's `attach`, and must then be null (2.7.4).
+                // The delivery-count is unknown before the peer's `attach`, and must then be null
+                // (2.7.4).
                 flow.delivery_count = self.peer_handle.map(|_| self.delivery_count.0);
                 flow.drain = self.drain;
                 self.drain_sent = self.drain;
@@ -264,7 +278,8 @@ impl Connection {
         self.links.get(link).map(|link| &*link.name)
     }
 
-    /// Returns the negotiated settle modes of a link. Each side determines the mode of its own role.
+    /// Returns the negotiated settle modes of a link. Each side determines the mode of its own
+    /// role.
     #[must_use]
     pub fn settle_modes(&self, link: LinkId) -> Option<(SenderSettleMode, ReceiverSettleMode)> {
         self.links
@@ -278,8 +293,8 @@ impl Connection {
         self.links.get(link).map(|link| link.peer_max)
     }
 
-    /// Returns the unused credit: deliveries that we may send on a sending link, or that the peer may send on a
-    /// receiving link.
+    /// Returns the unused credit: deliveries that we may send on a sending link, or that the peer
+    /// may send on a receiving link.
     #[must_use]
     pub fn credit(&self, link: LinkId) -> u32 {
         self.links.get(link).map_or(0, Link::credit_left)
@@ -291,20 +306,22 @@ impl Connection {
         self.links.get(link).map(|link| link.delivery_count.0)
     }
 
-    /// Returns whether a drain is in progress: the peer's on a sending link, until `drained`, or ours on a receiving
-    /// link.
+    /// Returns whether a drain is in progress: the peer's on a sending link, until `drained`, or
+    /// ours on a receiving link.
     #[must_use]
     pub fn draining(&self, link: LinkId) -> bool {
         self.links.get(link).is_some_and(|link| link.drain)
     }
 
-    /// Attaches a link. `attach` has its name, role, termini, settle modes and other fields. The engine sets the handle
-    /// and, for a sender, an `initial-delivery-count` of 0. The peer's reply arrives as [`super::Event::Attach`]. A
-    /// receiving link may be granted credit at once. `token` is the caller's token for the link.
+    /// Attaches a link. `attach` has its name, role, termini, settle modes and other fields. The
+    /// engine sets the handle and, for a sender, an `initial-delivery-count` of 0. The peer's reply
+    /// arrives as [`super::Event::Attach`]. A receiving link may be granted credit at once. `token`
+    /// is the caller's token for the link.
     ///
     /// # Errors
     ///
-    /// [`Misuse::NotOpen`], [`Misuse::NoSession`], [`Misuse::NameInUse`], [`Misuse::Full`], [`Misuse::FrameTooSmall`].
+    /// [`Misuse::NotOpen`], [`Misuse::NoSession`], [`Misuse::NameInUse`], [`Misuse::Full`],
+    /// [`Misuse::FrameTooSmall`].
     pub fn attach(
         &mut self,
         session: SessionId,
@@ -320,6 +337,7 @@ impl Connection {
         if self.links.by_name(attach.role, attach.name).is_some() {
             return Err(Misuse::NameInUse);
         }
+
         let link = self
             .links
             .insert(owner, attach.role, attach.name, &self.settings.limits)
@@ -334,6 +352,7 @@ impl Connection {
         link.rcv_mode = attach.rcv_settle_mode;
         link.our_max = attach.max_message_size.unwrap_or(0);
         link.apply_source(attach.source.as_ref());
+
         let id = link.id;
         let initial_delivery_count = (attach.role == Role::Sender).then_some(0);
         let ours = Attach {
@@ -341,19 +360,22 @@ impl Connection {
             initial_delivery_count,
             ..*attach
         };
-        self.send_attach(session, &ours).map(|()| id)
+        self.send_attach(session, &ours)?;
+        Ok(id)
     }
 
     /// Writes an `attach`, or ends the session if the frame exceeds the peer's `max-frame-size`.
     ///
     //= amqp10 2.8.17
     fn send_attach(&mut self, session: SessionId, attach: &Attach<'_>) -> Result<(), Misuse> {
-        if self.sessions.get(session).is_some_and(|session| {
-            self.out
+        if let Some(session) = self.sessions.get(session)
+            && self
+                .out
                 .try_frame(session.channel(), |out| attach.encode(out))
-        }) {
+        {
             return Ok(());
         }
+
         let text = format!(
             "an outgoing frame exceeds the max-frame-size of {}",
             self.out.max_frame()
@@ -370,18 +392,20 @@ impl Connection {
     ///
     /// # Errors
     ///
-    /// [`Misuse::NoLink`], [`Misuse::WrongState`] (accepted or refused already, or the peer has detached meanwhile),
-    /// [`Misuse::FrameTooSmall`].
+    /// [`Misuse::NoLink`], [`Misuse::WrongState`] (accepted or refused already, or the peer has
+    /// detached meanwhile), [`Misuse::FrameTooSmall`].
     pub fn accept_link(&mut self, link: LinkId, reply: &LinkReply<'_>) -> Result<(), Misuse> {
         let ours = self.usable_link(link)?;
         if ours.state != LinkState::AttachReceived || ours.detach_seen.is_some() {
             return Err(Misuse::WrongState);
         }
+
         ours.state = LinkState::Attached;
         ours.snd_mode = reply.snd_settle_mode.unwrap_or(ours.snd_mode);
         ours.rcv_mode = reply.rcv_settle_mode.unwrap_or(ours.rcv_mode);
         ours.our_max = reply.max_message_size;
         ours.apply_source(reply.source.as_ref());
+
         let name = Arc::clone(&ours.name);
         let session = ours.session;
         let attach = Attach {
@@ -392,7 +416,7 @@ impl Connection {
             rcv_settle_mode: ours.rcv_mode,
             source: reply.source,
             target: reply.target,
-            //= amqp10 2.6.13 ^ (we keep no unsettled state, so the map is empty)
+            //= amqp10 2.6.13 (we keep no unsettled state, so the map is empty)
             unsettled: (reply.empty_unsettled && ours.peer_unsettled).then(Map::default),
             incomplete_unsettled: false,
             initial_delivery_count: (ours.role == Role::Sender).then_some(0),
@@ -404,8 +428,9 @@ impl Connection {
         self.send_attach(session, &attach)
     }
 
-    /// Refuses the link of an [`super::Event::Attach`] by sending an `attach` without our terminus, followed by a
-    /// closing `detach` with the error. Whatever the peer has sent on the link meanwhile is discarded.
+    /// Refuses the link of an [`super::Event::Attach`] by sending an `attach` without our terminus,
+    /// followed by a closing `detach` with the error. Whatever the peer has sent on the link
+    /// meanwhile is discarded.
     ///
     /// # Errors
     ///
@@ -420,9 +445,10 @@ impl Connection {
         Ok(())
     }
 
-    /// Detaches a link, or answers the peer's `detach`, which needs the same `closed`. Pending dispositions are sent
-    /// first. With `closed` the terminus ends too; otherwise the link is only suspended. An incomplete outgoing
-    /// delivery counts as aborted, and further frames from the peer on this link are discarded.
+    /// Detaches a link, or answers the peer's `detach`, which needs the same `closed`. Pending
+    /// dispositions are sent first. With `closed` the terminus ends too; otherwise the link is only
+    /// suspended. An incomplete outgoing delivery counts as aborted, and further frames from the
+    /// peer on this link are discarded.
     ///
     /// The id accepts no more commands. With `closed`, the link's deliveries are forgotten.
     ///
@@ -442,7 +468,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Closes a link with `amqp:link:stolen`, because the same container has attached another link with its name.
+    /// Closes a link with `amqp:link:stolen`, because the same container has attached another link
+    /// with its name.
     ///
     /// # Errors
     ///
@@ -460,6 +487,7 @@ impl Connection {
         let session = link.session;
         let handle = link.handle;
         let role = link.role;
+
         if link.state == LinkState::AttachReceived {
             // Even a refusal must state the sender's initial delivery-count (2.7.3).
             let name = Arc::clone(&link.name);
@@ -477,13 +505,16 @@ impl Connection {
                 return;
             }
         }
+
         let (Some(link), Some(session)) = (self.links.get_mut(id), self.sessions.get_mut(session))
         else {
             return;
         };
-        //= ^ dispositions go out before our `detach`, never after
+
+        // No disposition may follow our `detach`.
         session.flush_dispositions(&self.settings.limits, &mut self.out);
         link.detach_sent = Some(closed);
+
         if let Some(partial) = link.incoming.take() {
             session.unsettled.remove_incoming(partial.id);
         }
@@ -493,6 +524,7 @@ impl Connection {
         if closed && link.had_unsettled {
             session.unsettled.remove_link(id);
         }
+
         self.out
             .frame_with_error(session.channel(), error, |error, out| {
                 Detach {
@@ -502,6 +534,7 @@ impl Connection {
                 }
                 .encode(out)
             });
+
         if link.detach_seen.is_some() {
             self.links.remove(id, session);
         } else if link.state != LinkState::AttachSent {
@@ -516,6 +549,7 @@ impl Connection {
             .get(id)
             .filter(|link| link.detach_sent.is_none())?
             .token;
+
         let error = Error {
             condition: fault.condition,
             description: Some(&fault.sentence),
@@ -529,8 +563,9 @@ impl Connection {
         })
     }
 
-    /// Forgets the deliveries of a link that was detached without being closed. Until this call, the peer's
-    /// dispositions for them are still reported. The deliveries of a closed link are forgotten automatically.
+    /// Forgets the deliveries of a link that was detached without being closed. Until this call,
+    /// the peer's dispositions for them are still reported. The deliveries of a closed link are
+    /// forgotten automatically.
     pub fn forget_deliveries(&mut self, session: SessionId, link: LinkId) {
         if let Some(session) = self.sessions.get_mut(session) {
             session.unsettled.remove_link(link);
@@ -551,34 +586,26 @@ impl Connection {
         };
         let session = owner.id();
         let handle = attach.handle;
-        if handle > self.settings.limits.handle_max {
-            return Err(Fault::framing(format!(
-                "attach on handle {handle} exceeds the handle-max of {}",
-                self.settings.limits.handle_max
-            )));
-        }
-        if owner.peer_handles.get(handle).is_some() {
-            return Err(Fault::new(
-                "amqp:session:handle-in-use",
-                format!("attach on handle {handle}, which is already in use"),
-            ));
-        }
+
+        check_handle(owner, handle, self.settings.limits.handle_max)?;
+
         let role = match attach.role {
             Role::Sender => Role::Receiver,
             Role::Receiver => Role::Sender,
         };
-        let namesake = self.links.by_name(role, attach.name);
+        let same_name = self.links.by_name(role, attach.name);
         let answers = |link: &Link| link.state == LinkState::AttachSent && link.session == session;
-        if let Some(id) = namesake
+        if let Some(id) = same_name
             && self.links.get(id).is_some_and(answers)
         {
             owner.peer_handles.insert(handle, id);
             return Ok(self.on_answer(id, attach));
         }
-        if let Some(old) = namesake {
+        if let Some(old) = same_name {
             self.send_detach(old, true, Some(&STOLEN));
             self.links.release_name(old);
         }
+
         let Some(owner) = self.sessions.get_mut(session) else {
             return Ok(None);
         };
@@ -592,31 +619,17 @@ impl Connection {
             );
             return Ok(self.fail_session(session, Fault::new("amqp:resource-limit-exceeded", text)));
         };
+
         let id = link.id;
         owner.peer_handles.insert(handle, id);
         link.snd_mode = attach.snd_settle_mode;
         link.rcv_mode = attach.rcv_settle_mode;
         link.peer_attached(attach);
-        if role == Role::Receiver && attach.initial_delivery_count.is_none() {
-            // The link is refused without an event for the caller.
-            let text = format!(
-                "attach of sender \"{}\" must set initial-delivery-count",
-                clip_name(attach.name)
-            );
-            self.fail_link(id, Fault::invalid(text));
+
+        if self.refuse_if_invalid(id, attach) {
             return Ok(None);
         }
-        if attach.name.len() > self.settings.limits.link_name_bytes {
-            let len = attach.name.len();
-            let limit = self.settings.limits.link_name_bytes;
-            let text = format!("link name must be at most {limit} bytes, got {len}");
-            self.fail_link(id, Fault::new("amqp:resource-limit-exceeded", text));
-            if let Some(link) = self.links.get_mut(id) {
-                // The link keeps its slot until the peer detaches, but the oversized name is freed now.
-                link.name = Arc::from("");
-            }
-            return Ok(None);
-        }
+
         Ok(Some(Emit::Attach {
             session,
             link: id,
@@ -624,14 +637,39 @@ impl Connection {
             role,
             answer: false,
             refused: false,
-            stolen: namesake,
+            stolen: same_name,
         }))
     }
 
+    /// Refuses a new link whose `attach` is invalid, without an event for the caller. Returns
+    /// whether it did.
+    fn refuse_if_invalid(&mut self, id: LinkId, attach: &Attach<'_>) -> bool {
+        if attach.role == Role::Sender && attach.initial_delivery_count.is_none() {
+            self.fail_link(id, missing_delivery_count(attach.name));
+            return true;
+        }
+
+        let len = attach.name.len();
+        let limit = self.settings.limits.link_name_bytes;
+        if len <= limit {
+            return false;
+        }
+
+        let text = format!("link name must be at most {limit} bytes, got {len}");
+        self.fail_link(id, Fault::new("amqp:resource-limit-exceeded", text));
+        if let Some(link) = self.links.get_mut(id) {
+            // The link keeps its slot until the peer detaches, but the oversized name is freed now.
+            link.name = Arc::from("");
+        }
+        true
+    }
+
+    /// Handles the peer's reply to our `attach`.
     fn on_answer(&mut self, id: LinkId, attach: &Attach<'_>) -> Option<Emit> {
         let link = self.links.get_mut(id)?;
         link.state = LinkState::Attached;
         link.peer_attached(attach);
+
         let session = link.session;
         let token = link.token;
         let role = link.role;
@@ -641,25 +679,23 @@ impl Connection {
                 Role::Receiver => attach.source.is_none(),
             };
         if role == Role::Receiver && link.granted_to != link.delivery_count {
-            // Credit that was issued before the delivery-count was known is restated with that count.
+            // Credit that was issued before the delivery-count was known is restated with that
+            // count.
             link.flow_due = true;
         }
+
         let due = link.flow_due;
-        let gone = link.detach_sent.is_some();
-        if gone {
+        if link.detach_sent.is_some() {
             self.links.release_name(id);
             return None;
         }
         if role == Role::Receiver && attach.initial_delivery_count.is_none() && !refused {
-            let text = format!(
-                "attach of sender \"{}\" must set initial-delivery-count",
-                clip_name(attach.name)
-            );
-            return self.fail_link(id, Fault::invalid(text));
+            return self.fail_link(id, missing_delivery_count(attach.name));
         }
         if due && !refused {
             self.links.schedule_flow(id);
         }
+
         Some(Emit::Attach {
             session,
             link: id,
@@ -683,23 +719,27 @@ impl Connection {
         else {
             return Ok(None);
         };
-        let id = match (session.link_on(detach.handle, "detach"), session.id()) {
-            (Ok(id), _) => id,
-            (Err(fault), session) => return Ok(self.fail_session(session, fault)),
+        let session_id = session.id();
+        let id = match session.link_on(detach.handle, "detach") {
+            Ok(id) => id,
+            Err(fault) => return Ok(self.fail_session(session_id, fault)),
         };
         let Some(link) = self.links.get_mut(id) else {
             return Ok(None);
         };
+
         link.detach_seen = Some(detach.closed);
         let token = link.token;
         let answered = link.detach_sent.is_some();
         let midway = link.incoming.is_some();
+
         //= amqp10 2.6.2 (the peer may use its handle again before we answer)
         session.peer_handles.remove(detach.handle);
         if let Some(partial) = link.incoming.take() {
-            //= ^ a detach aborts an incomplete delivery
+            // A `detach` aborts an incomplete delivery.
             session.unsettled.remove_incoming(partial.id);
         }
+
         if answered {
             self.links.remove(id, session);
         } else {
@@ -719,6 +759,29 @@ const STOLEN: Error<'static> = Error {
     description: Some("the same container attached another link with this name"),
     info: None,
 };
+
+/// Checks that the peer may attach a link on this handle.
+fn check_handle(session: &Session, handle: u32, handle_max: u32) -> Result<(), Fault> {
+    if handle > handle_max {
+        return Err(Fault::framing(format!(
+            "attach on handle {handle} exceeds the handle-max of {handle_max}"
+        )));
+    }
+    if session.peer_handles.get(handle).is_some() {
+        return Err(Fault::new(
+            "amqp:session:handle-in-use",
+            format!("attach on handle {handle}, which is already in use"),
+        ));
+    }
+    Ok(())
+}
+
+fn missing_delivery_count(link_name: &str) -> Fault {
+    Fault::invalid(format!(
+        "attach of sender \"{}\" must set initial-delivery-count",
+        clip_name(link_name)
+    ))
+}
 
 /// Shortens a peer's link name for an error description.
 fn clip_name(name: &str) -> &str {

@@ -1,9 +1,10 @@
-//! The protocol engine of AMQP 1.0 without I/O, for both roles: connection, SASL framing, sessions, links, flow,
-//! deliveries and their settlement.
+//! The protocol engine of AMQP 1.0 without I/O, for both roles: connection, SASL framing, sessions,
+//! links, flow, deliveries and their settlement.
 //!
-//! The engine keeps the protocol state and enforces its rules. It knows nothing of sockets, clocks, SASL mechanisms,
-//! queues or messages. [`Connection::next`] parses input and returns [`Event`]s, which borrow only from that input.
-//! [`Connection::output`] has the bytes to write. Commands may be issued while an event is held.
+//! The engine keeps the protocol state and enforces its rules. It knows nothing of sockets, clocks,
+//! SASL mechanisms, queues or messages. [`Connection::next`] parses input and returns [`Event`]s,
+//! which borrow only from that input. [`Connection::output`] has the bytes to write. Commands may
+//! be issued while an event is held.
 //!
 //! ```text
 //! let mut input = Input { partial: &mut held, fresh: bytes_just_read };
@@ -29,23 +30,24 @@
 //! | receiving | `grant`, `drain`, `credit`, `settle_incoming`, `set_incoming_token` |
 //! | sending | `sendable`, `fits`, `send`; `begin_delivery`, `send_chunk`, `abort_delivery`; `drained`, `set_available`, `settle_outgoing` |
 //!
-//! The caller must answer [`Event::Opened`] with `open` (as a server), and an [`Event::Attach`] that is not itself an
-//! answer with `accept_link` or `refuse_link`. Unless the event has `answered`, it must answer [`Event::Detached`] with
-//! `detach`, [`Event::SessionEnded`] with `end`, and [`Event::Closed`] with `close`. It must answer an
-//! [`Event::Credit`] that has `drain` with `drained`, once everything available is sent. The engine answers a peer's
-//! `begin` itself.
+//! The caller must answer [`Event::Opened`] with `open` (as a server), and an [`Event::Attach`]
+//! that is not itself an answer with `accept_link` or `refuse_link`. Unless the event has
+//! `answered`, it must answer [`Event::Detached`] with `detach`, [`Event::SessionEnded`] with
+//! `end`, and [`Event::Closed`] with `close`. It must answer an [`Event::Credit`] that has `drain`
+//! with `drained`, once everything available is sent. The engine answers a peer's `begin` itself.
 //!
 //! # Order
 //!
-//! Everything that the peer sent before a `detach`, `end`, `close` or the end of the stream takes effect first. Our
-//! dispositions are sent before our own `detach`, `end` or `close`.
+//! Everything that the peer sent before a `detach`, `end`, `close` or the end of the stream takes
+//! effect first. Our dispositions are sent before our own `detach`, `end` or `close`.
 //!
 //! # Errors
 //!
-//! An error ends the narrowest possible scope. A link or session error is an event ([`Event::LinkFailed`],
-//! [`Event::SessionFailed`]), and the connection continues. A connection error is the `Err` of [`Connection::next`]:
-//! the matching `close` is queued, and input is discarded until the peer's `close`. The only event after that is
-//! [`Event::Closed`]. A command that is invalid in the current state returns [`Misuse`] and changes nothing.
+//! An error ends the narrowest possible scope. A link or session error is an event
+//! ([`Event::LinkFailed`], [`Event::SessionFailed`]), and the connection continues. A connection
+//! error is the `Err` of [`Connection::next`]: the matching `close` is queued, and input is
+//! discarded until the peer's `close`. The only event after that is [`Event::Closed`]. A command
+//! that is invalid in the current state returns [`Misuse`] and changes nothing.
 //!
 //! # Structure
 //!
@@ -62,8 +64,8 @@
 //!
 //! # Memory
 //!
-//! Every table is bounded by [`crate::limits::Limits`]. Once the tables have grown to fit the traffic, a message needs
-//! no allocation.
+//! Every table is bounded by [`crate::limits::Limits`]. Once the tables have grown to fit the
+//! traffic, a message needs no allocation.
 
 mod connection;
 mod deliveries;

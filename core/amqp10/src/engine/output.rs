@@ -1,6 +1,7 @@
 //! The output queue. Small pieces are copied into one buffer, and large ones are kept by reference.
 //!
-//! It keeps the bytes in order and tracks how many are written. [`super::frame`] builds the frames in it.
+//! It keeps the bytes in order and tracks how many are written. [`super::frame`] builds the frames
+//! in it.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -31,7 +32,8 @@ impl Output {
         self.copied.len() - self.head + self.shared_len
     }
 
-    /// Returns the position of the next copied byte, for [`Self::patch_u32`]. [`Self::advance`] invalidates it.
+    /// Returns the position of the next copied byte, for [`Self::patch_u32`]. [`Self::advance`]
+    /// invalidates it.
     pub(crate) fn position(&self) -> usize {
         self.copied.len()
     }
@@ -83,6 +85,7 @@ impl Output {
     /// If fewer than `n` bytes are waiting.
     pub(crate) fn advance(&mut self, mut n: usize) {
         assert!(n <= self.len(), "more bytes written than there were");
+
         while n > 0 {
             let border = self.shared.front().map_or(self.copied.len(), |(at, _)| *at);
             let copied = border - self.head;
@@ -92,6 +95,7 @@ impl Output {
                 n -= step;
                 continue;
             }
+
             let Some((_, bytes)) = self.shared.front_mut() else {
                 break;
             };
@@ -105,6 +109,7 @@ impl Output {
                 *bytes = bytes.split_off(step);
             }
         }
+
         if self.head == self.copied.len() && self.shared.is_empty() {
             self.copied.clear();
             self.head = 0;
@@ -112,7 +117,8 @@ impl Output {
                 self.copied.shrink_to(KEEP_BYTES);
             }
         } else if self.head >= KEEP_BYTES && self.head * 2 >= self.copied.len() {
-            // Compaction moves at most one byte per byte written, and bounds the buffer even if it never empties.
+            // Compaction moves at most one byte per byte written, and bounds the buffer even if it
+            // never empties.
             self.copied.drain(..self.head);
             for (at, _) in &mut self.shared {
                 *at -= self.head;
@@ -142,6 +148,7 @@ impl<'a> Iterator for Chunks<'a> {
             Some((at, _)) => *at,
             None => self.out.copied.len(),
         };
+
         let start = core::mem::replace(&mut self.at, end);
         (start < end).then(|| &self.out.copied[start..end])
     }

@@ -1,4 +1,5 @@
-//! The engine's inputs: configuration, link replies and send parameters, and the error for an invalid command.
+//! The engine's inputs: configuration, link replies and send parameters, and the error for an
+//! invalid command.
 
 use alloc::sync::Arc;
 
@@ -12,28 +13,31 @@ use crate::limits::Limits;
 /// The configuration of a server connection.
 #[derive(Clone, Debug)]
 pub struct ServerConfig {
-    /// The `container-id` for an `open` that the engine must send itself, if the peer fails before the caller's `open`.
+    /// The `container-id` for an `open` that the engine must send itself, if the peer fails before
+    /// the caller's `open`.
     pub container_id: Arc<str>,
-    /// Limits on the resources that the peer can use. `frame_bytes`, `channel_max` and `handle_max` are announced to
-    /// it.
+    /// Limits on the resources that the peer can use. `frame_bytes`, `channel_max` and `handle_max`
+    /// are announced to it.
     pub limits: Limits,
-    /// The `idle-time-out` that we announce, in ms, or 0 for none. The connection is closed after twice as long without
-    /// input.
+    /// The `idle-time-out` that we announce, in ms, or 0 for none. The connection is closed after
+    /// twice as long without input.
     pub idle_timeout_ms: u32,
     /// Whether a client may skip SASL. Set this only if ANONYMOUS is allowed.
     pub allow_bare: bool,
-    /// Our `incoming-window`: the transfer frames that the peer may send per session before our next `flow`.
+    /// Our `incoming-window`: the transfer frames that the peer may send per session before our
+    /// next `flow`.
     pub incoming_window: u32,
     /// The timeout for the first protocol header, in ms.
     pub header_ms: u32,
     /// The timeout for the whole SASL exchange after that, including our own turns, in ms.
     pub sasl_ms: u32,
-    /// How long the `open` may take after that, in ms. With 0, a peer that has logged in may wait without limit, and
-    /// one that skipped SASL has `sasl_ms`.
+    /// How long the `open` may take after that, in ms. With 0, a peer that has logged in may wait
+    /// without limit, and one that skipped SASL has `sasl_ms`.
     pub open_ms: u32,
     /// How long the peer may take to answer our `close`, in ms.
     pub close_ms: u32,
-    /// A secret of this process, which prevents peers from choosing delivery-tags whose hashes collide.
+    /// A secret of this process, which prevents peers from choosing delivery-tags whose hashes
+    /// collide.
     pub seed: u64,
 }
 
@@ -57,23 +61,27 @@ impl Default for ServerConfig {
 /// The configuration of a client connection.
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
-    /// The `container-id` for an `open` that the engine must send itself, if the peer fails before the caller's `open`.
+    /// The `container-id` for an `open` that the engine must send itself, if the peer fails before
+    /// the caller's `open`.
     pub container_id: Arc<str>,
-    /// Limits on the resources that the peer can use. `frame_bytes`, `channel_max` and `handle_max` are announced to
-    /// it.
+    /// Limits on the resources that the peer can use. `frame_bytes`, `channel_max` and `handle_max`
+    /// are announced to it.
     pub limits: Limits,
-    /// The `idle-time-out` that we announce, in ms, or 0 for none. The connection is closed after twice as long without
-    /// input.
+    /// The `idle-time-out` that we announce, in ms, or 0 for none. The connection is closed after
+    /// twice as long without input.
     pub idle_timeout_ms: u32,
     /// Whether to log in by SASL before `open`.
     pub sasl: bool,
-    /// Our `incoming-window`: the transfer frames that the peer may send per session before our next `flow`.
+    /// Our `incoming-window`: the transfer frames that the peer may send per session before our
+    /// next `flow`.
     pub incoming_window: u32,
-    /// How long the server may take for its header, for each step of the login and for its `open`, in ms.
+    /// How long the server may take for its header, for each step of the login and for its `open`,
+    /// in ms.
     pub handshake_ms: u32,
     /// How long the peer may take to answer our `close`, in ms.
     pub close_ms: u32,
-    /// A secret of this process, which prevents peers from choosing delivery-tags whose hashes collide.
+    /// A secret of this process, which prevents peers from choosing delivery-tags whose hashes
+    /// collide.
     pub seed: u64,
 }
 
@@ -92,7 +100,8 @@ impl Default for ClientConfig {
     }
 }
 
-/// Our answer to a peer's `attach`. Name, handle, role and (if we send) `initial-delivery-count` 0 are added.
+/// Our answer to a peer's `attach`. Name, handle, role and (if we send) `initial-delivery-count` 0
+/// are added.
 #[derive(Clone, Debug, Default)]
 pub struct LinkReply<'a> {
     /// The actual source. `None` only in the reply to a look-up that found none.
@@ -111,7 +120,8 @@ pub struct LinkReply<'a> {
     pub desired_capabilities: Symbols<'a>,
     /// Properties of the link.
     pub properties: Option<Map<'a>>,
-    /// Whether to answer the peer's unsettled map with an empty one, which states that we kept no unsettled deliveries.
+    /// Whether to answer the peer's unsettled map with an empty one, which states that we kept no
+    /// unsettled deliveries.
     pub empty_unsettled: bool,
 }
 
@@ -120,8 +130,8 @@ pub struct LinkReply<'a> {
 pub struct SendParams<'a> {
     /// The caller's token for the delivery; comes back in its [`super::DeliveryOutcome`].
     pub token: u64,
-    /// The delivery-tag: 1 to 32 bytes, unique among the link's unsettled deliveries. With `None`, the engine chooses
-    /// four bytes.
+    /// The delivery-tag: 1 to 32 bytes, unique among the link's unsettled deliveries. With `None`,
+    /// the engine chooses four bytes.
     pub tag: Option<&'a [u8]>,
     /// Whether it is settled at once: no outcome follows.
     pub settled: bool,
@@ -170,7 +180,8 @@ pub struct Sent {
     pub done: bool,
 }
 
-/// A command that is invalid in the current state. It has no effect, unless its variant says otherwise.
+/// A command that is invalid in the current state. It has no effect, unless its variant says
+/// otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Misuse {
@@ -186,7 +197,8 @@ pub enum Misuse {
     /// The command is for the other role, or the other side of SASL.
     #[error("the operation is not valid for this role")]
     WrongRole,
-    /// The command is out of order, such as accepting a link twice or beginning a delivery during another one.
+    /// The command is out of order, such as accepting a link twice or beginning a delivery during
+    /// another one.
     #[error("the operation is not valid in the current state")]
     WrongState,
     /// No channel, handle or table slot is free.
@@ -201,14 +213,15 @@ pub enum Misuse {
     /// The message exceeds the peer's `max-message-size`, or its state the peer's `max-frame-size`.
     #[error("the message exceeds the peer's max-message-size")]
     TooLarge,
-    /// The delivery is settled although the link's `snd-settle-mode` is `unsettled`, or the reverse (amqp10 2.7.5).
+    /// The delivery is settled although the link's `snd-settle-mode` is `unsettled`, or the reverse
+    /// (amqp10 2.7.5).
     #[error("the settled flag conflicts with the link's snd-settle-mode")]
     SettleMode,
     /// A delivery-tag longer than 32 bytes, or empty.
     #[error("a delivery-tag must have 1 to 32 bytes")]
     BadTag,
-    /// The frame would exceed the peer's `max-frame-size`. For anything but `open`, the session has been ended with
-    /// `amqp:session:frame-size-too-small`.
+    /// The frame would exceed the peer's `max-frame-size`. For anything but `open`, the session has
+    /// been ended with `amqp:session:frame-size-too-small`.
     ///
     //= amqp10 2.8.17
     #[error("the frame exceeds the peer's max-frame-size")]

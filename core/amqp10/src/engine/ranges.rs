@@ -1,4 +1,5 @@
-//! Merges a session's settlements of consecutive deliveries with equal states into one `disposition`.
+//! Merges a session's settlements of consecutive deliveries with equal states into one
+//! `disposition`.
 
 use alloc::vec::Vec;
 
@@ -42,20 +43,21 @@ impl Ranges {
     #[inline]
     pub(crate) fn try_extend(&mut self, next: &Settlement<'_>, scratch: &mut Vec<u8>) -> bool {
         let range = &mut self.0[role_index(next.role)];
-        //= ^ never over 2^32: several clients lose a range across the wrap
-        let extends = range.open
-            && range.last.plus(1) == next.delivery
-            && next.delivery.0 != 0
-            && range.settled == next.settled
-            && match next.state {
-                Some(_) if next.state_key != 0 && range.state_key == next.state_key => true,
-                None => range.state.is_empty(),
-                Some(state) => state.is_encoded_as(&range.state, scratch),
-            };
-        if extends {
+        // A range never crosses the wrap at 2^32, because several clients lose such a range.
+        let is_adjacent = range.open && range.last.plus(1) == next.delivery && next.delivery.0 != 0;
+        if !is_adjacent || range.settled != next.settled {
+            return false;
+        }
+
+        let has_same_state = match next.state {
+            Some(_) if next.state_key != 0 && range.state_key == next.state_key => true,
+            None => range.state.is_empty(),
+            Some(state) => state.is_encoded_as(&range.state, scratch),
+        };
+        if has_same_state {
             range.last = next.delivery;
         }
-        extends
+        has_same_state
     }
 
     /// Writes the open range, if there is one, and starts a new one with `first`.
@@ -67,17 +69,18 @@ impl Ranges {
         out: &mut FrameWriter,
     ) {
         self.write(first.role, channel, limits, out);
+
         let range = &mut self.0[role_index(first.role)];
         range.open = true;
         range.first = first.delivery;
         range.last = first.delivery;
         range.settled = first.settled;
         range.state_key = first.state_key;
+
         range.state.clear();
-        first
-            .state
-            .into_iter()
-            .for_each(|state| state.encode(&mut range.state));
+        if let Some(state) = first.state {
+            state.encode(&mut range.state);
+        }
     }
 
     /// Writes both ranges.
@@ -91,6 +94,7 @@ impl Ranges {
         if !core::mem::take(&mut range.open) {
             return;
         }
+
         let state = if range.state == ACCEPTED {
             Some(DeliveryState::Accepted)
         } else {
@@ -98,9 +102,10 @@ impl Ranges {
                 .ok()
                 .and_then(|value| DeliveryState::from_value(value, limits).ok())
         };
+
         // A range of one delivery omits `last`, because one client reads a `last` of 0 as absent.
         let last = (range.last != range.first).then_some(range.last.0);
-        let disposition = Disposition {
+        let mut disposition = Disposition {
             role,
             first: range.first.0,
             last,
@@ -108,22 +113,20 @@ impl Ranges {
             state,
             batchable: false,
         };
-        if !out.try_frame(channel, |out| disposition.encode(out)) {
-            // The state is too large for the peer's frames, so its long fields are dropped, and then all of it.
-            let bare = Disposition {
-                state: state.map(|state| bare(&state)),
-                ..disposition
-            };
-            if !out.try_frame(channel, |out| bare.encode(out)) {
-                out.frame(channel, |out| {
-                    Disposition {
-                        state: None,
-                        ..disposition
-                    }
-                    .encode(out)
-                });
-            }
+
+        if out.try_frame(channel, |out| disposition.encode(out)) {
+            return;
         }
+
+        // The state is too large for the peer's frames, so its long fields are dropped, and then
+        // all of it.
+        disposition.state = state.map(|state| bare(&state));
+        if out.try_frame(channel, |out| disposition.encode(out)) {
+            return;
+        }
+
+        disposition.state = None;
+        out.frame(channel, |out| disposition.encode(out));
     }
 }
 

@@ -61,7 +61,8 @@ fn unexpected_frame(name: &str) -> Fault {
 }
 
 impl Connection {
-    /// Server: the mechanisms offered, strongest first; at least one. Call it once, before the first `next`.
+    /// Server: the mechanisms offered, strongest first; at least one. Call it once, before the
+    /// first `next`.
     ///
     /// # Panics
     ///
@@ -71,6 +72,7 @@ impl Connection {
             !mechanisms.is_empty(),
             "sasl-mechanisms must name at least one"
         );
+
         self.sasl.mechanisms.clear();
         SaslMechanisms {
             sasl_server_mechanisms: Symbols::from_slice(mechanisms),
@@ -83,8 +85,9 @@ impl Connection {
         //= amqp10 5.3.1 (exactly one body, never empty)
         let performative = SaslPerformative::decode(body, &self.settings.limits)
             .map_err(|error| sasl_fault(&error))?;
+
         let begun = self.sasl.begun;
-        let kind = match (&performative, self.is_server) {
+        let event = match (&performative, self.is_server) {
             (SaslPerformative::SaslInit(_), true) if !begun => {
                 self.sasl.begun = true;
                 self.awaits_caller = true;
@@ -120,20 +123,22 @@ impl Connection {
             }
             (other, _) => return Err(unexpected_frame(other.name())),
         };
-        Ok(Some(kind))
+        Ok(Some(event))
     }
 
-    /// Server: sends a challenge, in answer to [`super::Event::SaslInit`] or [`super::Event::SaslResponse`].
+    /// Server: sends a challenge, in answer to [`super::Event::SaslInit`] or
+    /// [`super::Event::SaslResponse`].
     ///
     /// # Errors
     ///
-    /// [`Misuse::WrongState`] if it is not our turn. [`Misuse::Full`] if this would exceed `Limits::sasl_rounds`; send
-    /// the outcome instead.
+    /// [`Misuse::WrongState`] if it is not our turn. [`Misuse::Full`] if this would exceed
+    /// `Limits::sasl_rounds`; send the outcome instead.
     pub fn sasl_challenge(&mut self, challenge: &[u8]) -> Result<(), Misuse> {
-        self.sasl_turn(true)?;
+        self.check_sasl_turn(true)?;
         if self.sasl.rounds >= self.settings.limits.sasl_rounds {
             return Err(Misuse::Full);
         }
+
         self.sasl.rounds += 1;
         self.out
             .sasl_frame(|out| SaslChallenge { challenge }.encode(out));
@@ -141,7 +146,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Server: ends the login. Unless the code is ok, the connection is over: write what is queued and close the socket.
+    /// Server: ends the login. Unless the code is ok, the connection is over: write what is queued
+    /// and close the socket.
     ///
     /// # Errors
     ///
@@ -153,7 +159,7 @@ impl Connection {
         code: SaslCode,
         additional_data: Option<&[u8]>,
     ) -> Result<(), Misuse> {
-        self.sasl_turn(true)?;
+        self.check_sasl_turn(true)?;
         self.out.sasl_frame(|out| {
             SaslOutcome {
                 code,
@@ -161,6 +167,7 @@ impl Connection {
             }
             .encode(out)
         });
+
         self.awaits_caller = false;
         if code == SaslCode::Ok {
             self.sasl.done = true;
@@ -172,7 +179,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Client: chooses a mechanism, in answer to [`super::Event::SaslMechanisms`] or pipelined before it.
+    /// Client: chooses a mechanism, in answer to [`super::Event::SaslMechanisms`] or pipelined
+    /// before it.
     ///
     /// # Errors
     ///
@@ -186,6 +194,7 @@ impl Connection {
         if self.is_server || !self.uses_sasl || self.ended || self.sasl.init_sent {
             return Err(Misuse::WrongState);
         }
+
         self.out.sasl_frame(|out| {
             SaslInit {
                 mechanism,
@@ -205,14 +214,15 @@ impl Connection {
     ///
     /// [`Misuse::WrongState`]: it is not our turn.
     pub fn sasl_response(&mut self, response: &[u8]) -> Result<(), Misuse> {
-        self.sasl_turn(false)?;
+        self.check_sasl_turn(false)?;
         self.out
             .sasl_frame(|out| SaslResponse { response }.encode(out));
         self.awaits_caller = false;
         Ok(())
     }
 
-    fn sasl_turn(&self, server: bool) -> Result<(), Misuse> {
+    /// Checks that we have the given role, and that the peer is waiting for our SASL frame.
+    fn check_sasl_turn(&self, server: bool) -> Result<(), Misuse> {
         let ours = self.is_server == server
             && self.expect == Expect::Sasl
             && self.awaits_caller

@@ -1,7 +1,7 @@
 //! Serial numbers: 32-bit counters that wrap (RFC 1982).
 //!
-//! Delivery-ids, transfer-ids and delivery-counts must be compared and subtracted with this type, because plain `u32`
-//! comparison is wrong across the wrap.
+//! Delivery-ids, transfer-ids and delivery-counts must be compared and subtracted with this type,
+//! because plain `u32` comparison is wrong across the wrap.
 
 use core::fmt;
 
@@ -9,7 +9,8 @@ use core::fmt;
 ///
 /// //= amqp10 2.8.10
 ///
-/// It does not implement `Ord`, because the order of serial numbers is not transitive. Use the named comparisons.
+/// It does not implement `Ord`, because the order of serial numbers is not transitive. Use the
+/// named comparisons.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Hash)]
 pub struct Serial(pub u32);
 
@@ -26,7 +27,8 @@ impl Serial {
         Self(self.0.wrapping_sub(n))
     }
 
-    /// How many steps lead from `earlier` to `self`, wrapping: always non-negative, meaningful when `self` is not before it.
+    /// How many steps lead from `earlier` to `self`, wrapping: always non-negative, meaningful when
+    /// `self` is not before it.
     #[must_use]
     pub const fn since(self, earlier: Self) -> u32 {
         self.0.wrapping_sub(earlier.0)

@@ -1,4 +1,5 @@
-//! Sessions: the two windows, `begin`, `end` and the session fields of `flow`. `table` has the channels.
+//! Sessions: the two windows, `begin`, `end` and the session fields of `flow`. `table` has the
+//! channels.
 //!
 //! A session counts transfer-ids and windows. A window counts transfer frames, not deliveries.
 
@@ -21,7 +22,8 @@ use super::{LinkId, SessionId};
 use crate::codec::{Begin, End, Error, Flow, Role, Transfer};
 use crate::limits::Limits;
 
-/// The `outgoing-window` that we announce. It is only advisory (amqp10 2.5.6), and so large that no peer waits for it.
+/// The `outgoing-window` that we announce. It is only advisory (amqp10 2.5.6), and so large that no
+/// peer waits for it.
 const OUTGOING_WINDOW: u32 = 0x7fff_ffff;
 
 /// One session, from the first `begin` to the second `end`.
@@ -147,10 +149,14 @@ impl Session {
         //= amqp10 2.5.6 (null: our first id)
         let seen = Serial(flow.next_incoming_id.unwrap_or(0));
         self.peer_window = window(flow.incoming_window, seen, self.next_out);
-        // The peer's id is adopted unchecked. A change moves the peer's view of our window, so we restate the window.
+
+        // The peer's id is adopted unchecked. A change moves the peer's view of our window, so we
+        // restate the window.
         let theirs = Some(Serial(flow.next_outgoing_id));
-        self.flow_due |= core::mem::replace(&mut self.next_in, theirs) != theirs;
+        self.flow_due |= self.next_in != theirs;
+        self.next_in = theirs;
         self.flow_due |= flow.echo && flow.handle.is_none();
+
         was_closed && self.peer_window > 0
     }
 
@@ -158,6 +164,7 @@ impl Session {
     pub(crate) fn send_flow(&mut self, link: Option<&mut Link>, echo: bool, out: &mut FrameWriter) {
         self.window_left = self.window.max(self.window_left);
         self.flow_due = false;
+
         let mut flow = Flow {
             next_incoming_id: self.next_in.map(|id| id.0),
             incoming_window: self.window_left,
@@ -184,17 +191,24 @@ impl Session {
             );
             return Err(Fault::new("amqp:session:window-violation", text));
         }
+
         self.window_left -= 1;
         self.next_in = self.next_in.map(|id| id.plus(1));
-        //= ^ refreshed when half used, never withheld because of one link
-        Ok(self.window_left <= self.window / 2 && !core::mem::replace(&mut self.flow_due, true))
+
+        // The window is refreshed when half is used. It is never withheld because of one link.
+        if self.window_left > self.window / 2 || self.flow_due {
+            return Ok(false);
+        }
+        self.flow_due = true;
+        Ok(true)
     }
 
     pub(crate) fn take_delivery_id(&mut self) -> Serial {
         self.next_delivery.take()
     }
 
-    /// Writes one frame as [`FrameWriter::transfer`] does. Returns `None` if the peer's window is closed.
+    /// Writes one frame as [`FrameWriter::transfer`] does. Returns `None` if the peer's window is
+    /// closed.
     #[inline]
     pub(crate) fn send_transfer(
         &mut self,
@@ -214,8 +228,8 @@ impl Session {
     }
 }
 
-/// Returns how many frames we may send: the peer's next-incoming-id + its incoming-window − our next-outgoing-id, but
-/// at least 0.
+/// Returns how many frames we may send: the peer's next-incoming-id + its incoming-window − our
+/// next-outgoing-id, but at least 0.
 ///
 //= amqp10 2.5.6
 fn window(incoming_window: u32, next_incoming: Serial, next_outgoing: Serial) -> u32 {
@@ -228,8 +242,8 @@ impl Connection {
     ///
     /// # Errors
     ///
-    /// [`Misuse::NotOpen`], [`Misuse::Full`] (no free channel within both sides' `channel-max`, or `Limits::sessions`
-    /// is reached).
+    /// [`Misuse::NotOpen`], [`Misuse::Full`] (no free channel within both sides' `channel-max`, or
+    /// `Limits::sessions` is reached).
     pub fn begin(&mut self, token: u64) -> Result<SessionId, Misuse> {
         self.check_open()?;
         let session = self
@@ -246,20 +260,20 @@ impl Connection {
     ///
     /// [`Misuse::NoSession`].
     pub fn set_session_token(&mut self, session: SessionId, token: u64) -> Result<(), Misuse> {
-        self.sessions
-            .get_mut(session)
-            .ok_or(Misuse::NoSession)?
-            .token = token;
+        let session = self.sessions.get_mut(session).ok_or(Misuse::NoSession)?;
+        session.token = token;
         Ok(())
     }
 
-    /// Returns the caller's token for a session. It is 0 if the peer began the session and no token was set.
+    /// Returns the caller's token for a session. It is 0 if the peer began the session and no token
+    /// was set.
     #[must_use]
     pub fn session_token(&self, session: SessionId) -> Option<u64> {
         self.sessions.get(session).map(|session| session.token)
     }
 
-    /// Returns how many transfer frames the session may send now. The caller decides how its links share them.
+    /// Returns how many transfer frames the session may send now. The caller decides how its links
+    /// share them.
     #[must_use]
     pub fn session_window(&self, session: SessionId) -> u32 {
         self.sessions
@@ -268,18 +282,23 @@ impl Connection {
             .map_or(0, |session| session.peer_window)
     }
 
-    /// Changes a session's incoming window, in frames. Frames that were already allowed stay allowed, so 0 stops the
-    /// peer once it has used those.
+    /// Changes a session's incoming window, in frames. Frames that were already allowed stay
+    /// allowed, so 0 stops the peer once it has used those.
     pub fn set_incoming_window(&mut self, id: SessionId, frames: u32) {
-        if let Some(session) = self.sessions.get_mut(id)
-            && core::mem::replace(&mut session.window, frames) < frames
-        {
+        let Some(session) = self.sessions.get_mut(id) else {
+            return;
+        };
+
+        let has_grown = frames > session.window;
+        session.window = frames;
+        if has_grown {
             session.flow_due = true;
             self.sessions.mark_dirty(id);
         }
     }
 
-    /// How many deliveries the peer has not settled: those that we sent (`Role::Sender`) or received.
+    /// How many deliveries the peer has not settled: those that we sent (`Role::Sender`) or
+    /// received.
     #[must_use]
     pub fn unsettled(&self, session: SessionId, role: Role) -> usize {
         self.sessions
@@ -287,25 +306,25 @@ impl Connection {
             .map_or(0, |session| session.unsettled.len(role))
     }
 
-    /// Sends a `flow` with `echo`, to test whether the peer is alive. The peer should answer with its session state.
+    /// Sends a `flow` with `echo`, to test whether the peer is alive. The peer should answer with
+    /// its session state.
     ///
     /// # Errors
     ///
     /// [`Misuse::NoSession`].
     pub fn probe(&mut self, session: SessionId) -> Result<(), Misuse> {
         let usable = self.accepts_commands();
-        let session = self
-            .sessions
-            .get_mut(session)
-            .filter(|session| usable && session.is_live());
-        session
-            .ok_or(Misuse::NoSession)?
-            .send_flow(None, true, &mut self.out);
+        let session = self.sessions.get_mut(session).ok_or(Misuse::NoSession)?;
+        if !usable || !session.is_live() {
+            return Err(Misuse::NoSession);
+        }
+
+        session.send_flow(None, true, &mut self.out);
         Ok(())
     }
 
-    /// Ends a session and all its links, or answers the peer's `end`. Pending dispositions are sent first. The id is
-    /// invalid afterwards.
+    /// Ends a session and all its links, or answers the peer's `end`. Pending dispositions are sent
+    /// first. The id is invalid afterwards.
     ///
     /// # Errors
     ///
@@ -318,6 +337,7 @@ impl Connection {
         {
             return Err(Misuse::NoSession);
         }
+
         self.check_open()?;
         self.end_session(session, error);
         Ok(())
@@ -328,6 +348,7 @@ impl Connection {
         let Some(session) = self.sessions.get_mut(id) else {
             return;
         };
+
         session.flush_dispositions(&self.settings.limits, &mut self.out);
         session.end_sent = true;
         session.unsettled = Unsettled::default();
@@ -335,6 +356,7 @@ impl Connection {
             .frame_with_error(session.channel, error, |error, out| {
                 End { error }.encode(out)
             });
+
         self.links.remove_all(session);
         if session.end_seen {
             self.sessions.remove(id);
@@ -344,6 +366,7 @@ impl Connection {
     /// Ends a session because of a protocol violation by the peer.
     pub(crate) fn fail_session(&mut self, id: SessionId, fault: Fault) -> Option<Emit> {
         let token = self.sessions.get(id)?.token;
+
         let error = Error {
             condition: fault.condition,
             description: Some(&fault.sentence),
@@ -365,16 +388,15 @@ impl Connection {
         else {
             return Ok(None);
         };
+
         let id = session.id;
         let token = session.token;
-        let link = match flow
-            .handle
-            .map(|handle| session.link_on(handle, "flow"))
-            .transpose()
-        {
+        let link = flow.handle.map(|handle| session.link_on(handle, "flow"));
+        let link = match link.transpose() {
             Ok(link) => link,
             Err(fault) => return Ok(self.fail_session(id, fault)),
         };
+
         let window_opened = session.on_flow(flow);
         if window_opened {
             self.links.send_waiting_aborts(session, &mut self.out);
@@ -382,16 +404,19 @@ impl Connection {
         if session.flow_due {
             self.sessions.mark_dirty(id);
         }
-        // A `flow` for a link that we have detached may still open the window.
-        Ok(link
-            .and_then(|link| self.links.on_flow(link, flow, window_opened))
-            .or_else(|| {
-                (link.is_none() || window_opened).then_some(Emit::SessionFlow {
-                    session: id,
-                    token,
-                    window_opened,
-                })
-            }))
+
+        if let Some(link) = link {
+            let event = self.links.on_flow(link, flow, window_opened);
+            // A `flow` for a link that we have detached may still open the window.
+            if event.is_some() || !window_opened {
+                return Ok(event);
+            }
+        }
+        Ok(Some(Emit::SessionFlow {
+            session: id,
+            token,
+            window_opened,
+        }))
     }
 }
 

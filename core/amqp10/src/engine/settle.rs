@@ -25,6 +25,7 @@ impl Connection {
         else {
             return Ok(None);
         };
+
         let id = session.id();
         let first = Serial(disposition.first);
         let last = Serial(disposition.last.unwrap_or(disposition.first));
@@ -35,14 +36,17 @@ impl Connection {
             );
             return Ok(self.fail_session(id, Fault::invalid(text)));
         }
+
         let decision = decision_of(disposition.state.as_ref());
         if !disposition.settled && matches!(decision, Decision::None | Decision::Received) {
             //= amqp10 3.4 (not terminal: no change)
             return Ok(None);
         }
+
         let ours = disposition.role == Role::Receiver;
         if ours {
-            // The source's list of outcomes also restricts the outcome inside a transactional state.
+            // The source's list of outcomes also restricts the outcome inside a transactional
+            // state.
             let inner = match &disposition.state {
                 Some(DeliveryState::Transactional(state)) => state
                     .outcome
@@ -52,7 +56,7 @@ impl Connection {
             let settled = disposition.settled;
             let outcomes = &mut self.outcomes;
             let forbidden = session.unsettled.on_outcome(
-                (first, last),
+                first..=last,
                 settled,
                 decision,
                 inner,
@@ -67,10 +71,12 @@ impl Connection {
         } else if disposition.settled {
             session
                 .unsettled
-                .on_sender_settled((first, last), decision, &mut self.outcomes);
+                .on_sender_settled(first..=last, decision, &mut self.outcomes);
         }
+
         let count = self.outcomes.len() as u32;
-        // A transactional disposition that matches no delivery is reported, because the transaction relies on it.
+        // A transactional disposition that matches no delivery is reported, because the transaction
+        // relies on it.
         let stale = ours && decision == Decision::Transactional && self.pending.is_empty();
         if count == 0 && !stale {
             return Ok(self.pending.pop_front());
@@ -82,7 +88,8 @@ impl Connection {
         }))
     }
 
-    /// Sets the caller's token for an incoming delivery. It is returned in the outcome when the peer settles.
+    /// Sets the caller's token for an incoming delivery. It is returned in the outcome when the
+    /// peer settles.
     ///
     /// # Errors
     ///
@@ -93,10 +100,8 @@ impl Connection {
         delivery_id: u32,
         token: u64,
     ) -> Result<(), Misuse> {
-        if let Some(session) = self
-            .sessions
-            .get_mut(self.link_session(link).ok_or(Misuse::NoLink)?)
-        {
+        let session = self.link_session(link).ok_or(Misuse::NoLink)?;
+        if let Some(session) = self.sessions.get_mut(session) {
             session
                 .unsettled
                 .set_incoming_token(link, Serial(delivery_id), token);
@@ -104,14 +109,15 @@ impl Connection {
         Ok(())
     }
 
-    /// Sets the state of an incoming delivery, and settles it if `settled`. `flush` sends the disposition, merged with
-    /// those of consecutive deliveries that have the same state.
+    /// Sets the state of an incoming delivery, and settles it if `settled`. `flush` sends the
+    /// disposition, merged with those of consecutive deliveries that have the same state.
     ///
     /// Returns whether the delivery was still unsettled. If not, nothing happens.
     ///
     /// # Errors
     ///
-    /// [`Misuse::NotOpen`], [`Misuse::NoLink`] (we have sent our `detach`, which no disposition may follow).
+    /// [`Misuse::NotOpen`], [`Misuse::NoLink`] (we have sent our `detach`, which no disposition may
+    /// follow).
     ///
     //= amqp10 2.8.3
     pub fn settle_incoming(
@@ -124,8 +130,9 @@ impl Connection {
         self.settle_incoming_as(link, delivery_id, state, settled, 0)
     }
 
-    /// Like [`Connection::settle_incoming`], but `number` identifies the state, so that states with the same number are
-    /// merged without comparing them. A number must always mean the same state on one connection. 0 means no number.
+    /// Like [`Connection::settle_incoming`], but `number` identifies the state, so that states with
+    /// the same number are merged without comparing them. A number must always mean the same state
+    /// on one connection. 0 means no number.
     ///
     /// # Errors
     ///
@@ -149,6 +156,7 @@ impl Connection {
         if !unsettled.has_incoming(link, delivery) {
             return Ok(false);
         }
+
         if settled {
             unsettled.remove_incoming(delivery);
         }
@@ -164,8 +172,8 @@ impl Connection {
         Ok(true)
     }
 
-    /// Settles an outgoing delivery after a [`crate::engine::DeliveryOutcome`] that is not `settled`. `flush` sends the
-    /// disposition, merged with those of consecutive deliveries.
+    /// Settles an outgoing delivery after a [`crate::engine::DeliveryOutcome`] that is not
+    /// `settled`. `flush` sends the disposition, merged with those of consecutive deliveries.
     ///
     /// Returns whether the delivery was still unsettled. If not, nothing happens.
     ///
@@ -183,16 +191,15 @@ impl Connection {
             .get_mut(session)
             .filter(|session| !session.has_sent_end())
             .ok_or(Misuse::NoSession)?;
+
         let delivery = Serial(delivery_id);
         let Some(link) = owner.unsettled.remove_outgoing(delivery) else {
             return Ok(false);
         };
+
         // No disposition for a link's deliveries may follow our `detach`.
-        if self
-            .links
-            .get(link)
-            .and_then(|link| link.session_until_detach())
-            .is_some()
+        if let Some(link) = self.links.get(link)
+            && link.session_until_detach().is_some()
         {
             let settlement = Settlement {
                 role: Role::Sender,

@@ -40,7 +40,8 @@ impl<T> Slab<T> {
             None => {
                 let index =
                     u32::try_from(self.slots.len()).expect("tables are capped far below 2^32");
-                // Most connections have one session and two links, and a vector would start with space for four.
+                // Most connections have one session and two links, and a vector would start with
+                // space for four.
                 if index < 2 {
                     self.slots.reserve_exact(1);
                 }
@@ -51,6 +52,7 @@ impl<T> Slab<T> {
                 index
             }
         };
+
         let slot = &mut self.slots[index as usize];
         slot.value = Some(make(index, slot.generation));
         (index, slot.generation)
@@ -82,6 +84,7 @@ impl<T> Slab<T> {
         if slot.generation != generation {
             return None;
         }
+
         let value = slot.value.take()?;
         slot.generation = slot.generation.wrapping_add(1);
         self.free.push(index);
@@ -98,13 +101,14 @@ impl<T> Slab<T> {
     }
 }
 
-/// A map for keys that are usually small, such as channels and handles. A large key costs a tree search, but memory
-/// stays proportional to the number of entries.
+/// A map for keys that are usually small, such as channels and handles. A large key costs a tree
+/// search, but memory stays proportional to the number of entries.
 #[derive(Debug)]
 pub(crate) struct SmallMap<V> {
     low: Vec<Option<V>>,
     high: BTreeMap<u32, V>,
-    /// Where the search for a free number resumes. Each number from `LOW` up to here is in `high` or in `gaps`.
+    /// Where the search for a free number resumes. Each number from `LOW` up to here is in `high`
+    /// or in `gaps`.
     scanned: u32,
     gaps: BTreeSet<u32>,
 }

@@ -1,7 +1,7 @@
 //! Delivery-tags, and an index of those in use that detects duplicates.
 //!
-//! The index is a hash set with a secret seed, so that a peer cannot choose tags that collide. It stores only hashes:
-//! the tags are stored with their deliveries, and the caller compares them.
+//! The index is a hash set with a secret seed, so that a peer cannot choose tags that collide. It
+//! stores only hashes: the tags are stored with their deliveries, and the caller compares them.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -37,7 +37,8 @@ impl Tag {
     }
 }
 
-/// Maps the hash of a link and tag to delivery-ids. Uses open addressing with linear probing and no tombstones.
+/// Maps the hash of a link and tag to delivery-ids. Uses open addressing with linear probing and no
+/// tombstones.
 #[derive(Debug, Default)]
 pub(crate) struct Tags {
     slots: Vec<Slot>,
@@ -57,8 +58,8 @@ fn mix(mut z: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// Hashes a link and tag by folded multiplication, which resists a peer that does not know `seed`. Most tags are
-/// counters, so two tags may differ in only one bit, at any position.
+/// Hashes a link and tag by folded multiplication, which resists a peer that does not know `seed`.
+/// Most tags are counters, so two tags may differ in only one bit, at any position.
 pub(crate) fn hash(seed: u64, link: u32, tag: &[u8]) -> u32 {
     const K: u64 = 0x9e37_79b9_7f4a_7c15;
     let factor = mix(seed ^ K) | 1;
@@ -66,6 +67,7 @@ pub(crate) fn hash(seed: u64, link: u32, tag: &[u8]) -> u32 {
         let wide = u128::from(state ^ word ^ K) * u128::from(factor);
         (wide >> 64) as u64 ^ wide as u64
     };
+
     let mut state = fold(seed, u64::from(link) << 32 | tag.len() as u64);
     for chunk in tag.chunks(8) {
         let mut word = [0; 8];
@@ -90,6 +92,7 @@ impl Tags {
         if self.len == 0 {
             return None;
         }
+
         let mut at = hash as usize & self.mask();
         while let Slot::Used { hash: held, id } = self.slots[at] {
             if held == hash && same(Serial(id)) {
@@ -110,6 +113,7 @@ impl Tags {
                 }
             }
         }
+
         self.put(hash, id.0);
         self.len += 1;
     }
@@ -127,24 +131,26 @@ impl Tags {
         if self.len == 0 {
             return;
         }
+
         let mask = self.mask();
         let mut at = hash as usize & mask;
         loop {
             match self.slots[at] {
                 Slot::Free => return,
-                Slot::Used { hash: h, id: i } if h == hash && i == id.0 => break,
+                slot if slot == (Slot::Used { hash, id: id.0 }) => break,
                 Slot::Used { .. } => at = (at + 1) & mask,
             }
         }
         self.len -= 1;
+
         // Later entries shift back into the hole, so that a search can stop at the first free slot.
         let mut hole = at;
         loop {
             at = (at + 1) & mask;
-            let Slot::Used { hash: h, .. } = self.slots[at] else {
+            let Slot::Used { hash, .. } = self.slots[at] else {
                 break;
             };
-            let home = h as usize & mask;
+            let home = hash as usize & mask;
             if (at.wrapping_sub(home) & mask) >= (at.wrapping_sub(hole) & mask) {
                 self.slots[hole] = self.slots[at];
                 hole = at;

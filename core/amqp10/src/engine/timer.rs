@@ -13,10 +13,27 @@ pub(crate) enum Wait {
     Close,
 }
 
+/// The deadline for one step of the handshake.
+#[derive(Clone, Copy, Debug)]
+struct Deadline {
+    step: Wait,
+    at: u64,
+    timeout_ms: u32,
+}
+
+impl Deadline {
+    fn new(step: Wait, start: u64, timeout_ms: u32) -> Self {
+        Self {
+            step,
+            at: start + u64::from(timeout_ms),
+            timeout_ms,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Timer {
-    /// The awaited step, its deadline and its timeout.
-    wait: Option<(Wait, u64, u32)>,
+    wait: Option<Deadline>,
     /// Our idle timeout: twice the `idle-time-out` that we announce. 0 means none.
     idle_timeout_ms: u64,
     /// The heartbeat interval: half the peer's `idle-time-out`. 0 means none.
@@ -30,7 +47,7 @@ pub(crate) struct Timer {
 impl Timer {
     pub(crate) fn new(now: u64, idle_ms: u32, wait: Wait, wait_ms: u32) -> Self {
         Self {
-            wait: Some((wait, now + u64::from(wait_ms), wait_ms)),
+            wait: Some(Deadline::new(wait, now, wait_ms)),
             idle_timeout_ms: 2 * u64::from(idle_ms),
             heartbeat_ms: 0,
             last_input: now,
@@ -42,12 +59,17 @@ impl Timer {
 
     /// Waits for the next step of the handshake.
     pub(crate) fn wait(&mut self, now: u64, wait: Wait, ms: u32) {
-        self.wait = Some((wait, now + u64::from(ms), ms));
+        self.wait = Some(Deadline::new(wait, now, ms));
     }
 
-    /// Starts the timeout for the peer's `open` after its login, counted from its last input. 0 means no timeout.
+    /// Starts the timeout for the peer's `open` after its login, counted from its last input. 0
+    /// means no timeout.
     pub(crate) fn logged_in(&mut self, ms: u32) {
-        self.wait = (ms > 0).then_some((Wait::Open, self.last_input + u64::from(ms), ms));
+        if ms == 0 {
+            self.wait = None;
+        } else {
+            self.wait(self.last_input, Wait::Open, ms);
+        }
     }
 
     /// Starts the idle timeout and heartbeats, after both sides have sent their `open`.
@@ -78,19 +100,24 @@ impl Timer {
     }
 
     fn idle_at(&self) -> Option<u64> {
-        (self.open && self.reading && self.idle_timeout_ms > 0)
-            .then_some(self.last_input + self.idle_timeout_ms)
+        if !self.open || !self.reading || self.idle_timeout_ms == 0 {
+            return None;
+        }
+        Some(self.last_input + self.idle_timeout_ms)
     }
 
     fn heartbeat_at(&self) -> Option<u64> {
-        (self.open && self.heartbeat_ms > 0).then_some(self.last_output + self.heartbeat_ms)
+        if !self.open || self.heartbeat_ms == 0 {
+            return None;
+        }
+        Some(self.last_output + self.heartbeat_ms)
     }
 
     /// Returns the earliest time at which [`Timer::expired`] or [`Timer::is_heartbeat_due`] fires.
     pub(crate) fn deadline(&self, may_send: bool, closing: bool) -> Option<u64> {
-        let wait = self.wait.map(|(_, at, _)| at);
-        let idle = self.idle_at().filter(|_| !closing);
-        let heartbeat = self.heartbeat_at().filter(|_| may_send);
+        let wait = self.wait.map(|deadline| deadline.at);
+        let idle = if closing { None } else { self.idle_at() };
+        let heartbeat = if may_send { self.heartbeat_at() } else { None };
         [wait, idle, heartbeat].into_iter().flatten().min()
     }
 
@@ -98,13 +125,14 @@ impl Timer {
         self.heartbeat_at().is_some_and(|at| now >= at)
     }
 
-    /// Returns the timeout that has expired, if any. Before the protocol header and during SASL, no frame can report
-    /// it.
+    /// Returns the timeout that has expired, if any. Before the protocol header and during SASL, no
+    /// frame can report it.
     pub(crate) fn expired(&self, now: u64, closing: bool) -> Option<Fault> {
-        if let Some((wait, at, ms)) = self.wait
-            && now >= at
+        if let Some(deadline) = self.wait
+            && now >= deadline.at
         {
-            let (what, told) = match wait {
+            let ms = deadline.timeout_ms;
+            let (what, told) = match deadline.step {
                 Wait::Header => ("the protocol header", Told::Silence),
                 Wait::Sasl => ("the login", Told::Silence),
                 Wait::Open => ("the open frame", Told::Frame),
@@ -113,6 +141,7 @@ impl Timer {
             let text = alloc::format!("timed out after {ms} ms waiting for {what}");
             return Some(Fault::told("amqp:resource-limit-exceeded", text, told));
         }
+
         if self.idle_at().is_some_and(|at| now >= at) && !closing {
             //= amqp10 2.4.5
             let text = alloc::format!(

@@ -1,9 +1,11 @@
 //! The unsettled deliveries of a session, and what the peer's dispositions do to them.
 //!
-//! The cost of a disposition depends on the number of unsettled deliveries, never on the width of its range.
+//! The cost of a disposition depends on the number of unsettled deliveries, never on the width of
+//! its range.
 
 use alloc::format;
 use alloc::vec::Vec;
+use core::ops::RangeInclusive;
 
 use super::LinkId;
 use super::deliveries::Deliveries;
@@ -67,7 +69,8 @@ impl Unsettled {
         self.outgoing.remove(id).map(|delivery| delivery.link)
     }
 
-    /// Checks that no unsettled delivery has this id, or this tag on the same link. Returns the hash of the tag.
+    /// Checks that no unsettled delivery has this id, or this tag on the same link. Returns the
+    /// hash of the tag.
     #[inline]
     pub(crate) fn check_unique(
         &self,
@@ -79,6 +82,7 @@ impl Unsettled {
         if self.incoming.get(id).is_some() {
             return Err(Fault::invalid(format!("delivery-id {} is in use", id.0)));
         }
+
         let hash = tags::hash(seed, link.index, tag.bytes());
         let same = |id| {
             self.incoming
@@ -156,16 +160,18 @@ impl Unsettled {
 
     /// Applies the receiver's disposition to deliveries that we sent, and appends their outcomes.
     ///
-    /// `inner` is `decision`, or the outcome inside a transactional state. Returns a link whose source forbids it.
+    /// `inner` is `decision`, or the outcome inside a transactional state. Returns a link whose
+    /// source forbids it.
     pub(crate) fn on_outcome(
         &mut self,
-        (first, last): (Serial, Serial),
+        ids: RangeInclusive<Serial>,
         settled: bool,
         decision: Decision,
         inner: Decision,
         links: &Links,
         outcomes: &mut Vec<DeliveryOutcome>,
     ) -> Option<LinkId> {
+        let (first, last) = ids.into_inner();
         let mut forbidden = None;
         self.outgoing.visit(first, last, |delivery_id, delivery| {
             let terms = links
@@ -177,6 +183,7 @@ impl Unsettled {
                 forbidden = forbidden.or(Some(delivery.link));
                 return true;
             }
+
             let outcome = |state, repeated| DeliveryOutcome {
                 link: delivery.link,
                 link_token: delivery.link_token,
@@ -195,6 +202,7 @@ impl Unsettled {
                 });
                 return false;
             }
+
             match decision {
                 // Provisional until the transaction ends.
                 Decision::Transactional => outcomes.push(outcome(decision, false)),
@@ -213,35 +221,24 @@ impl Unsettled {
     /// Removes received deliveries that their sender has settled, and appends their outcomes.
     pub(crate) fn on_sender_settled(
         &mut self,
-        (first, last): (Serial, Serial),
+        ids: RangeInclusive<Serial>,
         state: Decision,
         outcomes: &mut Vec<DeliveryOutcome>,
     ) {
-        self.incoming.visit(
-            first,
-            last,
-            |id,
-             &mut InDelivery {
-                 link,
-                 link_token,
-                 token,
-                 tag_hash,
-                 ..
-             }| {
-                let delivery_id = id.0;
-                outcomes.push(DeliveryOutcome {
-                    link,
-                    link_token,
-                    token,
-                    delivery_id,
-                    state,
-                    settled: true,
-                    repeated: false,
-                });
-                self.tags.remove(tag_hash, id);
-                false
-            },
-        );
+        let (first, last) = ids.into_inner();
+        self.incoming.visit(first, last, |id, delivery| {
+            outcomes.push(DeliveryOutcome {
+                link: delivery.link,
+                link_token: delivery.link_token,
+                token: delivery.token,
+                delivery_id: id.0,
+                state,
+                settled: true,
+                repeated: false,
+            });
+            self.tags.remove(delivery.tag_hash, id);
+            false
+        });
     }
 
     pub(crate) fn shrink_to_fit(&mut self) {
@@ -249,7 +246,8 @@ impl Unsettled {
             self.outgoing = Deliveries::default();
         }
         if self.incoming.len() == 0 {
-            (self.incoming, self.tags) = Default::default();
+            self.incoming = Deliveries::default();
+            self.tags = Tags::default();
         }
     }
 }
@@ -279,6 +277,7 @@ impl Outcomes {
             .map_or(Decision::Released, |outcome| {
                 decision_of(Some(&outcome.into()))
             });
+
         let mut allowed = 0;
         for symbol in source.outcomes.iter() {
             allowed |= match symbol {

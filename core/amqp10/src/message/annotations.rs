@@ -1,11 +1,31 @@
-//! Writes message-annotations: new ones, or a message's own merged with those of a `modified` outcome.
+//! Writes message-annotations: new ones, or a message's own merged with those of a `modified`
+//! outcome.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use super::Section;
 use super::keys::Key;
-use crate::codec::{Map, ValueWriter, put_descriptor};
+use crate::codec::{Map, Value, ValueWriter, put_descriptor};
+
+/// One key of the map of changes.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Change<'a> {
+    key: Key<'a>,
+    /// Its position in that map. Of equal keys, the last sorts first.
+    index: Reverse<usize>,
+    is_written: bool,
+}
+
+impl<'a> Change<'a> {
+    fn unwritten(key: Value<'a>, index: usize) -> Self {
+        Self {
+            key: Key::of(key),
+            index: Reverse(index),
+            is_written: false,
+        }
+    }
+}
 
 /// Writes a message-annotations section. `fill` writes keys (symbols) and values alternately.
 pub fn write_annotations(out: &mut Vec<u8>, fill: impl FnOnce(&mut ValueWriter<'_>)) {
@@ -13,42 +33,35 @@ pub fn write_annotations(out: &mut Vec<u8>, fill: impl FnOnce(&mut ValueWriter<'
     ValueWriter::map(out, fill);
 }
 
-/// Writes a message-annotations section that merges `changes` into `current`. A key in both keeps its position and
-/// takes the new value. New keys follow in the order of `changes`.
+/// Writes a message-annotations section that merges `changes` into `current`. A key in both keeps
+/// its position and takes the new value. New keys follow in the order of `changes`.
 //= amqp10 3.4.5
 pub fn merge_annotations(out: &mut Vec<u8>, current: Option<Map<'_>>, changes: &Map<'_>) {
     let current = current.unwrap_or_default();
-    // The changes are sorted for look-up, because the peer controls the size of both maps. The flag marks a change that
-    // has been written. If `changes` has a key twice, the last one wins.
+
+    // The changes are sorted for look-up, because the peer controls the size of both maps. If
+    // `changes` has a key twice, the last one wins.
     let mut sorted: Vec<_> = changes
         .iter()
         .enumerate()
-        .map(|(index, (key, _))| (Key::of(key), Reverse(index), false))
+        .map(|(index, (key, _))| Change::unwritten(key, index))
         .collect();
     sorted.sort_unstable();
-    sorted.dedup_by_key(|change| change.0);
+    sorted.dedup_by_key(|change| change.key);
     let values: Vec<_> = changes.iter().map(|(_, value)| value).collect();
+
     write_annotations(out, |map| {
-        for (key, value) in current.iter() {
-            let change = sorted
-                .binary_search_by(|probe| probe.0.cmp(&Key::of(key)))
-                .ok();
-            let change = change.and_then(|at| sorted.get_mut(at));
-            let value = match change {
-                Some((_, Reverse(index), written)) => {
-                    *written = true;
-                    values[*index]
-                }
-                None => value,
-            };
+        for (key, mut value) in current.iter() {
+            if let Ok(at) = sorted.binary_search_by_key(&Key::of(key), |change| change.key) {
+                sorted[at].is_written = true;
+                value = values[sorted[at].index.0];
+            }
             map.next().extend_from_slice(key.as_bytes());
             map.next().extend_from_slice(value.as_bytes());
         }
+
         for (index, (key, value)) in changes.iter().enumerate() {
-            if sorted
-                .binary_search(&(Key::of(key), Reverse(index), false))
-                .is_ok()
-            {
+            if sorted.binary_search(&Change::unwritten(key, index)).is_ok() {
                 map.next().extend_from_slice(key.as_bytes());
                 map.next().extend_from_slice(value.as_bytes());
             }

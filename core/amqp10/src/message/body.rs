@@ -1,5 +1,5 @@
-//! The body and footer of a message: validated in full if they are in memory, scanned by their sizes if they stream in,
-//! and encoded. The contents of binaries and strings are never inspected.
+//! The body and footer of a message: validated in full if they are in memory, scanned by their
+//! sizes if they stream in, and encoded. The contents of binaries and strings are never inspected.
 
 use alloc::vec::Vec;
 
@@ -20,7 +20,8 @@ pub enum BodySection<'a> {
     Value(Value<'a>),
 }
 
-/// Checks the order of sections. The footer may come directly before the body, where rhea writes it.
+/// Checks the order of sections. The footer may come directly before the body, where rhea writes
+/// it.
 #[derive(Clone, Copy, Debug)]
 struct Order {
     last: Option<Section>,
@@ -63,7 +64,8 @@ impl Order {
     }
 }
 
-/// Checks everything from `at` on: body sections and footer. Returns where a trailing footer begins, or the end.
+/// Checks everything from `at` on: body sections and footer. Returns where a trailing footer
+/// begins, or the end.
 #[inline]
 pub(super) fn check(
     bytes: &[u8],
@@ -74,6 +76,7 @@ pub(super) fn check(
     let bounds = Bounds::skipped(limits);
     let mut order = Order::after(last);
     let mut cursor = Cursor::new(bytes.get(at..).unwrap_or_default());
+
     while !cursor.is_empty() {
         let start = bytes.len() - cursor.rest().len();
         let descriptor = section_descriptor(&mut cursor).map_err(|fault| DecodeError::Value {
@@ -82,12 +85,13 @@ pub(super) fn check(
         })?;
         let section = Section::of(descriptor)?;
         order.push(section)?;
-        let of = |fault| DecodeError::Value {
+
+        let to_error = |fault| DecodeError::Value {
             what: section.name(),
             fault,
         };
-        constructor_fits(section, cursor.peek()).map_err(of)?;
-        let value = cursor.value(bounds).map_err(of)?;
+        constructor_fits(section, cursor.peek()).map_err(to_error)?;
+        let value = cursor.value(bounds).map_err(to_error)?;
         if section == Section::Footer {
             keys::check(value, section, Keys::Footer, bounds)?;
             if cursor.is_empty() {
@@ -109,7 +113,8 @@ pub(super) fn kind_after_footer(bytes: &[u8], limits: &Limits) -> Option<Section
         .filter(|section| section.is_body())
 }
 
-/// Checks that a section's value may begin with this constructor. If there is none, the reader reports that later.
+/// Checks that a section's value may begin with this constructor. If there is none, the reader
+/// reports that later.
 fn constructor_fits(section: Section, constructor: Option<u8>) -> Result<(), Fault> {
     let Some(constructor) = constructor else {
         return Ok(());
@@ -126,6 +131,7 @@ fn constructor_fits(section: Section, constructor: Option<u8>) -> Result<(), Fau
         ),
         _ => ("map", matches!(constructor, cursor::MAP8 | cursor::MAP32)),
     };
+
     if fits {
         Ok(())
     } else {
@@ -136,7 +142,8 @@ fn constructor_fits(section: Section, constructor: Option<u8>) -> Result<(), Fau
     }
 }
 
-/// The complete body sections at the start of `bytes`, which were checked before as far as they are complete.
+/// The complete body sections at the start of `bytes`, which were checked before as far as they are
+/// complete.
 pub(super) fn sections<'a>(bytes: &'a [u8]) -> impl Iterator<Item = BodySection<'a>> + use<'a> {
     let mut cursor = Cursor::new(bytes);
     core::iter::from_fn(move || {
@@ -145,6 +152,7 @@ pub(super) fn sections<'a>(bytes: &'a [u8]) -> impl Iterator<Item = BodySection<
             cursor.value(Bounds::TRUSTED).ok()?;
             section = Section::of(section_descriptor(&mut cursor).ok()?).ok()?;
         }
+
         let value = Value::read(&mut cursor, Bounds::TRUSTED).ok()?;
         match section {
             Section::Data => value.as_binary().map(BodySection::Data),
@@ -155,11 +163,13 @@ pub(super) fn sections<'a>(bytes: &'a [u8]) -> impl Iterator<Item = BodySection<
     })
 }
 
-/// Checks the sections of a message as they stream in: their order, their constructors and that their sizes add up. The
-/// contents of a list, map or array are skipped by size. It buffers at most 64 bytes.
+/// Checks the sections of a message as they stream in: their order, their constructors and that
+/// their sizes add up. The contents of a list, map or array are skipped by size. It buffers at most
+/// 64 bytes.
 ///
-/// [`MessageView::body_scan`](super::MessageView::body_scan) creates a scan that continues after the sections before
-/// the body, which the view has checked more thoroughly. [`BodyScan::new`] creates one that starts at the first byte.
+/// [`MessageView::body_scan`](super::MessageView::body_scan) creates a scan that continues after
+/// the sections before the body, which the view has checked more thoroughly. [`BodyScan::new`]
+/// creates one that starts at the first byte.
 #[derive(Clone, Debug)]
 pub struct BodyScan {
     /// Offset in the message of the next byte to come, or of the first byte in `held`.
@@ -178,7 +188,8 @@ pub struct BodyScan {
     footer: Option<u64>,
 }
 
-/// Larger than the longest section descriptor, and than the constructor, size and count of any value.
+/// Larger than the longest section descriptor, and than the constructor, size and count of any
+/// value.
 const HELD: usize = 64;
 
 impl BodyScan {
@@ -216,6 +227,7 @@ impl BodyScan {
             if chunk.is_empty() {
                 return Ok(());
             }
+
             // The start of a section or value may span chunks, so it is read from a small copy.
             let held = usize::from(self.held_len);
             let more = chunk.len().min(HELD - held);
@@ -224,17 +236,20 @@ impl BodyScan {
             {
                 to.copy_from_slice(from);
             }
+
             let known = held + more;
             let copy = self.held;
             match self.step(copy.get(..known).unwrap_or_default())? {
                 Some(used) => {
-                    // The step has used more than the buffered bytes, or it would have succeeded earlier.
+                    // The step has used more than the buffered bytes, or it would have succeeded
+                    // earlier.
                     self.held_len = 0;
                     self.offset += used as u64;
                     chunk = chunk.get(used.saturating_sub(held)..).unwrap_or_default();
                 }
                 None if known == HELD => {
-                    // No section descriptor is this long, and other descriptors are skipped by their length.
+                    // No section descriptor is this long, and other descriptors are skipped by
+                    // their length.
                     return Err(DecodeError::UnknownSection { code: None });
                 }
                 None => {
@@ -245,16 +260,17 @@ impl BodyScan {
         }
     }
 
-    /// Reads one descriptor or the start of one value. Returns the number of bytes read, or `None` if `bytes` is too
-    /// short. Sets `skip` to the number of bytes to skip after them.
+    /// Reads one descriptor or the start of one value. Returns the number of bytes read, or `None`
+    /// if `bytes` is too short. Sets `skip` to the number of bytes to skip after them.
     fn step(&mut self, bytes: &[u8]) -> Result<Option<usize>, DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let Some(section) = self.inside else {
             let descriptor = match section_descriptor(&mut cursor) {
                 Ok(descriptor) => descriptor,
                 Err(Fault::Truncated { .. }) => return Ok(None),
-                Err(fault) => return Err(self.of(fault)),
+                Err(fault) => return Err(self.error(fault)),
             };
+
             let section = Section::of(descriptor)?;
             self.order.push(section)?;
             self.footer = (section == Section::Footer).then_some(self.offset);
@@ -262,11 +278,12 @@ impl BodyScan {
             self.depth = 0;
             return Ok(Some(bytes.len() - cursor.rest().len()));
         };
-        constructor_fits(section, cursor.peek()).map_err(|fault| self.of(fault))?;
+
+        constructor_fits(section, cursor.peek()).map_err(|fault| self.error(fault))?;
         let size = match value_start(&mut cursor) {
             Ok(Start::Descriptor(size)) => {
                 if self.depth >= self.max_depth {
-                    return Err(self.of(Fault::TooDeep {
+                    return Err(self.error(Fault::TooDeep {
                         limit: self.max_depth,
                     }));
                 }
@@ -276,20 +293,22 @@ impl BodyScan {
             }
             Ok(Start::Value(size)) => size,
             Err(Fault::Truncated { .. }) => return Ok(None),
-            Err(fault) => return Err(self.of(fault)),
+            Err(fault) => return Err(self.error(fault)),
         };
+
         self.skip = size;
         self.inside = None;
         Ok(Some(bytes.len() - cursor.rest().len()))
     }
 
-    /// Ends the scan: all bytes of the message were given. Returns where a trailing footer begins, or the end.
+    /// Ends the scan: all bytes of the message were given. Returns where a trailing footer begins,
+    /// or the end.
     ///
     /// # Errors
     /// The message ends inside a section, or has none at all.
     pub fn finish(&self) -> Result<u64, DecodeError> {
         if self.skip > 0 || self.held_len > 0 || self.inside.is_some() {
-            return Err(self.of(Fault::Truncated {
+            return Err(self.error(Fault::Truncated {
                 needed: self.skip.max(1),
                 left: 0,
             }));
@@ -300,11 +319,12 @@ impl BodyScan {
         Ok(self.footer.unwrap_or(self.offset))
     }
 
-    fn of(&self, fault: Fault) -> DecodeError {
-        let what = self
-            .inside
-            .or(self.order.last.filter(|_| self.skip > 0))
-            .map_or("message section", Section::name);
+    fn error(&self, fault: Fault) -> DecodeError {
+        let section = match self.inside {
+            None if self.skip > 0 => self.order.last,
+            inside => inside,
+        };
+        let what = section.map_or("message section", Section::name);
         DecodeError::Value { what, fault }
     }
 }
@@ -332,7 +352,8 @@ fn value_start(cursor: &mut Cursor<'_>) -> Result<Start, Fault> {
     if let Some(width) = fixed_width(code) {
         return Ok(Start::Value(width.into()));
     }
-    let wide = code & 0x10 != 0;
+
+    let wide = cursor::is_wide(code);
     match code & 0xe0 {
         0xa0 if cursor::is_variable_or_compound(code) => {
             cursor.length(wide).map(|size| Start::Value(size.into()))
@@ -343,6 +364,7 @@ fn value_start(cursor: &mut Cursor<'_>) -> Result<Start, Fault> {
             if size < count_width {
                 return Err(Fault::SizeTooSmall { size });
             }
+
             let count = cursor.length(wide)?;
             let rest = size - count_width;
             if code & 0xe0 == 0xc0 && count > rest {

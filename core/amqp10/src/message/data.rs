@@ -4,13 +4,14 @@ use alloc::vec::Vec;
 use bytes::{Buf, Bytes};
 
 use super::{MessageView, Section};
-use crate::codec::cursor::{BINARY8, BINARY32};
+use crate::codec::cursor::{BINARY8, BINARY32, is_wide};
 use crate::codec::{DecodeError, Fault};
 
 /// Larger than any section descriptor together with its length.
 const MAX_PREFIX_BYTES: usize = 64;
 
-/// Decodes a message from [`Layout::body_start`](super::Layout::body_start) on. It skips the footer.
+/// Decodes a message from [`Layout::body_start`](super::Layout::body_start) on. It skips the
+/// footer.
 #[derive(Debug, Default)]
 pub struct DataDecoder {
     /// The beginning of the next section, up to its length.
@@ -21,7 +22,8 @@ pub struct DataDecoder {
 }
 
 impl DataDecoder {
-    /// Takes up to `max` bytes of the body from `input`. Returns none only if `input` is used up or `max` is 0.
+    /// Takes up to `max` bytes of the body from `input`. Returns none only if `input` is used up or
+    /// `max` is 0.
     ///
     /// # Errors
     /// A section is neither data nor a footer.
@@ -32,10 +34,9 @@ impl DataDecoder {
                 self.read_prefix()?;
                 continue;
             }
-            let count =
-                self.remaining
-                    .min(input.len())
-                    .min(if self.is_footer { usize::MAX } else { max });
+
+            let limit = if self.is_footer { usize::MAX } else { max };
+            let count = self.remaining.min(input.len()).min(limit);
             let bytes = input.split_to(count);
             self.remaining -= count;
             if !self.is_footer {
@@ -55,6 +56,7 @@ impl DataDecoder {
         let Some((&constructor, length)) = self.prefix[next.value..].split_first() else {
             return Ok(());
         };
+
         next.section.follows(Some(Section::Data))?;
         self.is_footer = next.section == Section::Footer;
         if !self.is_footer && !matches!(constructor, BINARY8 | BINARY32) {
@@ -66,7 +68,9 @@ impl DataDecoder {
                 },
             });
         }
-        if length.len() == if constructor & 0x10 == 0 { 1 } else { 4 } {
+
+        let length_bytes = if is_wide(constructor) { 4 } else { 1 };
+        if length.len() == length_bytes {
             self.remaining = length
                 .iter()
                 .fold(0, |sum, byte| sum << 8 | usize::from(*byte));

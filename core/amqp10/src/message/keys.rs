@@ -1,4 +1,5 @@
-//! Checks the keys of the maps before the body: their types, and that they are unique. Values are only skipped.
+//! Checks the keys of the maps before the body: their types, and that they are unique. Values are
+//! only skipped.
 
 use alloc::vec::Vec;
 
@@ -43,7 +44,8 @@ impl<'a> Key<'a> {
     }
 }
 
-/// Up to this many keys are compared pairwise. More are sorted, so that a large map does not take quadratic time.
+/// Up to this many keys are compared pairwise. More are sorted, so that a large map does not take
+/// quadratic time.
 const PAIRWISE_KEYS: usize = 16;
 
 /// Checks a section that must be exactly one map.
@@ -73,6 +75,7 @@ fn walk(value: &[u8], keys: Keys, bounds: Bounds) -> Result<(), Fault> {
     if !cursor.is_empty() {
         return Err(Fault::SizeMismatch);
     }
+
     let bounds = Bounds {
         depth: bounds.depth.saturating_sub(1),
         ..bounds
@@ -93,6 +96,7 @@ fn walk(value: &[u8], keys: Keys, bounds: Bounds) -> Result<(), Fault> {
     if !body.is_empty() {
         return Err(Fault::SizeMismatch);
     }
+
     many.sort_unstable();
     if many.windows(2).any(|pair| matches!(pair, [a, b] if a == b)) {
         return Err(Fault::DuplicateKey);

@@ -519,7 +519,8 @@ fn a_prefix_says_when_it_needs_more() {
         for total in [total, None] {
             let view =
                 MessageView::parse_prefix(&bytes[..len], total, &limits()).expect("no error in it");
-            // The descriptor of the body, three bytes, shows that the sections before it are complete.
+            // The descriptor of the body, three bytes, shows that the sections before it are
+            // complete.
             assert_eq!(view.is_some(), len >= body + 3, "{len}");
             let Some(view) = view else { continue };
             assert_eq!(

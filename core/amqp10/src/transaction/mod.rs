@@ -1,7 +1,9 @@
-//! The messages on a link to a coordinator. Requests are message bodies, and responses are outcomes. This covers the
-//! standard's `declare` and `discharge`, and our XA extension of them (`docs/formats/amqp-xa.md`).
+//! The messages on a link to a coordinator. Requests are message bodies, and responses are
+//! outcomes. This covers the standard's `declare` and `discharge`, and our XA extension of them
+//! (`docs/formats/amqp-xa.md`).
 //!
-//! This module only encodes and decodes. It knows nothing of transactions, clients or how a request is decided.
+//! This module only encodes and decodes. It knows nothing of transactions, clients or how a request
+//! is decided.
 
 #[cfg(test)]
 mod tests;
@@ -157,6 +159,7 @@ impl<'a> Request<'a> {
                 found: view.layout().body_kind(),
             });
         };
+
         let what = "request";
         let Some((descriptor, _)) = value.as_described() else {
             return Err(BadRequest::Unknown {
@@ -164,6 +167,7 @@ impl<'a> Request<'a> {
                 descriptor: None,
             });
         };
+
         let bytes = value.as_bytes();
         let is = |code, symbol| descriptor.is(code, symbol);
         Ok(if is(Declare::CODE, Declare::SYMBOL) {
@@ -208,15 +212,15 @@ impl<'a> Request<'a> {
                 debug_assert!(global_id.is_some(), "what was just encoded is a value");
                 Declare { global_id }.encode(out);
             }
-            Self::Discharge(v) => v.encode(out),
-            Self::End(v) => v.encode(out),
-            Self::Prepare(v) => v.encode(out),
-            Self::Commit(v) => v.encode(out),
-            Self::Rollback(v) => v.encode(out),
-            Self::Forget(v) => v.encode(out),
-            Self::Recover(v) => v.encode(out),
-            Self::TxCommit(v) => v.encode(out),
-            Self::TxStatus(v) => v.encode(out),
+            Self::Discharge(request) => request.encode(out),
+            Self::End(request) => request.encode(out),
+            Self::Prepare(request) => request.encode(out),
+            Self::Commit(request) => request.encode(out),
+            Self::Rollback(request) => request.encode(out),
+            Self::Forget(request) => request.encode(out),
+            Self::Recover(request) => request.encode(out),
+            Self::TxCommit(request) => request.encode(out),
+            Self::TxStatus(request) => request.encode(out),
         });
     }
 }

@@ -1,4 +1,5 @@
-//! Requests and responses: round trips, invalid input, and the examples of `docs/formats/amqp-xa.md`.
+//! Requests and responses: round trips, invalid input, and the examples of
+//! `docs/formats/amqp-xa.md`.
 
 use super::*;
 use crate::codec::{

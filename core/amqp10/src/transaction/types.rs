@@ -1,6 +1,7 @@
 //! Packhorse's own types for XA and for the outcome of a commit (`docs/formats/amqp-xa.md`).
 //!
-//! The domain of their descriptors is "PHRS" in ASCII, which is larger than any number that IANA has assigned.
+//! The domain of their descriptors is "PHRS" in ASCII, which is larger than any number that IANA
+//! has assigned.
 
 use crate::codec::List;
 use crate::codec::derive::{choice, composite};
@@ -147,7 +148,8 @@ composite! {
 }
 
 composite! {
-    /// A discharge that commits a local transaction under a token, so that its outcome can be queried.
+    /// A discharge that commits a local transaction under a token, so that its outcome can be
+    /// queried.
     //= amqp-xa 3
     pub struct TxCommit<'a>("tx-commit", 0x5048_5253_0000_0010, "packhorse:tx-commit:list") {
         /// The transaction.

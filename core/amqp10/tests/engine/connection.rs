@@ -349,8 +349,8 @@ fn r2_4_1_open_comes_first_once_and_on_channel_0() {
 
 #[test]
 fn r1_3_4_an_undecodable_body_is_a_decode_error() {
-    // A missing mandatory field, a body that is not a performative, an unknown performative, and a payload after a
-    // flow.
+    // A missing mandatory field, a body that is not a performative, an unknown performative, and a
+    // payload after a flow.
     let missing = frame(0, |out| out.extend_from_slice(&[0, 0x53, 0x11, 0x45]));
     let garbage = frame(0, |out| out.extend_from_slice(&[0xff, 0xff]));
     let unknown = frame(0, |out| out.extend_from_slice(&[0, 0x53, 0x77, 0x45]));

@@ -1,5 +1,5 @@
-//! Replays the fuzzer's corpus: runs each file of `testing/fuzz/corpus/TARGET` through the target of that name. Inputs
-//! that a fuzzer finds are kept there as regression tests.
+//! Replays the fuzzer's corpus: runs each file of `testing/fuzz/corpus/TARGET` through the target
+//! of that name. Inputs that a fuzzer finds are kept there as regression tests.
 
 use std::path::Path;
 
@@ -22,7 +22,8 @@ fn replay(name: &'static str, at_least: usize, target: fn(&[u8])) {
             for file in &files {
                 let bytes = std::fs::read(file)
                     .unwrap_or_else(|error| panic!("{}: {error}", file.display()));
-                // The output of a failed test is printed, so this names the file on which the target panicked.
+                // The output of a failed test is printed, so this names the file on which the
+                // target panicked.
                 println!("{}", file.display());
                 target(&bytes);
             }

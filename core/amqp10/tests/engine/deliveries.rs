@@ -673,8 +673,8 @@ fn r2_7_6_a_disposition_of_role_receiver_applies_to_what_we_sent() {
     for token in 0..4 {
         send(&mut rig, link, 50 + token);
     }
-    // A disposition with the role sender does not affect them, and a range of nearly all ids costs only the unsettled
-    // ones.
+    // A disposition with the role sender does not affect them, and a range of nearly all ids costs
+    // only the unsettled ones.
     rig.send(disposition(
         Role::Sender,
         0,

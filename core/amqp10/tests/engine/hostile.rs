@@ -1,4 +1,5 @@
-//! Hostile peers: corrupted streams of legal frames, a peer that never reads, and one that fills the tables.
+//! Hostile peers: corrupted streams of legal frames, a peer that never reads, and one that fills
+//! the tables.
 
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::*;

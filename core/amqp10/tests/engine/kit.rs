@@ -1,4 +1,5 @@
-//! A connection under test with a scripted peer: frames in as structs, frames out and events as short lines.
+//! A connection under test with a scripted peer: frames in as structs, frames out and events as
+//! short lines.
 
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::*;

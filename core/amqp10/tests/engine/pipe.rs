@@ -73,7 +73,8 @@ const LINKS: [(&str, usize, Role, SenderSettleMode, ReceiverSettleMode); 5] = [
     ),
 ];
 
-/// The result that must not depend on the split: for each link, its messages in order and their outcomes.
+/// The result that must not depend on the split: for each link, its messages in order and their
+/// outcomes.
 type Result = Vec<(String, Vec<u64>, Vec<(u64, String)>)>;
 
 /// Sends `count` messages over five links. `seed` determines their order, sizes and outcomes.
@@ -210,8 +211,8 @@ fn run(count: u64, seed: u64, sizes: u64, cut: Cut) -> (Result, u64, u64) {
     (result, world.client.bytes_out, world.server.bytes_out)
 }
 
-/// Returns the part that must be equal across runs: the order of the messages. Outcomes are drawn on arrival and so
-/// depend on the turns; they are compared between the two ends within a run.
+/// Returns the part that must be equal across runs: the order of the messages. Outcomes are drawn
+/// on arrival and so depend on the turns; they are compared between the two ends within a run.
 fn order(result: &Result) -> Vec<(String, Vec<u64>)> {
     result
         .iter()

@@ -1,5 +1,5 @@
-//! Random legal commands on two engines, interleaved at random. Neither may report a protocol error or exceed its
-//! credit, and their counts must agree when no frames are in flight.
+//! Random legal commands on two engines, interleaved at random. Neither may report a protocol error
+//! or exceed its credit, and their counts must agree when no frames are in flight.
 
 use packhorse_amqp10::codec::*;
 use proptest::prelude::*;
@@ -104,7 +104,8 @@ fn apply(world: &mut World, step: &Step) {
             rcv,
         } => {
             let name = NAMES[link];
-            // Legal: neither side has a link of that name, under either role, nor is one on its way.
+            // Legal: neither side has a link of that name, under either role, nor is one on its
+            // way.
             let taken =
                 world.client.ends.contains_key(name) || world.server.ends.contains_key(name);
             if taken || world.server.sessions.len() < 2 {

@@ -251,7 +251,8 @@ fn sequence_6_a_stale_flow_grants_nothing() {
 
 #[test]
 fn sequence_7_the_delivery_count_wraps() {
-    // A drain of nearly the maximum credit advances our delivery-count to the last number before the wrap.
+    // A drain of nearly the maximum credit advances our delivery-count to the last number before
+    // the wrap.
     let (mut rig, link) = after(0);
     rig.send(Flow {
         drain: true,

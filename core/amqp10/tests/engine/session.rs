@@ -111,7 +111,8 @@ fn r2_5_6_the_window_is_never_withheld_because_of_one_link() {
     rig.send(sender("a", 0));
     rig.send(sender("b", 1));
     rig.out();
-    // Link a gets no settlement and no new credit. Its frames renew the window whether or not they are dropped.
+    // Link a gets no settlement and no new credit. Its frames renew the window whether or not they
+    // are dropped.
     for id in 0..4 {
         rig.transfer(first(0, id), "x");
     }

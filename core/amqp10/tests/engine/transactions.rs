@@ -1,4 +1,5 @@
-//! The rules of part 4 that the engine implements: links to a coordinator, and transactional delivery states.
+//! The rules of part 4 that the engine implements: links to a coordinator, and transactional
+//! delivery states.
 
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::*;
@@ -330,7 +331,8 @@ fn consecutive_deliveries_merge_by_state_number_or_by_equal_state() {
         outcome: None,
     });
     let told = [
-        // Merged by state number, then by comparing the state without a number, then by number again.
+        // Merged by state number, then by comparing the state without a number, then by number
+        // again.
         (0, one, 1),
         (1, one, 1),
         (2, one, 0),

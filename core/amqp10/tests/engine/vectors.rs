@@ -1,6 +1,7 @@
-//! Sessions of foreign clients, recorded byte for byte between client and broker (`cargo run -p packhorse-interop --
-//! --capture core/amqp10/tests/vectors`): every frame decodes and survives our own encoding, every message parses, and
-//! our server engine takes each client's whole session without finding a fault in it.
+//! Sessions of foreign clients, recorded byte for byte between client and broker (`cargo run -p
+//! packhorse-interop -- --capture core/amqp10/tests/vectors`): every frame decodes and survives our
+//! own encoding, every message parses, and our server engine takes each client's whole session
+//! without finding a fault in it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -293,7 +294,8 @@ impl Replay {
 fn our_engine_takes_the_whole_session_of_each_client() {
     for client in CLIENTS {
         let stream = vector(client, "from-client.bin");
-        // Resend what the recorded broker sent, in the same order, so that the client's dispositions match.
+        // Resend what the recorded broker sent, in the same order, so that the client's
+        // dispositions match.
         let stored = walk(&vector(client, "from-broker.bin")).payloads;
         for step in [stream.len(), 1, 7, 100] {
             let mut replay = Replay::new(stored.clone());

@@ -1,5 +1,5 @@
-//! A client and a server engine connected by a pipe. Both send and receive and check each other, and neither may report
-//! a protocol error.
+//! A client and a server engine connected by a pipe. Both send and receive and check each other,
+//! and neither may report a protocol error.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -550,7 +550,8 @@ impl World {
         }
     }
 
-    /// Moves up to `n` bytes from one side's wire to the other side. Returns whether there were any.
+    /// Moves up to `n` bytes from one side's wire to the other side. Returns whether there were
+    /// any.
     pub(crate) fn pump(&mut self, from_server: bool, n: usize) -> bool {
         let (from, to) = if from_server {
             (&mut self.server, &mut self.client)

@@ -1,5 +1,6 @@
-//! Frames that crash other brokers and clients. Here each must be a clear protocol error, on a small stack and without
-//! a large allocation (decoding allocates nothing). The comment on each case says how other implementations fail.
+//! Frames that crash other brokers and clients. Here each must be a clear protocol error, on a
+//! small stack and without a large allocation (decoding allocates nothing). The comment on each
+//! case says how other implementations fail.
 
 use super::*;
 use crate::message::MessageView;
@@ -73,7 +74,8 @@ fn case_7_000_well_formed_nested_list32() {
                 fault: Fault::TooDeep { limit: 32 }
             }
         );
-        // Nesting up to the limit is valid: 32 levels for forwarded values, and 16 for interpreted ones.
+        // Nesting up to the limit is valid: 32 levels for forwarded values, and 16 for interpreted
+        // ones.
         MessageView::parse(&amqp_value(&nested_list32(32)), &limits()).expect("32 levels");
         Value::from_encoded(&nested_list32(16), &limits()).expect("16 levels");
         assert_eq!(fault(&nested_list32(17)), Fault::TooDeep { limit: 16 });
@@ -429,8 +431,8 @@ fn case_transactional_states_inside_each_other() {
 
 #[test]
 fn case_a_map_with_many_keys_is_not_checked_in_quadratic_time() {
-    // 200,000 distinct keys in a map just below the size limit of a message head. Comparing all pairs would take
-    // minutes.
+    // 200,000 distinct keys in a map just below the size limit of a message head. Comparing all
+    // pairs would take minutes.
     let mut bytes = vec![0x00, 0x53, 0x72, 0xd1, 0, 0, 0, 0, 0, 0, 0, 0];
     let keys = 80_000u32;
     for key in 0..keys {

@@ -29,7 +29,8 @@ pub(crate) fn fault(bytes: &[u8]) -> Fault {
     Value::from_encoded(bytes, &limits()).expect_err("not a valid value")
 }
 
-/// Builds a composite without the encoder: its descriptor, and a list32 with `count` and the encoded items.
+/// Builds a composite without the encoder: its descriptor, and a list32 with `count` and the
+/// encoded items.
 pub(crate) fn composite(code: u8, count: u32, items: &[u8]) -> Vec<u8> {
     let mut out = alloc::vec![0x00, 0x53, code, 0xd0];
     out.extend_from_slice(&(items.len() as u32 + 4).to_be_bytes());

@@ -1,5 +1,5 @@
-//! Random mutations of real frames and messages must not cause a panic. The seed is fixed, so failures are
-//! reproducible.
+//! Random mutations of real frames and messages must not cause a panic. The seed is fixed, so
+//! failures are reproducible.
 
 use super::*;
 use crate::fuzz;

@@ -6,7 +6,8 @@ use crate::codec::{
 };
 
 composite! {
-    /// Delivery instructions for a message. Defaults are not filled in, so an omitted field can be told from its default.
+    /// Delivery instructions for a message. Defaults are not filled in, so an omitted field can be
+    /// told from its default.
     //= amqp10 3.2.1
     pub struct Header("header", 0x70, "amqp:header:list") {
         /// The message survives a restart of an intermediary; the standard's default is false.

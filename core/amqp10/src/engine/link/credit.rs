@@ -25,6 +25,7 @@ impl Link {
                         i64::from(credit) - i64::from(self.delivery_count.distance(counted));
                 }
                 self.drain = flow.drain;
+
                 Emit::Credit {
                     link: self.id,
                     token: self.token,
@@ -34,7 +35,8 @@ impl Link {
                 }
             }
             Role::Receiver => {
-                // The count only moves forward, because some senders have not yet counted a delivery in progress.
+                // The count only moves forward, because some senders have not yet counted a
+                // delivery in progress.
                 if let Some(count) = flow.delivery_count
                     && Serial(count).after(self.delivery_count)
                 {
@@ -43,6 +45,7 @@ impl Link {
                         self.limit = self.delivery_count;
                     }
                 }
+
                 let drained = self.drain_answered();
                 let available = flow.available.unwrap_or(0);
                 Emit::SenderFlow {
@@ -58,12 +61,13 @@ impl Link {
 }
 
 impl Connection {
-    /// Receiving link: lets the peer send `credit` more deliveries, replacing any earlier credit. `flush` sends the
-    /// `flow`, but never in the middle of a multi-frame delivery.
+    /// Receiving link: lets the peer send `credit` more deliveries, replacing any earlier credit.
+    /// `flush` sends the `flow`, but never in the middle of a multi-frame delivery.
     ///
     /// # Errors
     ///
-    /// [`Misuse::NoLink`], [`Misuse::WrongRole`], [`Misuse::WrongState`] (not accepted yet, or detached by the peer).
+    /// [`Misuse::NoLink`], [`Misuse::WrongRole`], [`Misuse::WrongState`] (not accepted yet, or
+    /// detached by the peer).
     pub fn grant(&mut self, link: LinkId, credit: u32) -> Result<(), Misuse> {
         let ours = self.receiving(link)?;
         ours.granted_to = ours.delivery_count.plus(credit.min(CREDIT_MAX));
@@ -73,8 +77,9 @@ impl Connection {
         Ok(())
     }
 
-    /// Receiving link: asks the peer to send what it has available and to return the rest of its credit. The answer is
-    /// [`crate::engine::Event::SenderFlow`] with `drained`, or [`crate::engine::Event::Drained`].
+    /// Receiving link: asks the peer to send what it has available and to return the rest of its
+    /// credit. The answer is [`crate::engine::Event::SenderFlow`] with `drained`, or
+    /// [`crate::engine::Event::Drained`].
     ///
     /// # Errors
     ///
@@ -87,7 +92,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Sets the delivery-count and credit that both ends have agreed on in a [rollback](crate::rollback), and ends a drain.
+    /// Sets the delivery-count and credit that both ends have agreed on in a
+    /// [rollback](crate::rollback), and ends a drain.
     ///
     /// # Errors
     ///
@@ -105,11 +111,13 @@ impl Connection {
             ours.drain = false;
             return Ok(());
         }
+
         ours.limit = ours.delivery_count.plus(credit.min(CREDIT_MAX));
         self.grant(link, credit)
     }
 
-    /// Receiving link: forgets a delivery that an earlier [`Self::reset_credit`] has counted, and refunds its credit.
+    /// Receiving link: forgets a delivery that an earlier [`Self::reset_credit`] has counted, and
+    /// refunds its credit.
     ///
     /// # Errors
     ///
@@ -118,11 +126,8 @@ impl Connection {
         let ours = self.receiving(link)?;
         ours.delivery_count = ours.delivery_count.minus(1);
         let session = ours.session;
-        self.sessions
-            .get_mut(session)
-            .ok_or(Misuse::NoLink)?
-            .unsettled
-            .remove_incoming(Serial(delivery_id));
+        let session = self.sessions.get_mut(session).ok_or(Misuse::NoLink)?;
+        session.unsettled.remove_incoming(Serial(delivery_id));
         Ok(())
     }
 
@@ -137,7 +142,8 @@ impl Connection {
         }
     }
 
-    /// Sending link: sets the number of available deliveries, a hint that is sent with the next `flow`.
+    /// Sending link: sets the number of available deliveries, a hint that is sent with the next
+    /// `flow`.
     ///
     /// # Errors
     ///
@@ -151,12 +157,14 @@ impl Connection {
         Ok(())
     }
 
-    /// Sending link: completes a drain by returning the unused credit, and queues the `flow` at once. Call it after a
-    /// [`crate::engine::Event::Credit`] with `drain`, once everything available is sent, even if the credit is 0.
+    /// Sending link: completes a drain by returning the unused credit, and queues the `flow` at
+    /// once. Call it after a [`crate::engine::Event::Credit`] with `drain`, once everything
+    /// available is sent, even if the credit is 0.
     ///
     /// # Errors
     ///
-    /// [`Misuse::NoLink`], [`Misuse::WrongRole`], [`Misuse::WrongState`] (not attached, or a delivery is in progress).
+    /// [`Misuse::NoLink`], [`Misuse::WrongRole`], [`Misuse::WrongState`] (not attached, or a
+    /// delivery is in progress).
     ///
     //= amqp10 2.6.7
     pub fn drained(&mut self, link: LinkId) -> Result<(), Misuse> {
@@ -168,13 +176,13 @@ impl Connection {
         if !ours.is_live() || ours.outgoing.is_some() {
             return Err(Misuse::WrongState);
         }
+
         let rest = ours.credit_left();
         ours.delivery_count = ours.delivery_count.plus(rest);
         ours.credit -= i64::from(rest);
-        if let Some(session) = self
-            .sessions
-            .get_mut(ours.session)
-            .filter(|session| session.is_live())
+
+        if let Some(session) = self.sessions.get_mut(ours.session)
+            && session.is_live()
         {
             session.send_flow(Some(ours), false, &mut self.out);
         }

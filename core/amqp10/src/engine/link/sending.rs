@@ -1,6 +1,8 @@
-//! Outgoing deliveries: whole messages in one call, or large ones in chunks, within the peer's frame size and window.
+//! Outgoing deliveries: whole messages in one call, or large ones in chunks, within the peer's
+//! frame size and window.
 //!
-//! This module assigns delivery-ids and default tags, and uses up credit. The caller decides which link sends next.
+//! This module assigns delivery-ids and default tags, and uses up credit. The caller decides which
+//! link sends next.
 
 use alloc::vec::Vec;
 use core::mem;
@@ -54,6 +56,7 @@ impl Link {
         {
             return Err(Misuse::BadTag);
         }
+
         if let Some(state) = params.state
             && !state.is_short()
         {
@@ -63,6 +66,7 @@ impl Link {
                 return Err(Misuse::TooLarge);
             }
         }
+
         match (self.snd_mode, params.settled) {
             //= amqp10 2.7.5
             (SenderSettleMode::Unsettled, true) | (SenderSettleMode::Settled, false) => {
@@ -72,7 +76,8 @@ impl Link {
         }
     }
 
-    /// Returns whether the link has credit and no delivery in progress, and its session may hold another delivery.
+    /// Returns whether the link has credit and no delivery in progress, and its session may hold
+    /// another delivery.
     fn may_begin(&self, session: &Session, limits: &Limits) -> bool {
         self.credit > 0
             && self.outgoing.is_none()
@@ -90,7 +95,8 @@ impl Link {
         self.delivery_count = self.delivery_count.plus(1);
     }
 
-    /// Writes the next frame of the delivery in progress. Returns whether it was the last, or `None` without a window.
+    /// Writes the next frame of the delivery in progress. Returns whether it was the last, or
+    /// `None` without a window.
     fn send_frame(
         &mut self,
         session: &mut Session,
@@ -109,20 +115,23 @@ impl Link {
             };
             return session.send_transfer(&transfer, pieces, last, STREAM_FRAME, out);
         }
-        let id = *outgoing.id.insert(session.take_delivery_id());
+
+        let id = session.take_delivery_id();
+        outgoing.id = Some(id);
         if !outgoing.settled {
             self.had_unsettled = true;
             session
                 .unsettled
                 .add_outgoing(id, self.id, self.token, outgoing.token);
         }
-        let auto = id.0.to_be_bytes();
+
+        let default_tag = id.0.to_be_bytes();
         let encoded = mem::take(&mut outgoing.state);
         let state = Value::from_encoded(&encoded, limits).ok();
         let transfer = Transfer {
             handle,
             delivery_id: Some(id.0),
-            delivery_tag: Some(outgoing.tag.as_ref().map_or(&auto, Tag::bytes)),
+            delivery_tag: Some(outgoing.tag.as_ref().map_or(&default_tag, Tag::bytes)),
             message_format: Some(outgoing.format),
             settled: Some(outgoing.settled),
             state: state.and_then(|value| DeliveryState::from_value(value, limits).ok()),
@@ -133,14 +142,16 @@ impl Link {
         session.send_transfer(&transfer, pieces, last, STREAM_FRAME, out)
     }
 
-    /// Returns whether the delivery in progress is aborted, but the frame that says so is not written yet.
+    /// Returns whether the delivery in progress is aborted, but the frame that says so is not
+    /// written yet.
     pub(super) fn is_aborting(&self) -> bool {
         self.outgoing
             .as_ref()
             .is_some_and(|outgoing| outgoing.aborted)
     }
 
-    /// Writes the frame that aborts the delivery in progress. Returns false if the window is closed.
+    /// Writes the frame that aborts the delivery in progress. Returns false if the window is
+    /// closed.
     pub(super) fn try_send_abort(&mut self, session: &mut Session, out: &mut FrameWriter) -> bool {
         let delivery_id = self
             .outgoing
@@ -153,10 +164,13 @@ impl Link {
             aborted: true,
             ..Transfer::default()
         };
+
         let sent = session
             .send_transfer(&transfer, &mut Pieces::new(&[]), true, 0, out)
             .is_some();
-        self.outgoing.take_if(|_| sent);
+        if sent {
+            self.outgoing = None;
+        }
         sent
     }
 }
@@ -175,6 +189,7 @@ impl Connection {
         if link.state != LinkState::Attached || link.detach_seen.is_some() {
             return Err(Misuse::WrongState);
         }
+
         let session = self
             .sessions
             .get(link.session)
@@ -199,9 +214,9 @@ impl Connection {
         ))
     }
 
-    /// Returns whether a delivery can begin on a sending link now. The link must be attached, have credit and have no
-    /// delivery in progress. The session's window must be open, and the output and the unsettled deliveries must be
-    /// below their limits.
+    /// Returns whether a delivery can begin on a sending link now. The link must be attached, have
+    /// credit and have no delivery in progress. The session's window must be open, and the output
+    /// and the unsettled deliveries must be below their limits.
     #[must_use]
     pub fn sendable(&self, link: LinkId) -> bool {
         self.sending(link).is_ok_and(|(link, session)| {
@@ -215,8 +230,8 @@ impl Connection {
         self.out.len() < self.settings.limits.output_bytes
     }
 
-    /// Returns whether a message of `len` bytes fits the session's window now, as `send` requires. If not, send it in
-    /// chunks.
+    /// Returns whether a message of `len` bytes fits the session's window now, as `send` requires.
+    /// If not, send it in chunks.
     #[must_use]
     pub fn fits(&self, link: LinkId, len: usize) -> bool {
         self.sending(link).is_ok_and(|(_, session)| {
@@ -224,14 +239,15 @@ impl Connection {
         })
     }
 
-    /// Sends a whole message, which is the concatenation of `pieces`, and returns its delivery-id. Unless it is
-    /// pre-settled, a [`crate::engine::DeliveryOutcome`] follows.
+    /// Sends a whole message, which is the concatenation of `pieces`, and returns its delivery-id.
+    /// Unless it is pre-settled, a [`crate::engine::DeliveryOutcome`] follows.
     ///
     /// # Errors
     ///
-    /// Nothing was sent: [`Misuse::NotSendable`] (see [`Self::sendable`] and [`Self::fits`]), [`Misuse::TooLarge`],
-    /// [`Misuse::SettleMode`], [`Misuse::BadTag`], [`Misuse::NoLink`], [`Misuse::NoSession`], [`Misuse::NotOpen`],
-    /// [`Misuse::WrongRole`], [`Misuse::WrongState`] (not attached).
+    /// Nothing was sent: [`Misuse::NotSendable`] (see [`Self::sendable`] and [`Self::fits`]),
+    /// [`Misuse::TooLarge`], [`Misuse::SettleMode`], [`Misuse::BadTag`], [`Misuse::NoLink`],
+    /// [`Misuse::NoSession`], [`Misuse::NotOpen`], [`Misuse::WrongRole`], [`Misuse::WrongState`]
+    /// (not attached).
     pub fn send(
         &mut self,
         link: LinkId,
@@ -247,23 +263,27 @@ impl Connection {
         if !ours.is_sendable(session, out, limits) {
             return Err(Misuse::NotSendable);
         }
+
         let overhead = match params.state {
             None => FIRST_OVERHEAD,
             Some(state) if state.is_short() => FIRST_OVERHEAD + DeliveryState::SHORT_BYTES,
             // The size of such a state is bounded only by the peer's frame size.
             Some(_) => out.max_frame() as usize,
         };
-        let single = pieces.len() + overhead <= out.max_frame() as usize;
-        if !single && out.frames_for(pieces.len(), overhead) > session.peer_window() as usize {
+        let fits_one_frame = pieces.len() + overhead <= out.max_frame() as usize;
+        if !fits_one_frame
+            && out.frames_for(pieces.len(), overhead) > session.peer_window() as usize
+        {
             return Err(Misuse::NotSendable);
         }
+
         let handle = ours.handle;
         let id = session.take_delivery_id();
-        let auto = id.0.to_be_bytes();
+        let default_tag = id.0.to_be_bytes();
         let mut transfer = Transfer {
             handle,
             delivery_id: Some(id.0),
-            delivery_tag: Some(params.tag.unwrap_or(&auto)),
+            delivery_tag: Some(params.tag.unwrap_or(&default_tag)),
             message_format: Some(params.format),
             settled: Some(params.settled),
             state: params.state.copied(),
@@ -271,6 +291,7 @@ impl Connection {
             batchable: params.batchable,
             ..Transfer::default()
         };
+
         loop {
             let sent = session.send_transfer(&transfer, &mut pieces, true, usize::MAX, out);
             debug_assert!(sent.is_some(), "the window was counted");
@@ -284,6 +305,7 @@ impl Connection {
                 ..Transfer::default()
             };
         }
+
         ours.use_credit();
         if !params.settled {
             ours.had_unsettled = true;
@@ -294,8 +316,9 @@ impl Connection {
         Ok(id.0)
     }
 
-    /// Begins a delivery whose bytes are passed to [`Self::send_chunk`], for a large message or one that does not fit
-    /// the window. It uses its credit now, and gets its delivery-id with its first frame.
+    /// Begins a delivery whose bytes are passed to [`Self::send_chunk`], for a large message or one
+    /// that does not fit the window. It uses its credit now, and gets its delivery-id with its
+    /// first frame.
     ///
     /// # Errors
     ///
@@ -306,6 +329,7 @@ impl Connection {
         if !ours.may_begin(session, limits) {
             return Err(Misuse::NotSendable);
         }
+
         let mut state = Vec::new();
         if let Some(given) = params.state {
             given.encode(&mut state);
@@ -326,14 +350,14 @@ impl Connection {
         Ok(())
     }
 
-    /// Sends as much of `chunk` as the window and the output allow, as part of the link's delivery in progress. `last`
-    /// means that no bytes follow the chunk. Pass the unsent rest again when there is capacity. Full frames use the
-    /// window best, so prefer chunks that span many frames.
+    /// Sends as much of `chunk` as the window and the output allow, as part of the link's delivery
+    /// in progress. `last` means that no bytes follow the chunk. Pass the unsent rest again when
+    /// there is capacity. Full frames use the window best, so prefer chunks that span many frames.
     ///
     /// # Errors
     ///
-    /// [`Misuse::WrongState`] (no delivery in progress), [`Misuse::TooLarge`] (the delivery exceeds the peer's
-    /// `max-message-size` and must be aborted), and the link errors of [`Self::send`].
+    /// [`Misuse::WrongState`] (no delivery in progress), [`Misuse::TooLarge`] (the delivery exceeds
+    /// the peer's `max-message-size` and must be aborted), and the link errors of [`Self::send`].
     pub fn send_chunk(
         &mut self,
         link: LinkId,
@@ -347,6 +371,7 @@ impl Connection {
         if ours.peer_max > 0 && outgoing.size + chunk.len() as u64 > ours.peer_max {
             return Err(Misuse::TooLarge);
         }
+
         let one = [chunk];
         let mut pieces = Pieces::new(&one);
         let len = pieces.len();
@@ -358,6 +383,7 @@ impl Connection {
         {
             done = ours.send_frame(session, &mut pieces, last, limits, out) == Some(true);
         }
+
         let consumed = len - pieces.len();
         if done {
             ours.outgoing = None;
@@ -370,8 +396,8 @@ impl Connection {
         Ok(Sent { consumed, done })
     }
 
-    /// Aborts the link's delivery in progress. It counts as settled and gets no outcome. If part of it has been sent,
-    /// the peer is notified as soon as the window allows.
+    /// Aborts the link's delivery in progress. It counts as settled and gets no outcome. If part of
+    /// it has been sent, the peer is notified as soon as the window allows.
     ///
     /// # Errors
     ///
@@ -382,6 +408,7 @@ impl Connection {
         let Some(outgoing) = ours.outgoing.as_mut().filter(|outgoing| !outgoing.aborted) else {
             return Err(Misuse::WrongState);
         };
+
         let Some(delivery) = outgoing.id else {
             // No frame has been sent, so the peer needs no notice.
             ours.outgoing = None;
@@ -389,6 +416,7 @@ impl Connection {
             ours.delivery_count = ours.delivery_count.minus(1);
             return Ok(());
         };
+
         outgoing.aborted = true;
         let session = self.sessions.get_mut(session).ok_or(Misuse::NoSession)?;
         session.unsettled.remove_outgoing(delivery);

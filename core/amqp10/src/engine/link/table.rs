@@ -1,4 +1,5 @@
-//! The links of a connection: their names, and which of them have frames waiting for `flush` or for the window.
+//! The links of a connection: their names, and which of them have frames waiting for `flush` or for
+//! the window.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -54,6 +55,7 @@ impl Links {
             return None;
         }
         let handle = session.free_handle()?;
+
         let name = Arc::<str>::from(name);
         let (index, generation) = self.slab.insert_with(|index, generation| {
             Link::new(
@@ -64,6 +66,7 @@ impl Links {
                 handle,
             )
         });
+
         let id = LinkId { index, generation };
         self.names[role_index(role)].insert(name, id);
         session.our_handles.insert(handle, id);
@@ -87,8 +90,12 @@ impl Links {
         let Some(link) = self.slab.remove(id.index, id.generation) else {
             return;
         };
+
         session.our_handles.remove(link.handle);
-        if let Some(handle) = link.peer_handle.filter(|_| link.detach_seen.is_none()) {
+        // After its `detach`, the peer may already have reused the handle.
+        if link.detach_seen.is_none()
+            && let Some(handle) = link.peer_handle
+        {
             session.peer_handles.remove(handle);
         }
         if link.detach_seen == Some(true) && link.had_unsettled {
@@ -110,21 +117,24 @@ impl Links {
         flow: &Flow<'_>,
         window_opened: bool,
     ) -> Option<Emit> {
-        let kind = self
-            .get_mut(id)
-            .filter(|link| link.detach_sent.is_none())?
-            .on_flow(flow, window_opened);
+        let link = self.get_mut(id)?;
+        if link.detach_sent.is_some() {
+            return None;
+        }
+
+        let event = link.on_flow(flow, window_opened);
         if flow.echo {
             self.schedule_flow(id);
         }
-        Some(kind)
+        Some(event)
     }
 
     /// Makes the next `flush` write the link's `flow`.
     pub(super) fn schedule_flow(&mut self, id: LinkId) {
         let Some(link) = self.get_mut(id) else { return };
         link.flow_due = true;
-        if !core::mem::replace(&mut link.dirty, true) {
+        if !link.dirty {
+            link.dirty = true;
             self.dirty.push(id);
         }
     }
@@ -135,28 +145,30 @@ impl Links {
 
     /// Writes the link flows that are due.
     ///
-    /// During a multi-frame delivery the `flow` waits, because some peers count a delivery at its first frame and
-    /// others at its last. The end of the delivery schedules the `flow` again.
+    /// During a multi-frame delivery the `flow` waits, because some peers count a delivery at its
+    /// first frame and others at its last. The end of the delivery schedules the `flow` again.
     pub(crate) fn flush_flows(&mut self, sessions: &mut Sessions, out: &mut FrameWriter) {
         for id in self.dirty.drain(..) {
             let Some(link) = self.slab.get_mut(id.index, id.generation) else {
                 continue;
             };
             link.dirty = false;
+
             let is_due = link.flow_due
                 && !link.is_mid_delivery()
                 && link.detach_sent.is_none()
                 && link.detach_seen.is_none();
-            if let Some(session) = sessions
-                .get_mut(link.session)
-                .filter(|session| is_due && !session.is_ending())
+            if is_due
+                && let Some(session) = sessions.get_mut(link.session)
+                && !session.is_ending()
             {
                 session.send_flow(Some(link), false, out);
             }
         }
     }
 
-    /// Writes the frame that aborts a link's delivery, or leaves that to [`Self::send_waiting_aborts`].
+    /// Writes the frame that aborts a link's delivery, or leaves that to
+    /// [`Self::send_waiting_aborts`].
     pub(super) fn send_abort(&mut self, id: LinkId, session: &mut Session, out: &mut FrameWriter) {
         let Some(link) = self.get_mut(id) else { return };
         if link.session != session.id() || !link.try_send_abort(session, out) {
@@ -175,9 +187,9 @@ impl Links {
                 .filter(|link| link.is_aborting())
                 .map(|link| link.id)
                 .collect();
-            waiting
-                .into_iter()
-                .for_each(|id| self.send_abort(id, session, out));
+            for id in waiting {
+                self.send_abort(id, session, out);
+            }
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Incoming deliveries. Each `transfer` frame is one event, and payloads are never concatenated.
 //!
-//! This module checks that the frames of a delivery agree, and counts the delivery against our credit.
+//! This module checks that the frames of a delivery agree, and counts the delivery against our
+//! credit.
 
 use alloc::format;
 
@@ -45,39 +46,36 @@ impl Connection {
         else {
             return Ok(None);
         };
+
         let session_id = session.id();
-        let found = session
-            .count_incoming()
-            .and_then(|due| Ok((due, session.link_on(transfer.handle, "transfer")?)));
-        let (flow_due, id) = match found {
-            Ok(found) => found,
+        let flow_due = match session.count_incoming() {
+            Ok(flow_due) => flow_due,
             Err(fault) => return Ok(self.fail_session(session_id, fault)),
         };
-        //= ^ after our detach, what is in flight on the link is dropped
-        let link = self
-            .links
-            .get_mut(id)
-            .filter(|link| link.detach_sent.is_none());
-        let received = link.map(|link| {
-            (
-                link.receive(
-                    &mut session.unsettled,
-                    self.settings.seed,
-                    transfer,
-                    payload,
-                    frame,
-                ),
-                link,
-            )
-        });
+        let id = match session.link_on(transfer.handle, "transfer") {
+            Ok(id) => id,
+            Err(fault) => return Ok(self.fail_session(session_id, fault)),
+        };
+
+        let link = self.links.get_mut(id);
+        let Some(link) = link.filter(|link| link.detach_sent.is_none()) else {
+            // After our `detach` the frame is dropped, but it has still used the session's window.
+            if flow_due {
+                self.sessions.mark_dirty(session_id);
+            }
+            return Ok(None);
+        };
+
+        let seed = self.settings.seed;
+        let received = link.receive(&mut session.unsettled, seed, transfer, payload, frame);
         if flow_due {
             self.sessions.mark_dirty(session_id);
         }
-        let (kind, link) = match received {
-            Some((Ok(kind), link)) => (kind, link),
-            Some((Err(fault), _)) => return Ok(self.fail_link(id, fault)),
-            None => return Ok(None),
+        let event = match received {
+            Ok(event) => event,
+            Err(fault) => return Ok(self.fail_link(id, fault)),
         };
+
         if link.incoming.is_none() {
             if link.drain_answered() {
                 self.pending.push_back(Emit::Drained {
@@ -89,7 +87,7 @@ impl Connection {
                 self.links.schedule_flow(id);
             }
         }
-        Ok(kind.map(Emit::Transfer))
+        Ok(event.map(Emit::Transfer))
     }
 }
 
@@ -109,6 +107,7 @@ impl Link {
                 "received a transfer from the link's receiver",
             ));
         }
+
         let last = transfer.aborted || !transfer.more;
         let first = self.incoming.is_none();
         let mut delivery = match self.incoming.take() {
@@ -116,49 +115,20 @@ impl Link {
                 delivery.check_continuation(transfer)?;
                 delivery
             }
-            None => {
-                //= amqp10 2.6.7 (a fault only where the credit was never granted)
-                if self.state == LinkState::AttachReceived
-                    || !self.delivery_count.before(self.limit)
-                {
-                    return Err(Fault::new(
-                        "amqp:link:transfer-limit-exceeded",
-                        format!(
-                            "delivery on link \"{}\" exceeds the link credit",
-                            clip_name(&self.name)
-                        ),
-                    ));
-                }
-                if self.peer_incomplete && !transfer.resume {
-                    //= amqp10 2.7.3 (incomplete-unsettled: only resumes)
-                    return Err(Fault::not_allowed(
-                        "a link attached with incomplete-unsettled must not start a new delivery",
-                    ));
-                }
-                let delivery = Incoming::begin(transfer, self.rcv_mode)?;
-                let hash = unsettled.check_unique(delivery.id, self.id, &delivery.tag, seed)?;
-                self.delivery_count = self.delivery_count.plus(1);
-                let kept = !(last && delivery.settled);
-                if kept && !transfer.aborted && !delivery.ignored {
-                    self.had_unsettled = true;
-                    unsettled.add_incoming(delivery.id, self.id, self.token, delivery.tag, hash);
-                }
-                delivery
-            }
+            None => self.begin_incoming(unsettled, seed, transfer, last)?,
         };
+
         // On a fault the link is closed, and its deliveries are forgotten with it.
         delivery.check_frame(transfer, payload, last, self.snd_mode, self.our_max)?;
+
         let ignored = delivery.ignored;
-        let kind = EmitTransfer {
+        let event = EmitTransfer {
             link: self.id,
             token: self.token,
             delivery_id: delivery.id.0,
-            tag: if first {
-                transfer
-                    .delivery_tag
-                    .map_or_else(Part::default, |tag| Part::of(frame, tag))
-            } else {
-                Part::default()
+            tag: match transfer.delivery_tag {
+                Some(tag) if first => Part::of(frame, tag),
+                _ => Part::default(),
             },
             format: delivery.format,
             settled: delivery.settled,
@@ -176,13 +146,54 @@ impl Link {
                 Part::of(frame, payload)
             },
         };
+
         if !last {
             self.incoming = Some(delivery);
         } else if delivery.settled || transfer.aborted {
             unsettled.remove_incoming(delivery.id);
         }
-        //= amqp10 2.7.5 (a resumed delivery that is not in our unsettled map, and we keep none, is ignored)
-        Ok((!ignored).then_some(kind))
+
+        //= amqp10 2.7.5 (we keep no unsettled map, so every resumed delivery is ignored)
+        if ignored { Ok(None) } else { Ok(Some(event)) }
+    }
+
+    /// Checks the first frame of a delivery, uses its credit, and tracks it while it is unsettled
+    /// or incomplete.
+    #[inline(always)]
+    fn begin_incoming(
+        &mut self,
+        unsettled: &mut Unsettled,
+        seed: u64,
+        transfer: &Transfer<'_>,
+        last: bool,
+    ) -> Checked<Incoming> {
+        //= amqp10 2.6.7 (a fault only where the credit was never granted)
+        if self.state == LinkState::AttachReceived || !self.delivery_count.before(self.limit) {
+            return Err(Fault::new(
+                "amqp:link:transfer-limit-exceeded",
+                format!(
+                    "delivery on link \"{}\" exceeds the link credit",
+                    clip_name(&self.name)
+                ),
+            ));
+        }
+        if self.peer_incomplete && !transfer.resume {
+            //= amqp10 2.7.3 (incomplete-unsettled: only resumes)
+            return Err(Fault::not_allowed(
+                "a link attached with incomplete-unsettled must not start a new delivery",
+            ));
+        }
+
+        let delivery = Incoming::begin(transfer, self.rcv_mode)?;
+        let hash = unsettled.check_unique(delivery.id, self.id, &delivery.tag, seed)?;
+        self.delivery_count = self.delivery_count.plus(1);
+
+        let kept = !(last && delivery.settled);
+        if kept && !transfer.aborted && !delivery.ignored {
+            self.had_unsettled = true;
+            unsettled.add_incoming(delivery.id, self.id, self.token, delivery.tag, hash);
+        }
+        Ok(delivery)
     }
 }
 
@@ -201,10 +212,11 @@ impl Incoming {
             );
             return Err(Fault::not_allowed(text));
         }
+
         let mut delivery = Self {
             id: Serial(id),
             tag: Tag::new(given),
-            //= ^ no message-format means 0
+            // A missing message-format counts as 0.
             format: transfer.message_format.unwrap_or(0),
             settled: false,
             settle_first: mode == ReceiverSettleMode::First,
@@ -242,6 +254,7 @@ impl Incoming {
                 self.format
             )));
         }
+
         self.apply_settlement(transfer)
     }
 
@@ -256,6 +269,7 @@ impl Incoming {
             }
             _ => {}
         }
+
         match transfer.rcv_settle_mode {
             Some(ReceiverSettleMode::First) => self.settle_first = true,
             Some(ReceiverSettleMode::Second) if self.settle_first => {
@@ -279,6 +293,7 @@ impl Incoming {
         if transfer.aborted {
             return Ok(());
         }
+
         match mode {
             SenderSettleMode::Unsettled if self.settled => {
                 return Err(Fault::invalid(
@@ -292,6 +307,7 @@ impl Incoming {
             }
             _ => {}
         }
+
         self.size += payload.len() as u64;
         if max > 0 && self.size > max {
             return Err(Fault::new(

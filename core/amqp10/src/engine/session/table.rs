@@ -71,7 +71,8 @@ impl Sessions {
             })
     }
 
-    /// Returns the session that takes a frame of the peer, or `None` if we have ended it and so discard its frames.
+    /// Returns the session that takes a frame of the peer, or `None` if we have ended it and so
+    /// discard its frames.
     #[inline]
     pub(crate) fn recipient(
         &mut self,
@@ -93,6 +94,7 @@ impl Sessions {
         }
         let max = self.peer_channel_max.min(settings.limits.channel_max);
         let channel = self.by_our_channel.lowest_free(max.into())? as u16;
+
         let (index, generation) = self.slab.insert_with(|index, generation| {
             Session::new(
                 SessionId { index, generation },
@@ -128,6 +130,7 @@ impl Sessions {
         if channel > settings.limits.channel_max {
             return Err(channel_too_high(channel, settings.limits.channel_max));
         }
+
         if let Some(old) = self
             .by_peer_channel
             .get(channel.into())
@@ -141,6 +144,7 @@ impl Sessions {
             old.peer_channel = None;
             self.by_peer_channel.remove(channel.into());
         }
+
         let by_peer = begin.remote_channel.is_none();
         let count = self.slab.len();
         let session = if let Some(remote) = begin.remote_channel {
@@ -148,12 +152,12 @@ impl Sessions {
                 .by_our_channel
                 .get(remote.into())
                 .and_then(|id| self.get_mut(id));
-            ours.filter(|session| session.next_in.is_none())
-                .ok_or_else(|| {
-                    let text =
-                        format!("begin names remote-channel {remote}, which has no pending begin");
-                    Fault::invalid(text)
-                })?
+            let Some(session) = ours.filter(|session| session.next_in.is_none()) else {
+                let text =
+                    format!("begin names remote-channel {remote}, which has no pending begin");
+                return Err(Fault::invalid(text));
+            };
+            session
         } else {
             self.insert(0, settings).ok_or_else(|| {
                 let text =
@@ -161,14 +165,19 @@ impl Sessions {
                 Fault::new("amqp:resource-limit-exceeded", text)
             })?
         };
+
         session.on_begin(channel, begin);
         if by_peer {
             session.send_begin(&settings.limits, out);
         }
+
         let id = session.id;
         let ended = session.end_sent;
         self.by_peer_channel.insert(channel.into(), id);
-        Ok((!ended).then_some(Emit::SessionBegun {
+        if ended {
+            return Ok(None);
+        }
+        Ok(Some(Emit::SessionBegun {
             session: id,
             by_peer,
         }))
@@ -177,9 +186,11 @@ impl Sessions {
     //= amqp10 2.5.2
     pub(crate) fn on_end(&mut self, channel: u16, limits: &Limits) -> Result<Emit, Fault> {
         let session = self.on_channel(channel, "end", limits)?;
-        if core::mem::replace(&mut session.end_seen, true) {
+        if session.end_seen {
             return Err(after_end(channel, "end"));
         }
+
+        session.end_seen = true;
         let id = session.id;
         let token = session.token;
         let answered = session.end_sent;
@@ -196,10 +207,10 @@ impl Sessions {
 
     /// Lists a session for the next `flush`.
     pub(crate) fn mark_dirty(&mut self, id: SessionId) {
-        if self
-            .get_mut(id)
-            .is_some_and(|session| !core::mem::replace(&mut session.dirty, true))
+        if let Some(session) = self.get_mut(id)
+            && !session.dirty
         {
+            session.dirty = true;
             self.dirty.push(id);
         }
     }
@@ -213,15 +224,17 @@ impl Sessions {
     pub(crate) fn dispose(
         &mut self,
         id: SessionId,
-        of: &Settlement<'_>,
+        settlement: &Settlement<'_>,
         limits: &Limits,
         out: &mut FrameWriter,
     ) {
         let Some(session) = self.slab.get_mut(id.index, id.generation) else {
             return;
         };
-        if !session.ranges.try_extend(of, &mut self.scratch) {
-            session.ranges.restart(of, session.channel, limits, out);
+        if !session.ranges.try_extend(settlement, &mut self.scratch) {
+            session
+                .ranges
+                .restart(settlement, session.channel, limits, out);
             self.mark_dirty(id);
         }
     }
@@ -235,7 +248,8 @@ impl Sessions {
         }
     }
 
-    /// Writes the session flows that are still due, and empties the dirty list. Flush the dispositions first.
+    /// Writes the session flows that are still due, and empties the dirty list. Flush the
+    /// dispositions first.
     pub(crate) fn flush_flows(&mut self, out: &mut FrameWriter) {
         for id in self.dirty.drain(..) {
             let Some(session) = self.slab.get_mut(id.index, id.generation) else {
@@ -249,9 +263,9 @@ impl Sessions {
     }
 
     pub(crate) fn shrink_to_fit(&mut self) {
-        self.slab
-            .iter_mut()
-            .for_each(|session| session.unsettled.shrink_to_fit());
+        for session in self.slab.iter_mut() {
+            session.unsettled.shrink_to_fit();
+        }
     }
 }
 
