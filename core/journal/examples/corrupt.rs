@@ -10,7 +10,9 @@ use std::process::ExitCode;
     reason = "this is a program: its arguments come from the command line"
 )]
 fn main() -> ExitCode {
-    let (mut args, mut first, mut count) = (std::env::args().skip(1), None, None);
+    let mut args = std::env::args().skip(1);
+    let mut first = None;
+    let mut count = None;
     while let Some(name) = args.next() {
         match (
             name.as_str(),

@@ -17,7 +17,9 @@ type Run = Box<dyn Fn(u64) -> Tally>;
 )]
 fn main() -> ExitCode {
     let mut args = std::env::args().skip(1);
-    let (mut only, mut seeds, mut points) = (None, 1..2, Points::All);
+    let mut only = None;
+    let mut seeds = 1..2;
+    let mut points = Points::All;
     while let Some(name) = args.next() {
         if name == "--quick" {
             points = Points::Each(5);
@@ -63,10 +65,15 @@ fn main() -> ExitCode {
         "{:28} {:>9} {:>11} {:>8} {:>9} {:>11} {:>8}",
         "workload", titles[0], titles[1], titles[2], titles[3], titles[4], titles[5]
     );
-    let (mut passed, mut failures_of_all, mut recoveries) = (0, 0, 0);
+    let mut passed = 0;
+    let mut failures_of_all = 0;
+    let mut recoveries = 0;
     for (name, run) in &chosen {
-        let (mut ops, mut checkpoints, mut recycled, mut starts, mut failures) =
-            (0, 0, 0, 0, Vec::new());
+        let mut ops = 0;
+        let mut checkpoints = 0;
+        let mut recycled = 0;
+        let mut starts = 0;
+        let mut failures = Vec::new();
         let mut compacted = 0;
         for seed in seeds.clone() {
             let tally = run(seed);

@@ -31,7 +31,8 @@ pub(crate) const SECTION_HEADER: usize = 8;
 /// Returns this section's checksum, which seeds the next one.
 pub(crate) fn finish_section(section: &mut [u8], sum: u32) -> u32 {
     let items = &section[SECTION_HEADER..];
-    let (length, sum) = (items.len() as u32, crc(sum, items));
+    let length = items.len() as u32;
+    let sum = crc(sum, items);
     section[..4].copy_from_slice(&length.to_le_bytes());
     section[4..8].copy_from_slice(&sum.to_le_bytes());
     sum
@@ -39,13 +40,15 @@ pub(crate) fn finish_section(section: &mut [u8], sum: u32) -> u32 {
 
 /// Splits `bytes` into sections. Returns `None` if their lengths or checksums do not match the header.
 pub(crate) fn sections<'a>(header: &Header, mut bytes: &'a [u8]) -> Option<Vec<&'a [u8]>> {
-    let (mut sum, mut sections) = (header.salt, Vec::new());
+    let mut sum = header.salt;
+    let mut sections = Vec::new();
     if bytes.len() as u64 != header.length {
         return None;
     }
     while !bytes.is_empty() {
         let mut r = Reader::new(bytes);
-        let (length, expected) = (r.u32().ok()? as usize, r.u32().ok()?);
+        let length = r.u32().ok()? as usize;
+        let expected = r.u32().ok()?;
         let items = r.take(length).ok()?;
         sum = crc(sum, items);
         if sum != expected {

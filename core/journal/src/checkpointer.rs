@@ -220,7 +220,8 @@ impl Checkpointer {
 
     /// Repeats at once the checkpoint that found the disk full.
     pub(crate) fn retry(&mut self) {
-        (self.not_before_us, self.requested) = (0, true);
+        self.not_before_us = 0;
+        self.requested = true;
     }
 
     /// Returns whether a checkpoint should begin because flushes wait for space. It can free segments in two ways: it
@@ -284,7 +285,8 @@ impl Checkpointer {
         self.changed = false;
         self.requested = false;
         self.begun_us = now_us;
-        let (number, salt) = (self.number, self.draw.next() as u32);
+        let number = self.number;
+        let salt = self.draw.next() as u32;
         self.job = Some(Job {
             slot,
             stage: if self.exist[slot as usize] {

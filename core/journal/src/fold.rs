@@ -114,7 +114,8 @@ impl Fold {
         content: Place,
         read: ReadPage<'_>,
     ) -> Result<(), Refused> {
-        let (mut records, mut batch) = (Records::new(meta), BatchSpan::new(content));
+        let mut records = Records::new(meta);
+        let mut batch = BatchSpan::new(content);
         while let Some(record) = records.next()? {
             self.replay(record, &mut batch, read)?;
         }
@@ -152,7 +153,8 @@ impl Fold {
             _ => {}
         }
         // Recovery finds unreferenced files of large messages by listing their directory.
-        let (mut slice, unlinks) = (usize::MAX, &mut Vec::new());
+        let mut slice = usize::MAX;
+        let unlinks = &mut Vec::new();
         self.index
             .apply_record(record, batch, &mut slice, unlinks)?;
         if self.index.is_behind() {

@@ -179,7 +179,9 @@ impl Note {
     }
 
     pub(crate) fn redeliver(&mut self, back: Redelivery) {
-        (self.deliveries, self.attempts, self.suspect) = (back.deliveries, back.attempts, None);
+        self.deliveries = back.deliveries;
+        self.attempts = back.attempts;
+        self.suspect = None;
         if back.overlay.is_some() {
             self.overlay = back.overlay;
         }
@@ -221,13 +223,11 @@ impl Paged {
 
     /// Describes the entry for its shard.
     pub(crate) fn recovered(self, queue: QueueId) -> RecoveredEntry {
-        let (key, head) = (
-            EntryKey {
-                queue,
-                sequence: self.entry.sequence,
-            },
-            self.entry.head,
-        );
+        let key = EntryKey {
+            queue,
+            sequence: self.entry.sequence,
+        };
+        let head = self.entry.head;
         let content = self.entry.stored(self.note.as_deref()).content();
         let Note {
             deliveries,
@@ -390,7 +390,8 @@ impl Index {
         unlinks: &mut Vec<LargeId>,
     ) -> Result<(), Refused> {
         let mut records = Records::new(meta);
-        let (mut batch, mut slice) = (BatchSpan::new(content), self.slice);
+        let mut batch = BatchSpan::new(content);
+        let mut slice = self.slice;
         while let Some(record) = records.next()? {
             self.apply_record(record, &mut batch, &mut slice, unlinks)?;
         }

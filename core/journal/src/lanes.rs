@@ -34,7 +34,8 @@ impl Lanes {
         match op {
             LaneOp::Open { epoch, label } => {
                 let lane = self.lanes.entry(id).or_default();
-                (lane.epoch, lane.label) = (epoch, label);
+                lane.epoch = epoch;
+                lane.label = label;
                 if let Err(at) = lane.open.binary_search_by_key(&epoch, |open| open.epoch) {
                     lane.open.insert(
                         at,

@@ -365,7 +365,8 @@ pub(crate) fn extract(id: LargeId, offset: u64, length: u32, mut bytes: Bytes) -
     let mut left = length as usize;
     let mut out = Vec::with_capacity(left);
     while left > 0 && bytes.len() >= UNIT_HEADER as usize {
-        let (n, sum) = (bytes.get_u32_le() as usize, bytes.get_u32_le());
+        let n = bytes.get_u32_le() as usize;
+        let sum = bytes.get_u32_le();
         if n > UNIT || n > bytes.len() {
             return None;
         }
@@ -429,8 +430,10 @@ mod tests {
 
     fn file(chunks: &[usize]) -> (Vec<u8>, Vec<u8>, Vec<Event>) {
         let id = LargeId(7);
-        let (mut files, mut disk, mut events, mut content) =
-            (LargeFiles::default(), Vec::new(), Vec::new(), Vec::new());
+        let mut files = LargeFiles::default();
+        let mut disk = Vec::new();
+        let mut events = Vec::new();
+        let mut content = Vec::new();
         files.step(0, LargeOp::Begin { id });
         for (n, length) in chunks.iter().enumerate() {
             let chunk: Vec<u8> = (0..*length).map(|i| (i / 5 + n) as u8).collect();
@@ -495,7 +498,8 @@ mod tests {
     #[test]
     fn each_chunk_is_reported_when_it_is_written() {
         let id = LargeId(7);
-        let (mut files, mut disk) = (LargeFiles::default(), Vec::new());
+        let mut files = LargeFiles::default();
+        let mut disk = Vec::new();
         files.step(3, LargeOp::Begin { id });
         for written in [10, 20, 30] {
             files.step(

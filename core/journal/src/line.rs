@@ -71,7 +71,8 @@ impl Line {
         }
         let length = (at.min(self.items.len() - at) / MOVES_PER_PLACEHOLDER).min(MAX_PLACEHOLDERS);
         self.items.rotate_left(at);
-        let (mut following, mut previous) = (Vec::new(), item.sequence);
+        let mut following = Vec::new();
+        let mut previous = item.sequence;
         while following.len() < length
             && let Some(next) = self.items.pop_front()
         {
@@ -193,7 +194,8 @@ mod tests {
 
     #[test]
     fn a_long_run_enters_the_middle_with_few_moves() {
-        let (mut line, mut moves) = (line((0..10_000).chain(30_000..40_000)), 0);
+        let mut line = line((0..10_000).chain(30_000..40_000));
+        let mut moves = 0;
         for n in (10_000..30_000)
             .step_by(2)
             .chain((10_001..30_000).step_by(4))

@@ -799,7 +799,8 @@ impl Log {
             let moment = self.writer.moment(self.segments.active().end(), now);
             self.checkpoints.begin(moment, &mut self.index, now.mono_us);
         }
-        let (next_block, durable) = (self.writer.last_block() + 1, self.writer.durable_block());
+        let next_block = self.writer.last_block() + 1;
+        let durable = self.writer.durable_block();
         self.checkpoints
             .next_io(&mut self.index, self.segments.all(), next_block, durable)
     }
@@ -1089,10 +1090,8 @@ impl Log {
 
     /// Returns statistics for operators.
     pub fn status(&self) -> StoreStatus {
-        let (segments, segment_bytes) = (
-            self.segments.all().len() as u64,
-            self.segments.total_bytes(),
-        );
+        let segments = self.segments.all().len() as u64;
+        let segment_bytes = self.segments.total_bytes();
         StoreStatus {
             segments,
             segment_bytes,

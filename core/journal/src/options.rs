@@ -26,7 +26,8 @@ pub struct Options {
 impl Options {
     /// Returns the defaults for this many shards.
     pub fn new(shards: u16, seed: u64) -> Options {
-        let (checkpoints, remember) = (Checkpoints::default(), Remember::default());
+        let checkpoints = Checkpoints::default();
+        let remember = Remember::default();
         let slice_operations = SLICE_OPERATIONS;
         Options {
             shards,

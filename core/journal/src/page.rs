@@ -137,7 +137,8 @@ impl Page {
         let mut usage: Vec<Usage> = Vec::new();
         let mut levels = 0;
         for entry in entries {
-            let (segment, bytes) = (entry.place.segment, u64::from(entry.without_flags().length));
+            let segment = entry.place.segment;
+            let bytes = u64::from(entry.without_flags().length);
             levels |= 1 << entry.head.level();
             summaries[usize::from(entry.head.level())].add(entry.sequence, &entry.head, bytes);
             match usage.iter_mut().rfind(|used| used.segment == segment) {
@@ -207,7 +208,8 @@ impl Page {
             .filter(|e| self.members.contains(e.sequence))
             .collect();
         assert_eq!(live.len(), self.members.len(), "a page only loses entries");
-        (self.extent, self.usage) = (extent, Page::new(extent, &live).usage);
+        self.extent = extent;
+        self.usage = Page::new(extent, &live).usage;
     }
 
     /// Returns the live entries that are `wanted`, from bytes that were verified before.
@@ -259,7 +261,8 @@ impl Page {
         extract: impl Fn(Sequence) -> bool,
     ) -> Result<(Option<Page>, Vec<Paged>), Malformed> {
         let Changes { marks, returns } = self.changes.as_deref().cloned().unwrap_or_default();
-        let (mut kept, mut extracted) = (Vec::new(), Vec::new());
+        let mut kept = Vec::new();
+        let mut extracted = Vec::new();
         for paged in self.read(bytes)? {
             let sequence = paged.entry.sequence;
             if marks.len() > MAX_MARKS || returns.contains_key(&sequence) || extract(sequence) {

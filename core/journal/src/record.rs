@@ -632,7 +632,8 @@ pub(crate) enum Record<'a> {
 pub(crate) fn put_ranges(out: &mut Vec<u8>, ranges: impl Iterator<Item = (Sequence, Sequence)>) {
     let start = out.len();
     put_u32(out, 0);
-    let (mut before, mut count) = (0u64, 0u32);
+    let mut before = 0u64;
+    let mut count = 0u32;
     for (first, last) in ranges {
         put_varint(out, zigzag(first.wrapping_sub(before) as i64));
         put_varint(out, last.wrapping_sub(first));
@@ -702,7 +703,9 @@ impl<'a> Records<'a> {
             return Ok(None);
         }
         let mut header = Reader::new(self.rest);
-        let (code, flags, _) = (header.u8()?, header.u8()?, header.u16()?);
+        let code = header.u8()?;
+        let flags = header.u8()?;
+        let _ = header.u16()?;
         let length = header.u32()? as usize;
         if length < 8 || !length.is_multiple_of(8) {
             return Err(Malformed);
@@ -718,7 +721,9 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
     Ok(match code {
         code::BATCH => Record::Batch { content: r.u32()? },
         code::ENQUEUE | code::REINSERT => {
-            let (queue, sequence, head) = (QueueId(r.u64()?), r.u64()?, head(&mut r)?);
+            let queue = QueueId(r.u64()?);
+            let sequence = r.u64()?;
+            let head = head(&mut r)?;
             let content = within(&mut r, flags & LARGE != 0)?;
             if code == code::REINSERT {
                 return Ok(Record::Reinsert {
@@ -773,7 +778,8 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
         },
         code::META => match flags {
             meta::QUEUE_CREATE => {
-                let (id, reserved) = (QueueId(r.u64()?), r.u64()?);
+                let id = QueueId(r.u64()?);
+                let reserved = r.u64()?;
                 Record::QueueCreate {
                     id,
                     reserved,
@@ -815,7 +821,8 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
         },
         code::PRODUCER => {
             let key = (QueueId(r.u64()?), ProducerId(transactions::id(&mut r)?));
-            let (floor, at_ms) = (r.u64()?, r.u64()?);
+            let floor = r.u64()?;
+            let at_ms = r.u64()?;
             let stored = if flags & STORED == 0 {
                 None
             } else {
@@ -862,8 +869,12 @@ pub(crate) fn key(r: &mut Reader<'_>) -> Result<EntryKey, Malformed> {
 }
 
 pub(crate) fn head(r: &mut Reader<'_>) -> Result<Head, Malformed> {
-    let (arrived_ms, ttl_ms, message_format) = (r.u64()?, r.u32()?, r.u32()?);
-    let (priority, flags, format) = (r.u8()?, r.u8()?, r.u8()?);
+    let arrived_ms = r.u64()?;
+    let ttl_ms = r.u32()?;
+    let message_format = r.u32()?;
+    let priority = r.u8()?;
+    let flags = r.u8()?;
+    let format = r.u8()?;
     r.take(5)?;
     let format = ContentFormat::from_code(format).ok_or(Malformed)?;
     Ok(Head {

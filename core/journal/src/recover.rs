@@ -363,7 +363,8 @@ pub fn recover_after(
             .map(|(queue, page)| page.outline(queue))
             .collect()
     });
-    let (queues, suspects) = (fold.names().len() as u64, fold.suspects());
+    let queues = fold.names().len() as u64;
+    let suspects = fold.suspects();
     let (recovered, messages) = fold.finish(&mut index, options.shards, started_at_ms);
     let corrected = corrected
         .iter()
@@ -811,7 +812,9 @@ fn find_listed(
             Ok(())
         };
     }
-    let (mut offset, mut found, mut next) = (UNIT, 0, None);
+    let mut offset = UNIT;
+    let mut found = 0;
+    let mut next = None;
     let mut window = Window::default();
     let must_read =
         has_covered_blocks && (always_read || held.listed > 0 || segment.is_truncated());

@@ -65,7 +65,8 @@ impl<'a> Inspection<'a> {
         disk: &'a mut dyn BlockingDisk,
         progress: &'a mut dyn FnMut(Progress),
     ) -> Result<Inspection<'a>, JournalError> {
-        let (mut source, mut findings) = (Source::new(disk, progress), Findings::default());
+        let mut source = Source::new(disk, progress);
+        let mut findings = Findings::default();
         let layout = Layout::read(&mut source, &mut findings)?;
         let mut strict = match replay_as_start(&mut source) {
             Ok(replayed) => Some(replayed),

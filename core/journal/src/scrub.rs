@@ -86,13 +86,11 @@ impl ScrubStep {
         let (branch, mut messages) = match subject {
             Subject::Entries(entries) => (None, entries),
             Subject::Page(page) => {
-                let (file, Extent { place, length, .. }) =
-                    (FileName::Segment(page.extent.place.segment), page.extent);
+                let file = FileName::Segment(page.extent.place.segment);
+                let Extent { place, length, .. } = page.extent;
                 let Ok(entries) = page.read(&read(file, place.offset.into(), length)) else {
-                    let (sequences, messages) = (
-                        (page.members.first(), page.members.last()),
-                        page.members.len() as u64,
-                    );
+                    let sequences = (page.members.first(), page.members.last());
+                    let messages = page.members.len() as u64;
                     let page = Some(page.extent);
                     return vec![ScrubDamage {
                         queue,
@@ -142,7 +140,8 @@ impl ScrubStep {
                 }
             };
             if !is_intact {
-                let (queue, sequences) = (queue.clone(), (sequence, sequence));
+                let queue = queue.clone();
+                let sequences = (sequence, sequence);
                 damage.push(ScrubDamage {
                     queue,
                     file,

@@ -86,8 +86,13 @@ impl SegmentHeader {
         let version = r.u32().ok()?;
         let flags = r.u32().ok()?;
         let store: [u8; 16] = r.take(16).ok()?.try_into().ok()?;
-        let (id, salt, run, unit) = (r.u32().ok()?, r.u32().ok()?, r.u32().ok()?, r.u32().ok()?);
-        let (first, size, covers) = (r.u64().ok()?, r.u64().ok()?, r.u64().ok()?);
+        let id = r.u32().ok()?;
+        let salt = r.u32().ok()?;
+        let run = r.u32().ok()?;
+        let unit = r.u32().ok()?;
+        let first = r.u64().ok()?;
+        let size = r.u64().ok()?;
+        let covers = r.u64().ok()?;
         let sum = r.u32().ok()?;
         if magic != SEGMENT_MAGIC || sum != crc(0, &bytes[..SUMMED]) {
             return None;

@@ -27,7 +27,8 @@ const MEASURE_TIGHT_US: u64 = 100_000;
 /// # Errors
 /// The rule that the value breaks, beginning with "must be".
 pub fn check_segment_bytes(bytes: u64) -> Result<(), String> {
-    let (min, max) = (4 * UNIT, (1 << 32) - UNIT);
+    let min = 4 * UNIT;
+    let max = (1 << 32) - UNIT;
     if bytes.is_multiple_of(UNIT) && (min..=max).contains(&bytes) {
         return Ok(());
     }

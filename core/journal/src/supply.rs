@@ -502,7 +502,8 @@ impl Supply {
                     }
                     // No block is in the file yet, so it is deleted under whichever name it has.
                     Err(error) if error.kind == IoErrorKind::NoSpace && job.steps.len() >= 2 => {
-                        let (segment, source) = (*segment, *source);
+                        let segment = *segment;
+                        let source = *source;
                         let released = self
                             .spares_can_make_space(segment.size)
                             .then(|| self.take_spare())
@@ -644,7 +645,8 @@ mod tests {
 
     /// Runs all operations up to `until_us`, completing each at once. Returns them with their times.
     fn run(supply: &mut Supply, from_us: u64, until_us: u64) -> Vec<(u64, DiskOp)> {
-        let (mut now, mut done) = (from_us, Vec::new());
+        let mut now = from_us;
+        let mut done = Vec::new();
         loop {
             while let Some((part, op)) = supply.next_io(now) {
                 supply.on_io(part, Ok(IoDone::Done), now).unwrap();

@@ -333,7 +333,8 @@ impl Transactions {
                 "branch {xid} is already prepared as transaction {before}"
             )));
         }
-        let (mut volatile, mut kept) = (0, SortedMap::new());
+        let mut volatile = 0;
+        let mut kept = SortedMap::new();
         for mut recorded in parts {
             let queue_exists = exists(recorded.queue);
             let mut part = self.close(txn, &recorded, "prepare", queue_exists)?;

@@ -133,11 +133,13 @@ mod tests {
 
     #[test]
     fn a_snapshot_returns_the_state_at_its_beginning() {
-        let (mut draw, mut saved) = (Draw::new(5), 0);
+        let mut draw = Draw::new(5);
+        let mut saved = 0;
         for _ in 0..500 {
             let mut map: Watched<u64, u64> = Watched::default();
             let change = |map: &mut Watched<u64, u64>, draw: &mut Draw| {
-                let (key, value) = (draw.next() % 20, draw.next());
+                let key = draw.next() % 20;
+                let value = draw.next();
                 match draw.next() % 4 {
                     0 | 1 => map.insert(key, value),
                     2 => drop(map.remove(&key)),

@@ -589,16 +589,14 @@ fn relocate(from: EntryKey, to: EntryKey) -> Op {
 /// One record moves an entry with its body to a queue on another shard.
 pub fn relocate_moves_by_reference_across_shards<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 2);
-    let (from, to) = (
-        EntryKey {
-            queue: A,
-            sequence: 1,
-        },
-        EntryKey {
-            queue: B,
-            sequence: 77,
-        },
-    );
+    let from = EntryKey {
+        queue: A,
+        sequence: 1,
+    };
+    let to = EntryKey {
+        queue: B,
+        sequence: 77,
+    };
     let build = Build::default()
         .enqueue(A, 0, b"zero")
         .enqueue(A, 1, &[b'1'; 5000])
@@ -644,16 +642,14 @@ pub fn a_relocated_entry_is_in_one_place_at_any_crash<S: StoreUnderTest>(make: M
         build.submit(&mut store, shard);
         store.settle();
         for n in 0..8 {
-            let (from, to) = (
-                EntryKey {
-                    queue: A,
-                    sequence: n,
-                },
-                EntryKey {
-                    queue: B,
-                    sequence: 100 + n,
-                },
-            );
+            let from = EntryKey {
+                queue: A,
+                sequence: n,
+            };
+            let to = EntryKey {
+                queue: B,
+                sequence: 100 + n,
+            };
             Build::default()
                 .op(relocate(from, to))
                 .submit(&mut store, shard);
@@ -802,10 +798,8 @@ pub fn queue_ids_are_not_used_again<S: StoreUnderTest>(make: Make<'_, S>) {
 /// Transient queues are created in any order, and do not raise the lowest free id.
 pub fn transient_queues_use_no_ordinary_ids<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
-    let (first, second) = (
-        QueueId::FIRST_TRANSIENT,
-        QueueId(QueueId::FIRST_TRANSIENT.0 + 1),
-    );
+    let first = QueueId::FIRST_TRANSIENT;
+    let second = QueueId(QueueId::FIRST_TRANSIENT.0 + 1);
     Build::default()
         .queue(second, "t2")
         .queue(first, "t1")
@@ -875,16 +869,14 @@ pub fn volatile_is_skipped<S: StoreUnderTest>(make: Make<'_, S>) {
             (2, b"moves".to_vec())
         ]
     );
-    let (from, to) = (
-        EntryKey {
-            queue: A,
-            sequence: 2,
-        },
-        EntryKey {
-            queue: B,
-            sequence: 0,
-        },
-    );
+    let from = EntryKey {
+        queue: A,
+        sequence: 2,
+    };
+    let to = EntryKey {
+        queue: B,
+        sequence: 0,
+    };
     Build::default()
         .op(relocate(from, to))
         .submit(&mut store, 0);

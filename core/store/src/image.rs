@@ -169,7 +169,8 @@ impl Image {
     /// Creates the state of an empty store with the given limits.
     pub(crate) fn new(remember: Remember) -> Image {
         let (queues, files, branches, lanes, meta) = Default::default();
-        let (remembered, gaps_max) = (Remembered::new(remember), remember.gaps_max);
+        let remembered = Remembered::new(remember);
+        let gaps_max = remember.gaps_max;
         let producers = Aged::new(remember.producers_ms, remember.producers_max);
         let ids = Aged::new(remember.ids_ms, remember.ids_max);
         Image {
@@ -225,7 +226,9 @@ impl Image {
             } => {
                 if let Some(e) = self.entry(entry) {
                     assert!(!e.held, "what a branch in doubt removes is nobody else's");
-                    (e.deliveries, e.attempts, e.suspect) = (*deliveries, *attempts, None);
+                    e.deliveries = *deliveries;
+                    e.attempts = *attempts;
+                    e.suspect = None;
                     if overlay.is_some() {
                         e.overlay.clone_from(overlay);
                     }
@@ -387,7 +390,8 @@ impl Image {
     fn payload(&mut self, content: Stored, pieces: &[Bytes]) -> Payload {
         match content {
             Stored::Body(b) => {
-                let (from, to) = (b.offset as usize, (b.offset + b.length) as usize);
+                let from = b.offset as usize;
+                let to = (b.offset + b.length) as usize;
                 Payload::Bytes(pieces[b.piece as usize].slice(from..to))
             }
             Stored::Large { id, length } => {

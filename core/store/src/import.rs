@@ -353,7 +353,8 @@ impl<T: ImportTarget> Importer<T> {
                  reason,
                  wall_ms,
              }| {
-                let (xid, outcome) = (xid.clone(), HeuristicOutcome::PartRolledBack(queue));
+                let xid = xid.clone();
+                let outcome = HeuristicOutcome::PartRolledBack(queue);
                 Box::new(Heuristic {
                     xid,
                     outcome,

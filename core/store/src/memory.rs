@@ -344,7 +344,8 @@ impl Store for MemoryStore {
         if world.failed {
             return;
         }
-        let (length, at_once) = (world.image.large(&op), world.auto && !world.hold_files);
+        let length = world.image.large(&op);
+        let at_once = world.auto && !world.hold_files;
         let shard = &mut world.shards[self.shard];
         let events = &mut shard.events;
         match (op, length) {

@@ -147,14 +147,17 @@ impl<T: Clone + PartialEq> Runs<T> {
     /// Removes and returns the first run within `keys`, which may be part of a longer one.
     pub fn take_first(&mut self, keys: Range<u64>) -> Option<Run<T>> {
         let (&last, run) = self.by_last.range_mut(keys.start..).next()?;
-        let (start, end) = (keys.start.max(run.first), keys.end.min(last + 1));
+        let start = keys.start.max(run.first);
+        let end = keys.end.min(last + 1);
         if start >= end {
             return None;
         }
         let taken = run.part(start..end);
         let before = (run.first < start).then(|| run.part(run.first..start));
         if end <= last {
-            (run.value, run.first, run.count) = (run.value_of(end), end, last + 1 - end);
+            run.value = run.value_of(end);
+            run.first = end;
+            run.count = last + 1 - end;
         } else {
             self.by_last.remove(&last);
         }
@@ -177,7 +180,8 @@ mod tests {
 
     #[test]
     fn runs_equal_a_plain_map_and_are_maximal() {
-        let (mut runs, mut plain) = (Runs::default(), BTreeMap::new());
+        let mut runs = Runs::default();
+        let mut plain = BTreeMap::new();
         for step in 0..5_000 {
             let [action, first, count, shift, tag, ..] = mix(step).to_le_bytes().map(u64::from);
             let first = first % 40;

@@ -80,17 +80,25 @@ impl Header {
     /// Decodes a header. Returns `None` if it is corrupt, and its version as the error if that is unsupported.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Result<Header, u32>> {
         let mut r = Reader::new(bytes);
-        let (magic, version, _) = (r.take(8).ok()?, r.u32().ok()?, r.u32().ok()?);
+        let magic = r.take(8).ok()?;
+        let version = r.u32().ok()?;
+        let _ = r.u32().ok()?;
         let store = r.take(16).ok()?.try_into().ok()?;
-        let (number, salt, run) = (r.u64().ok()?, r.u32().ok()?, r.u32().ok()?);
-        let (block, seen) = (r.u64().ok()?, r.u64().ok()?);
+        let number = r.u64().ok()?;
+        let salt = r.u32().ok()?;
+        let run = r.u32().ok()?;
+        let block = r.u64().ok()?;
+        let seen = r.u64().ok()?;
         let place = Place {
             segment: r.u32().ok()?,
             offset: r.u32().ok()?,
         };
-        let (broker_ms, wall_ms) = (r.u64().ok()?, r.u64().ok()? as i64);
-        let (next_queue, length) = (r.u64().ok()?, r.u64().ok()?);
-        let (chain, sum) = (r.u32().ok()?, r.u32().ok()?);
+        let broker_ms = r.u64().ok()?;
+        let wall_ms = r.u64().ok()? as i64;
+        let next_queue = r.u64().ok()?;
+        let length = r.u64().ok()?;
+        let chain = r.u32().ok()?;
+        let sum = r.u32().ok()?;
         let stopped = r.u64().ok()? & STOPPED != 0;
         r.take(16).ok()?;
         if magic != MAGIC || r.u32().ok()? != crc(0, bytes.get(..SUMMED)?) {

@@ -138,8 +138,11 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Item<'_>, Malformed> {
     let queue = |r: &mut Reader<'_>| r.u64().map(QueueId);
     Ok(match code {
         code::QUEUE => {
-            let (id, next, reserved) = (queue(&mut r)?, r.u64()?, r.u64()?);
-            let (name, settings) = (record::name(r.text()?)?, record::settings(&mut r)?);
+            let id = queue(&mut r)?;
+            let next = r.u64()?;
+            let reserved = r.u64()?;
+            let name = record::name(r.text()?)?;
+            let settings = record::settings(&mut r)?;
             let mut marks = Marks::default();
             marks.ranges.extend(Ranges::new(r)?);
             Item::Queue {
@@ -158,11 +161,9 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Item<'_>, Malformed> {
             ranges: Ranges::new(r)?,
         },
         code::ENTRY => {
-            let (key, stored, head) = (
-                record::key(&mut r)?,
-                stored(&mut r, flags & LARGE != 0)?,
-                record::head(&mut r)?,
-            );
+            let key = record::key(&mut r)?;
+            let stored = stored(&mut r, flags & LARGE != 0)?;
+            let head = record::head(&mut r)?;
             Item::Entry {
                 key,
                 head,
@@ -187,7 +188,8 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Item<'_>, Malformed> {
             stored: stored(&mut r, flags & LARGE != 0)?,
         },
         code::SEGMENT => {
-            let (id, salt) = (r.u32()?, r.u32()?);
+            let id = r.u32()?;
+            let salt = r.u32()?;
             Item::Segment(Held {
                 id,
                 salt,
@@ -230,9 +232,12 @@ pub(super) fn stored(r: &mut Reader<'_>, large: bool) -> Result<Stored, Malforme
 }
 
 fn numbers(r: &mut Reader<'_>, flags: u8) -> Result<Note, Malformed> {
-    let (deliveries, attempts) = (r.u32()?, r.u32()?);
+    let deliveries = r.u32()?;
+    let attempts = r.u32()?;
     let suspect = if flags & SUSPECT != 0 {
-        let (crashes, marked, at_ms) = (r.u32()?, r.u32()?, r.u64()?);
+        let crashes = r.u32()?;
+        let marked = r.u32()?;
+        let at_ms = r.u64()?;
         Some(Box::new(Suspect {
             blame: Blame(crashes),
             marked_ms: (marked != 0).then_some(at_ms),

@@ -134,7 +134,9 @@ impl History {
         match what {
             0..40 => {
                 let queue = self.some_queue();
-                let (key, head, volatile) = (self.new_key(queue), self.head(), self.below(8) == 0);
+                let key = self.new_key(queue);
+                let head = self.head();
+                let volatile = self.below(8) == 0;
                 let content = match self.below(8) {
                     0 => Content::Large {
                         id: LargeId(self.draw.next()),
@@ -152,14 +154,16 @@ impl History {
                 self.live.push(key);
             }
             40..58 => {
-                let (queue, first, last) =
-                    (entry.queue, entry.sequence, entry.sequence + self.below(3));
+                let queue = entry.queue;
+                let first = entry.sequence;
+                let last = entry.sequence + self.below(3);
                 batch.push(Op::Acknowledge { queue, first, last });
                 self.live
                     .retain(|k| k.queue != queue || k.sequence < first || k.sequence > last);
             }
             58..72 => {
-                let (deliveries, attempts) = (self.below(9) as u32, 1);
+                let deliveries = self.below(9) as u32;
+                let attempts = 1;
                 let overlay = (self.below(3) == 0).then(|| self.overlay());
                 batch.push(Op::Redeliver {
                     entry,
@@ -170,7 +174,9 @@ impl History {
             }
             72..85 => {
                 let to = self.some_queue();
-                let (to, head, overlay) = (self.new_key(to), self.head(), self.overlay());
+                let to = self.new_key(to);
+                let head = self.head();
+                let overlay = self.overlay();
                 batch.push(Op::Relocate {
                     from: entry,
                     to,
@@ -223,7 +229,8 @@ impl History {
             }
             _ => {
                 self.queues += 1;
-                let (id, settings) = (QueueId(self.queues), self.settings());
+                let id = QueueId(self.queues);
+                let settings = self.settings();
                 let name = QueueName::new(&format!("queue {}", id.0)).unwrap();
                 self.next.insert(id.0, 0);
                 batch.push(Op::QueueCreate {
@@ -332,10 +339,15 @@ fn start(run: u32) -> Vec<u8> {
 
 #[test]
 fn a_checkpoint_plus_later_blocks_equals_the_whole_log() {
-    let (mut moved, mut noted, mut between, mut behind, mut crashes, mut passed) =
-        (0, 0, 0, 0, [0; 3], 0);
+    let mut moved = 0;
+    let mut noted = 0;
+    let mut between = 0;
+    let mut behind = 0;
+    let mut crashes = [0; 3];
+    let mut passed = 0;
     // Coverage counters: checkpoint items by kind, and recovered transaction state by kind.
-    let (mut items_of, mut told) = ([0; 11], [0; 6]);
+    let mut items_of = [0; 11];
+    let mut told = [0; 6];
     let mut compacted = 0;
     for seed in 0..1400 {
         let mut history = History {
@@ -487,7 +499,8 @@ fn a_checkpoint_plus_later_blocks_equals_the_whole_log() {
 fn a_long_queue_costs_a_few_bytes() {
     let mut index = Index::new(1);
     let mut batch = Batch::default();
-    let (queue, name) = (QueueId(1), QueueName::new("long").unwrap());
+    let queue = QueueId(1);
+    let name = QueueName::new("long").unwrap();
     batch.push(Op::QueueCreate {
         id: queue,
         name,
@@ -618,7 +631,8 @@ fn a_large_branch_is_written_in_slices_while_it_completes() {
         draw: Draw::new(1),
         ..empty()
     };
-    let (queue, name) = (QueueId(1), QueueName::new("big").unwrap());
+    let queue = QueueId(1);
+    let name = QueueName::new("big").unwrap();
     let mut block = 0;
     let mut apply = |index: &mut Index, op: Op, batch: Batch| {
         let mut batch = batch;
@@ -677,7 +691,9 @@ fn a_large_branch_is_written_in_slices_while_it_completes() {
             bytes: 20_000,
         },
     )];
-    let (client, wall_ms, at_ms) = ("".into(), 0, 0);
+    let client = "".into();
+    let wall_ms = 0;
+    let at_ms = 0;
     let prepare = Prepare {
         txn,
         xid: xid.clone(),
@@ -697,7 +713,9 @@ fn a_large_branch_is_written_in_slices_while_it_completes() {
     };
     assert_eq!(take_in(&mut index), 19, "and one with the record");
     let mut walk = Walk::new(&mut index, place(1_000_000));
-    let (mut told, mut slices, mut ended) = (0, 0, false);
+    let mut told = 0;
+    let mut slices = 0;
+    let mut ended = false;
     while !walk.done() {
         let mut section = Vec::new();
         walk.slice(&mut index, &mut section, 8192);

@@ -40,9 +40,12 @@ pub(super) fn decode<'a>(code: u8, flags: u8, mut r: Reader<'a>) -> Result<Item<
     let r = &mut r;
     Ok(match code {
         code::BRANCH => {
-            let (txn, at_ms, wall_ms, volatile) =
-                (transactions::txn(r)?, r.u64()?, r.u64()? as i64, r.u64()?);
-            let (xid, client) = (transactions::xid(r)?, r.text()?.into());
+            let txn = transactions::txn(r)?;
+            let at_ms = r.u64()?;
+            let wall_ms = r.u64()? as i64;
+            let volatile = r.u64()?;
+            let xid = transactions::xid(r)?;
+            let client = r.text()?.into();
             let lost: Result<Vec<LostPart>, Malformed> = (0..r.u32()?).map(|_| lost(r)).collect();
             let decided = if flags & DECIDED == 0 {
                 None
@@ -75,7 +78,8 @@ pub(super) fn decode<'a>(code: u8, flags: u8, mut r: Reader<'a>) -> Result<Item<
             records: r.u32()?,
         },
         code::OPERATIONS => {
-            let (txn, queue) = (transactions::txn(r)?, QueueId(r.u64()?));
+            let txn = transactions::txn(r)?;
+            let queue = QueueId(r.u64()?);
             let works = transactions::works(r, stored)?;
             Item::Operations {
                 txn,
@@ -85,7 +89,8 @@ pub(super) fn decode<'a>(code: u8, flags: u8, mut r: Reader<'a>) -> Result<Item<
             }
         }
         code::COMPLETED => {
-            let (at_ms, order) = (r.u64()?, r.u64()?);
+            let at_ms = r.u64()?;
+            let order = r.u64()?;
             let xid = transactions::xid(r)?;
             Item::Completed {
                 xid,
@@ -128,7 +133,8 @@ fn session(r: &mut Reader<'_>) -> Result<Session, Malformed> {
 }
 
 fn lost(r: &mut Reader<'_>) -> Result<LostPart, Malformed> {
-    let (queue, wall_ms) = (QueueId(r.u64()?), r.u64()? as i64);
+    let queue = QueueId(r.u64()?);
+    let wall_ms = r.u64()? as i64;
     Ok(LostPart {
         queue,
         who: r.text()?.into(),

@@ -90,7 +90,8 @@ impl Walk {
     /// Appends the next slice to a section. It visits up to `most` entries, or fewer if it reaches the limit on queues
     /// or bytes.
     pub(crate) fn slice(&mut self, index: &mut Index, out: &mut Vec<u8>, most: usize) {
-        let (mut queues, mut entries) = (SLICE_QUEUES, most);
+        let mut queues = SLICE_QUEUES;
+        let mut entries = most;
         while queues > 0 && entries > 0 && out.len() < SLICE_BYTES {
             queues -= 1;
             match self.at.clone() {

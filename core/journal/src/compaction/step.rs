@@ -83,7 +83,8 @@ impl Step {
 
     pub(super) fn set_capacity(&mut self, capacity: u64, segment_capacity: u64) {
         let usable = |capacity: u64| (capacity as usize).saturating_sub(HEADER + BATCH_BYTES);
-        (self.capacity, self.segment_capacity) = (usable(capacity), usable(segment_capacity));
+        self.capacity = usable(capacity);
+        self.segment_capacity = usable(segment_capacity);
     }
 
     /// Reserves bytes. `needed` includes the bytes that must be in the same block.
@@ -162,7 +163,8 @@ impl Step {
             .map(|paged| paged.entry)
             .filter(|e| wanted(e.sequence, e.place.segment));
         // The page is admitted together with its first body, so that every step makes progress.
-        let (mut next, mut unreserved) = (bodies.next(), page_bytes);
+        let mut next = bodies.next();
+        let mut unreserved = page_bytes;
         let outcome = loop {
             let cost = next.map_or(0, |entry| self.cost(&entry, copies));
             let admission = self.admit(unreserved + cost, page_bytes + cost);

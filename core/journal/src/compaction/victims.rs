@@ -74,9 +74,12 @@ impl Selector {
         }
         // Equally sparse segments keep their order, which is by id.
         sort_by_key(&mut sparse, |s| s.weight() * 1024 / s.size);
-        let (mut victims, mut weight, mut bodies) = (SortedSet::new(), 0, 0);
+        let mut victims = SortedSet::new();
+        let mut weight = 0;
+        let mut bodies = 0;
         for segment in sparse {
-            (weight, bodies) = (weight + segment.weight(), bodies + segment.bodies);
+            weight = weight + segment.weight();
+            bodies = bodies + segment.bodies;
             if !victims.is_empty() && (weight > segment_bytes || bodies > PASS_BODIES) {
                 break;
             }

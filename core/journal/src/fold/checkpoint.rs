@@ -155,7 +155,9 @@ impl Fold {
 
     /// Adds the listed entries that a block before the checkpoint enqueues. Returns their number.
     pub(crate) fn fill(&mut self, meta: &[u8], content: Place) -> Result<u64, Malformed> {
-        let (mut records, mut batch, mut found) = (Records::new(meta), BatchSpan::new(content), 0);
+        let mut records = Records::new(meta);
+        let mut batch = BatchSpan::new(content);
+        let mut found = 0;
         while let Some(record) = records.next()? {
             match record {
                 Record::Batch { content } => batch.advance(content)?,

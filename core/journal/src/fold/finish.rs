@@ -40,7 +40,8 @@ impl Fold {
     ) -> (Vec<Vec<Recovered>>, u64) {
         self.index.transactions.expire_all(now_ms);
         self.prune_origins();
-        let (total, next_queue) = (self.entry_count(), self.index.next_queue());
+        let total = self.entry_count();
+        let next_queue = self.index.next_queue();
         let queues = self
             .index
             .queues()
@@ -52,15 +53,15 @@ impl Fold {
         let (ops, rest) = self.recovered_transactions(shards);
         let lanes = self.recovered_lanes(shards);
         live.restore_next_queue(next_queue);
-        (live.lanes, live.values) = (take(&mut self.index.lanes), take(&mut self.index.values));
+        live.lanes = take(&mut self.index.lanes);
+        live.values = take(&mut self.index.values);
         // A listed entry takes several times the memory of an indexed one.
-        let (rules, resident) = (
-            live.pager.rules,
-            self.index
-                .queues()
-                .map(|(_, queue)| queue.resident())
-                .sum::<usize>(),
-        );
+        let rules = live.pager.rules;
+        let resident = self
+            .index
+            .queues()
+            .map(|(_, queue)| queue.resident())
+            .sum::<usize>();
         let max_listed = if resident > rules.resident_entries {
             rules.min_entries().min(4)
         } else {
@@ -100,7 +101,8 @@ impl Fold {
             .contents()
             .map(|c| (take(&mut c.notes), take(&mut c.origins)))
             .unwrap_or_default();
-        let (rules, moving) = (live.pager.rules, live.lanes.moving(id));
+        let rules = live.pager.rules;
+        let moving = live.lanes.moving(id);
         let summarize = self.summarize && queue.resident() > max_listed;
         live.restore_queue(id, queue.facts.clone(), origins);
         queue
@@ -292,7 +294,8 @@ impl Fold {
                 .iter()
                 .map(|(first, last)| (*first, *last))
                 .collect();
-            let (floor, used_ms) = (known.floor, known.used_ms);
+            let floor = known.floor;
+            let used_ms = known.used_ms;
             let recovered = RecoveredProducer {
                 queue,
                 producer,

@@ -20,7 +20,8 @@ const MAX_HISTORY_ENTRIES: u64 = 1 << 19;
 
 /// An entry whose location is lost. Later records treat it like any other, and its body never passes a check.
 fn unlocated(sequence: Sequence) -> Paged {
-    let (flags, format) = (HeadFlags::PERSISTENT, ContentFormat::default());
+    let flags = HeadFlags::PERSISTENT;
+    let format = ContentFormat::default();
     let head = Head {
         arrived_ms: 0,
         ttl_ms: 0,
@@ -101,7 +102,8 @@ impl Fold {
                     .and_then(|queue| queue.take(sequence));
                 let mut paged = found.unwrap_or_else(|| unlocated(sequence));
                 let note = paged.note.get_or_insert_default();
-                (note.deliveries, note.suspect) = (note.deliveries.max(1), None);
+                note.deliveries = note.deliveries.max(1);
+                note.suspect = None;
                 self.index.restore(*id, paged);
             }
         }
@@ -135,7 +137,8 @@ impl Fold {
         let keys: SortedSet<u64> = keys.map(u64::from_be_bytes).collect();
         let mut ids: Vec<QueueId> = self.queue_ids().collect();
         sort_by_key(&mut ids, |id| std::cmp::Reverse(id.serial()));
-        let (mut names, mut renamed) = (SortedSet::new(), Map::default());
+        let mut names = SortedSet::new();
+        let mut renamed = Map::default();
         for id in ids {
             let name = self.queue_name(id).as_str().to_owned();
             // A broker deletes a subscription that no value defines, with its messages.
@@ -163,7 +166,8 @@ impl Fold {
 
     /// Replaces a queue by an ordinary one with its messages and a substitute name, or drops it if nothing uses it.
     fn substitute(&mut self, id: QueueId) -> Option<QueueId> {
-        let (mut queue, new) = (self.index.take_queue(id)?, QueueId(id.serial()));
+        let mut queue = self.index.take_queue(id)?;
+        let new = QueueId(id.serial());
         let txns: Vec<TxnId> = self
             .index
             .transactions

@@ -54,7 +54,8 @@ fn restart_pages(
     moving: &SortedSet<Sequence>,
     read: ReadPage<'_>,
 ) -> Result<Vec<Paged>, Refused> {
-    let (name, mut unpaged) = (queue.facts.name.clone(), Vec::new());
+    let name = queue.facts.name.clone();
+    let mut unpaged = Vec::new();
     let Some(Contents { pages, held, .. }) = queue.contents() else {
         return Ok(unpaged);
     };

@@ -206,7 +206,8 @@ impl Fold {
     fn define_if_missing(&mut self, id: QueueId, tolerance: &mut Tolerance) -> Result<(), Refused> {
         if !id.is_transient() && !self.has_queue(id) && !tolerance.deleted.contains(&id) {
             tolerance.undefined.insert(id);
-            let (name, settings) = (substitute_name(id), QueueSettings::default());
+            let name = substitute_name(id);
+            let settings = QueueSettings::default();
             let create = Record::QueueCreate {
                 id,
                 name,

@@ -281,7 +281,8 @@ impl Index {
     /// Makes a reference point to a copy of its body, unless it has gone or changed since it was found.
     pub(crate) fn move_body(&mut self, reference: &Reference, to: Place) {
         let Reference { queue, entry, work } = *reference;
-        let (from, length) = (entry.place, entry.without_flags().length);
+        let from = entry.place;
+        let length = entry.without_flags().length;
         let found = match work {
             Some((txn, position)) => match self.work_mut(txn, queue, position) {
                 Some(Work::Add {

@@ -54,7 +54,9 @@ impl Lookup {
             ),
             Request::Entries(l) => (l.queue, Some(l.level), l.first, l.last, l.count, i64::MAX),
         };
-        let (found, pages, from) = (Vec::new(), Vec::new(), (count > 0).then_some(from));
+        let found = Vec::new();
+        let pages = Vec::new();
+        let from = (count > 0).then_some(from);
         Lookup {
             request,
             queue,

@@ -119,10 +119,8 @@ impl Pager {
             // Many short queues. Each page is a step larger than the last, which balances the memory of a queue's
             // directory against that of its resident entries.
             resident if resident / 2 > self.rules.resident_entries => {
-                let (step, most) = (
-                    self.rules.first_page_entries() / 2,
-                    self.rules.min_entries(),
-                );
+                let step = self.rules.first_page_entries() / 2;
+                let most = self.rules.min_entries();
                 (step * (2 + queue.pages.iter().take(most / step).count())).min(most)
             }
             resident if resident > self.rules.resident_entries => self.rules.min_entries(),
@@ -205,13 +203,16 @@ impl QueueIndex {
 
     /// Encodes as many of the entries as fit, and drops the others from the list.
     fn encode(&self, entries: &mut Vec<Entry>, max_bytes: usize) -> Bytes {
-        let (mut encoder, mut count, mut length) = (Encoder::default(), 0, 0);
+        let mut encoder = Encoder::default();
+        let mut count = 0;
+        let mut length = 0;
         for entry in entries.iter() {
             encoder.push(entry, self.note(entry.sequence));
             if encoder.bytes.len() > max_bytes {
                 break;
             }
-            (count, length) = (count + 1, encoder.bytes.len());
+            count = count + 1;
+            length = encoder.bytes.len();
         }
         entries.truncate(count);
         Bytes::copy_from_slice(&encoder.bytes[..length])
@@ -250,7 +251,8 @@ impl Index {
         mut free_bytes: usize,
         segment_capacity: usize,
     ) -> Vec<Draft> {
-        let (rules, max_bytes) = (self.pager.rules, MAX_PAGE_BYTES.min(segment_capacity / 2));
+        let rules = self.pager.rules;
+        let max_bytes = MAX_PAGE_BYTES.min(segment_capacity / 2);
         let mut drafts = Vec::new();
         while budget > 0
             && self.can_page()
@@ -259,7 +261,8 @@ impl Index {
             let Some(queue) = self.queues.get_mut(&id) else {
                 continue;
             };
-            let (resident, threshold) = (queue.resident(), self.pager.threshold(queue));
+            let resident = queue.resident();
+            let threshold = self.pager.threshold(queue);
             if resident < threshold {
                 queue.until_candidate = rules.first_page_entries().min(threshold - resident);
                 continue;
@@ -286,7 +289,8 @@ impl Index {
                 .for_each(|used| self.live.take(used.segment, used.bodies.into(), used.bytes));
             self.pager.resident -= entries.len();
             self.pager.replay_cost += entries.len();
-            (free_bytes, budget) = (rest, budget.saturating_sub(entries.len()));
+            free_bytes = rest;
+            budget = budget.saturating_sub(entries.len());
             drafts.push(Draft {
                 queue: id,
                 page,

@@ -41,7 +41,8 @@ impl Index {
                     .transactions
                     .commit(commit, |id| self.queues.contains_key(&id))?;
                 for (ahead, recorded) in committed {
-                    let (queue, numbers) = (recorded.queue, recorded.numbers);
+                    let queue = recorded.queue;
+                    let numbers = recorded.numbers;
                     let works = placed(recorded.works, batch)?;
                     self.count(&works);
                     self.defer(queue, ahead, Resolution::Commit { numbers, at_ms });

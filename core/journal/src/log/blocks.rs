@@ -176,7 +176,8 @@ impl Writer {
             is_stopped: stopped,
             ..
         } = *self;
-        let (broker_ms, wall_ms) = (self.clock.broker_ms(now.mono_us), now.wall_ms);
+        let broker_ms = self.clock.broker_ms(now.mono_us);
+        let wall_ms = now.wall_ms;
         Moment {
             store,
             run,
@@ -204,7 +205,8 @@ impl Writer {
     }
 
     pub(super) fn close(&mut self) {
-        (self.is_closing, self.is_proved) = (true, false);
+        self.is_closing = true;
+        self.is_proved = false;
     }
 
     pub(super) fn discard_waiting(&mut self) {
@@ -294,7 +296,9 @@ impl Writer {
     /// Chooses the batches of the next block: at least one if any waits, and more up to `max_bytes`. If the first one fits
     /// in `preferred_bytes`, so does the block.
     pub(super) fn plan(&self, max_bytes: u64, preferred_bytes: Option<u64>) -> BlockPlan {
-        let (mut batches, mut meta_bytes, mut length) = (0, 0, HEADER as u64);
+        let mut batches = 0;
+        let mut meta_bytes = 0;
+        let mut length = HEADER as u64;
         let fits = |bytes: &u64| {
             self.waiting
                 .front()
@@ -308,8 +312,9 @@ impl Writer {
             if batches > 0 && length + bytes > limit {
                 break;
             }
-            (batches, meta_bytes, length) =
-                (batches + 1, meta_bytes + batch.meta.len(), length + bytes);
+            batches = batches + 1;
+            meta_bytes = meta_bytes + batch.meta.len();
+            length = length + bytes;
         }
         let relocated = self
             .waiting
@@ -317,7 +322,8 @@ impl Writer {
             .flat_map(|w| &w.batch.relocated)
             .copied()
             .collect();
-        let (batch_bytes, is_stop) = (length - HEADER as u64, batches == 0 && self.is_closing);
+        let batch_bytes = length - HEADER as u64;
+        let is_stop = batches == 0 && self.is_closing;
         if is_stop {
             meta_bytes = stop_meta().len();
             length += meta_bytes as u64;
@@ -380,7 +386,8 @@ impl Writer {
         self.chain = block::finish(&mut head, &header, segment.salt);
         pieces[0] = Bytes::from(head);
         pieces.extend(block::padding(length));
-        (self.is_proved, self.is_stopped) = (plan.batches == 0, plan.is_stop);
+        self.is_proved = plan.batches == 0;
+        self.is_stopped = plan.is_stop;
         self.status.written_bytes += header.padded();
         let place = |offset: u64| Place {
             segment: segment.id,
@@ -395,10 +402,8 @@ impl Writer {
             unlinks: Vec::new(),
             end: place(header.padded()),
         });
-        let (content, pages) = (
-            place((HEADER + meta_bytes) as u64),
-            place(length - pages.content),
-        );
+        let content = place((HEADER + meta_bytes) as u64);
+        let pages = place(length - pages.content);
         Block {
             header,
             pieces,
@@ -438,7 +443,8 @@ impl Writer {
         self.last_flush_us = now_us;
         let mut unlinks = Vec::new();
         while let Some(block) = self.in_flight.pop_front_if(|block| block.is_flushed) {
-            (self.durable_block, self.durable_end) = (block.number, block.end);
+            self.durable_block = block.number;
+            self.durable_end = block.end;
             self.unflushed_bytes -= block.bytes;
             unlinks.extend(block.unlinks);
             block

@@ -50,7 +50,8 @@ impl CompactionContext<'_> {
 
     /// Takes the supply's next segment unless the log is about to need it, and moves the log past it.
     fn open_cold_segment(&mut self) -> Option<ColdSegment> {
-        let (active, capacity) = (self.segments.active(), self.supply.max_block_bytes());
+        let active = self.segments.active();
+        let capacity = self.supply.max_block_bytes();
         let log_can_wait = self.writer.is_drained() || active.free_bytes() * 8 >= active.size;
         // An oversized segment was made for a block that waits.
         if !log_can_wait || self.supply.ready_bytes() != Some(capacity) {
@@ -137,7 +138,8 @@ impl Compactor {
             return false;
         }
         self.postponed.retain(|_, until_us| *until_us > now_us);
-        let (cold, postponed) = (self.cold.as_ref().map(ColdSegment::id), &self.postponed);
+        let cold = self.cold.as_ref().map(ColdSegment::id);
+        let postponed = &self.postponed;
         let full = cx.segments.all().range(..cx.writer.durable_end().segment);
         let candidates = full
             .filter(|(id, _)| Some(**id) != cold && !postponed.contains_key(*id))
@@ -202,7 +204,8 @@ impl Compactor {
             Next::Yield => Progress::None,
             Next::Moved => Progress::Moved,
             Next::NeedsSegment if cx.has_space_for_cold_segment() => {
-                (self.cold, self.wants_segment) = (None, true);
+                self.cold = None;
+                self.wants_segment = true;
                 Progress::None
             }
             Next::NeedsSegment => self.abandon_pass(cx, now_us),
@@ -244,7 +247,8 @@ impl Compactor {
 
     /// Pauses after a step. The pause is short if no confirm can suffer, or if producers are about to run out of space.
     pub(super) fn pause(&mut self, reclaimer: &Reclaimer, is_space_tight: bool, now_us: u64) {
-        let (write_us, review_us) = (std::mem::take(&mut self.write_us), reclaimer.review_us());
+        let write_us = std::mem::take(&mut self.write_us);
+        let review_us = reclaimer.review_us();
         let is_busy = reclaimer.last_batch_us() + review_us + write_us > now_us;
         self.not_before_us += if is_busy && !is_space_tight {
             (write_us * PAUSE_FACTOR).clamp(

@@ -46,10 +46,8 @@ impl Loads {
                 .parked
                 .push_back((cx.writer.last_block(), shard, request));
         }
-        let (gone, earlier) = (
-            cx.writer.waiting_acknowledgements(queue),
-            lookup.found.len(),
-        );
+        let gone = cx.writer.waiting_acknowledgements(queue);
+        let earlier = lookup.found.len();
         if let Some(extent) = cx
             .index
             .search(&mut lookup, |n| gone.iter().any(|r| r.0 <= n && n <= r.1))

@@ -28,7 +28,8 @@ pub(super) struct Reclaimer {
 
 impl Reclaimer {
     pub(super) fn new(checkpoints: &Checkpointer, segment_bytes: u64, now_us: u64) -> Reclaimer {
-        let (is_enabled, idle_us) = (checkpoints.is_enabled(), checkpoints.idle_us());
+        let is_enabled = checkpoints.is_enabled();
+        let idle_us = checkpoints.idle_us();
         Reclaimer {
             is_enabled,
             segment_bytes,

@@ -75,7 +75,8 @@ impl Segments {
             previous.end = number;
         }
         self.add(&segment, u64::MAX);
-        (self.active, self.wants_roll) = (segment, false);
+        self.active = segment;
+        self.wants_roll = false;
         true
     }
 

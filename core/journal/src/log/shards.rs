@@ -42,7 +42,8 @@ impl Shards {
                 ..Shard::default()
             })
             .collect();
-        let (is_paged, count) = (pages.is_some(), shards.len() as u16);
+        let is_paged = pages.is_some();
+        let count = shards.len() as u16;
         for page in pages.into_iter().flatten() {
             shards[usize::from(page.queue.owner(count).0)]
                 .pages

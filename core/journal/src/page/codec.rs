@@ -52,8 +52,10 @@ impl Default for Encoder<'_> {
 impl<'a> Encoder<'a> {
     pub(crate) fn push(&mut self, entry: &Entry, note: Option<&'a Note>) {
         let entry = entry.without_flags();
-        let (previous, head) = (std::mem::replace(&mut self.previous, entry), entry.head);
-        let (start, out) = (self.bytes.len(), &mut self.bytes);
+        let previous = std::mem::replace(&mut self.previous, entry);
+        let head = entry.head;
+        let start = self.bytes.len();
+        let out = &mut self.bytes;
         out.push(0);
         put_varint(out, entry.sequence - previous.sequence);
         put_varint(
@@ -132,8 +134,10 @@ pub(crate) fn decode(
     bytes: &[u8],
     wanted: impl Fn(&Entry) -> bool,
 ) -> Result<Vec<Paged>, Malformed> {
-    let (mut r, mut entries) = (Reader::new(bytes), Vec::new());
-    let (mut entry, mut overlay) = (ORIGIN, Overlay::default());
+    let mut r = Reader::new(bytes);
+    let mut entries = Vec::new();
+    let mut entry = ORIGIN;
+    let mut overlay = Overlay::default();
     while !r.is_empty() {
         let flags = r.u8()?;
         advance(&mut entry, flags, &mut r)?;

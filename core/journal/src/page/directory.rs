@@ -29,7 +29,8 @@ impl Pages {
     }
 
     pub(crate) fn insert(&mut self, page: Page) {
-        let (first, last) = (page.members.first(), page.members.last());
+        let first = page.members.first();
+        let last = page.members.last();
         let fitting = self.layers.iter().position(|layer| {
             layer
                 .range(first..)

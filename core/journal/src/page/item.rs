@@ -62,7 +62,9 @@ impl Page {
             length: r.u32()?,
             crc: r.u32()?,
         };
-        let (stale, members, summaries) = (r.u8()? != 0, Members::decode(r)?, r.bytes()?);
+        let stale = r.u8()? != 0;
+        let members = Members::decode(r)?;
+        let summaries = r.bytes()?;
         let levels = decode_summaries(summaries)?
             .iter()
             .fold(0, |levels, summary| levels | 1 << summary.level);
@@ -118,7 +120,9 @@ impl Changes {
                 .push((r.varint()?, r.varint()?, r.varint32()?));
         }
         for _ in 0..r.varint()? {
-            let (sequence, deliveries, attempts) = (r.varint()?, r.varint32()?, r.varint32()?);
+            let sequence = r.varint()?;
+            let deliveries = r.varint32()?;
+            let attempts = r.varint32()?;
             let overlay = if r.varint()? == 0 {
                 None
             } else {
@@ -163,7 +167,8 @@ pub(super) fn encode_summaries(summaries: &[Summary]) -> Vec<u8> {
 }
 
 pub(super) fn decode_summaries(bytes: &[u8]) -> Result<Vec<Summary>, Malformed> {
-    let (mut r, mut summaries) = (Reader::new(bytes), Vec::with_capacity(1));
+    let mut r = Reader::new(bytes);
+    let mut summaries = Vec::with_capacity(1);
     while !r.is_empty() {
         let mut s = Summary::new(Some(r.u8()?).filter(|level| *level <= 9).ok_or(Malformed)?);
         s.first = r.varint()?;

@@ -15,7 +15,8 @@ pub(crate) struct Members {
 
 /// The bits of a word that lie in an inclusive range, which must overlap the word.
 fn mask(word: u64, first: Sequence, last: Sequence) -> u64 {
-    let (low, high) = (first.saturating_sub(word * 64), (last - word * 64).min(63));
+    let low = first.saturating_sub(word * 64);
+    let high = (last - word * 64).min(63);
     (u64::MAX << low) & (u64::MAX >> (63 - high))
 }
 
@@ -105,8 +106,8 @@ impl Members {
         if !self.has_gaps() {
             let end = self.last();
             if first <= self.first {
-                (self.first, self.len) =
-                    (last.saturating_add(1), end.saturating_sub(last) as usize);
+                self.first = last.saturating_add(1);
+                self.len = end.saturating_sub(last) as usize;
                 return true;
             }
             self.words = (self.first / 64..=end / 64)
@@ -130,10 +131,8 @@ impl Members {
             std::iter::from_fn(move || {
                 let low = bits.trailing_zeros();
                 let length = bits.checked_shr(low)?.trailing_ones();
-                let (first, last) = (
-                    word * 64 + u64::from(low),
-                    word * 64 + u64::from(low + length - 1),
-                );
+                let first = word * 64 + u64::from(low);
+                let last = word * 64 + u64::from(low + length - 1);
                 bits &= !mask(word, first, last);
                 Some((first, last))
             })
@@ -165,7 +164,8 @@ impl Members {
 
     /// Reads a set that is not empty.
     pub(super) fn decode(r: &mut Reader<'_>) -> Result<Members, Malformed> {
-        let (mut words, mut next) = (Vec::new(), 0);
+        let mut words = Vec::new();
+        let mut next = 0;
         for _ in 0..r.varint()? {
             let word = r
                 .varint()?

@@ -6,7 +6,8 @@ use packhorse_model::{ContentFormat, DeadLetter, Head, HeadFlags, Overlay, Reaso
 use std::collections::BTreeSet;
 
 pub(crate) fn entry(sequence: Sequence) -> Entry {
-    let (flags, format) = (HeadFlags::PERSISTENT, ContentFormat::Amqp10);
+    let flags = HeadFlags::PERSISTENT;
+    let format = ContentFormat::Amqp10;
     let head = Head {
         arrived_ms: sequence / 10,
         ttl_ms: 0,
@@ -30,11 +31,11 @@ pub(crate) fn entry(sequence: Sequence) -> Entry {
 fn random_entries(draw: &mut Draw) -> Vec<Paged> {
     let mut pick = || [0, 0, 1, u64::MAX, draw.next()][draw.next() as usize % 5];
     let entries = (0..40).map(|n| {
-        let (ttl_ms, message_format, priority) = (pick() as u32, pick() as u32, pick() as u8);
-        let (flags, format) = (
-            HeadFlags(pick() as u8),
-            ContentFormat::from_code(1 + pick() as u8 % 2).unwrap(),
-        );
+        let ttl_ms = pick() as u32;
+        let message_format = pick() as u32;
+        let priority = pick() as u8;
+        let flags = HeadFlags(pick() as u8);
+        let format = ContentFormat::from_code(1 + pick() as u8 % 2).unwrap();
         let head = Head {
             arrived_ms: pick() / 2,
             ttl_ms,
@@ -47,11 +48,9 @@ fn random_entries(draw: &mut Draw) -> Vec<Paged> {
             segment: pick() as u32,
             offset: pick() as u32,
         };
-        let (reason, detail, address) = (
-            Reason::Expired,
-            (pick() % 2).to_string(),
-            QueueName::new("a").unwrap(),
-        );
+        let reason = Reason::Expired;
+        let detail = (pick() % 2).to_string();
+        let address = QueueName::new("a").unwrap();
         let letter = DeadLetter {
             reason,
             detail,

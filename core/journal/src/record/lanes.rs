@@ -149,7 +149,8 @@ pub(crate) fn put_value(out: &mut Vec<u8>, meta: &Meta) {
 
 #[cold]
 pub(crate) fn value(flags: u8, r: &mut Reader<'_>) -> Result<Box<Meta>, Malformed> {
-    let (kind, key) = (r.u8()?, owned(r)?);
+    let kind = r.u8()?;
+    let key = owned(r)?;
     Ok(Box::new(Meta {
         kind,
         key,
@@ -168,7 +169,9 @@ fn runs<T>(
     mut tag: impl FnMut(&mut Reader<'_>) -> Result<T, Malformed>,
 ) -> Result<Vec<Run<T>>, Malformed> {
     let runs = (0..r.u32()?).map(|_| {
-        let (first, count, value) = (r.varint()?, r.varint()?, r.varint()?);
+        let first = r.varint()?;
+        let count = r.varint()?;
+        let value = r.varint()?;
         first.checked_add(count).ok_or(Malformed)?;
         Ok(Run {
             first,

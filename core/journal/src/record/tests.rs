@@ -35,14 +35,16 @@ fn all() -> Batch {
     let mut batch = Batch::default();
     let shared = batch.share_body(Bytes::from_static(b"shared body"));
     let copied = batch.copy_body(b"copied body");
-    let (id, length) = (LargeId(9), u64::MAX);
+    let id = LargeId(9);
+    let length = u64::MAX;
     let contents = [
         Stored::Body(copied),
         Stored::Body(shared),
         Stored::Large { id, length },
     ];
     for (n, content) in contents.into_iter().enumerate() {
-        let (sequence, volatile) = (n as u64, n == 1);
+        let sequence = n as u64;
+        let volatile = n == 1;
         batch.push(Op::Enqueue {
             queue: Q,
             sequence,
@@ -79,7 +81,8 @@ fn all() -> Batch {
         queue: QueueId(3),
         sequence: 8,
     };
-    let (head, overlay) = (sample_head(), sample_overlay());
+    let head = sample_head();
+    let overlay = sample_overlay();
     batch.push(Op::Relocate {
         from: entry,
         to,

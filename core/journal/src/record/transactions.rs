@@ -186,7 +186,8 @@ impl Content<'_> {
     /// If `body` lies outside the batch's pieces.
     #[inline]
     pub(super) fn put(&self, out: &mut Vec<u8>, body: &Body) {
-        let (from, length) = (body.offset as usize, body.length as usize);
+        let from = body.offset as usize;
+        let length = body.length as usize;
         let bytes = self
             .pieces
             .get(body.piece as usize)
@@ -287,7 +288,9 @@ pub(super) fn decode(
 ) -> Result<Box<Transactional>, Malformed> {
     Ok(Box::new(match code {
         code::TX_OPS => {
-            let (txn, queue, record) = (txn(r)?, QueueId(r.u64()?), r.u32()?);
+            let txn = txn(r)?;
+            let queue = QueueId(r.u64()?);
+            let record = r.u32()?;
             Transactional::TxOps(TxOps {
                 txn,
                 queue,
@@ -300,7 +303,8 @@ pub(super) fn decode(
             queue: QueueId(r.u64()?),
         },
         code::COMMIT => {
-            let (txn, at_ms) = (txn(r)?, r.u64()?);
+            let txn = txn(r)?;
+            let at_ms = r.u64()?;
             let token = if flags & TOKEN != 0 {
                 Some(token(r)?)
             } else {
@@ -320,8 +324,11 @@ pub(super) fn decode(
             })
         }
         code::PREPARE => {
-            let (txn, at_ms, wall_ms) = (txn(r)?, r.u64()?, r.u64()? as i64);
-            let (xid, client) = (xid(r)?, r.text()?.into());
+            let txn = txn(r)?;
+            let at_ms = r.u64()?;
+            let wall_ms = r.u64()? as i64;
+            let xid = xid(r)?;
+            let client = r.text()?.into();
             Transactional::Prepare(Prepare {
                 txn,
                 xid,
@@ -332,7 +339,9 @@ pub(super) fn decode(
             })
         }
         code::DECIDE => {
-            let (at_ms, xid, numbers) = (r.u64()?, xid(r)?, list(r, numbers_of)?);
+            let at_ms = r.u64()?;
+            let xid = xid(r)?;
+            let numbers = list(r, numbers_of)?;
             Transactional::Decide(Decide {
                 xid,
                 commit: flags & COMMIT != 0,
@@ -362,7 +371,9 @@ pub(crate) fn put_txn(out: &mut Vec<u8>, txn: TxnId) {
 }
 
 pub(crate) fn txn(r: &mut Reader<'_>) -> Result<TxnId, Malformed> {
-    let (run, number, home) = (r.u64()?, r.u64()?, r.u32()?);
+    let run = r.u64()?;
+    let number = r.u64()?;
+    let home = r.u32()?;
     Ok(TxnId {
         run,
         number,
@@ -377,12 +388,15 @@ pub(crate) fn put_xid(out: &mut Vec<u8>, xid: &Xid) {
 }
 
 pub(crate) fn xid(r: &mut Reader<'_>) -> Result<Xid, Malformed> {
-    let (format_id, global, qualifier) = (r.u32()? as i32, r.bytes()?, r.bytes()?);
+    let format_id = r.u32()? as i32;
+    let global = r.bytes()?;
+    let qualifier = r.bytes()?;
     Xid::new(format_id, global, qualifier).map_err(|_| Malformed)
 }
 
 fn token(r: &mut Reader<'_>) -> Result<Token, Malformed> {
-    let (broker, session) = (BrokerId(id(r)?), ClientSession(id(r)?));
+    let broker = BrokerId(id(r)?);
+    let session = ClientSession(id(r)?);
     Ok(Token {
         broker,
         session,
@@ -436,7 +450,8 @@ fn put_part(
 }
 
 fn part(r: &mut Reader<'_>) -> Result<Part, Malformed> {
-    let (queue, flags) = (QueueId(r.u64()?), r.u8()?);
+    let queue = QueueId(r.u64()?);
+    let flags = r.u8()?;
     if flags & !(AHEAD | NUMBERS | FIGURES) != 0 {
         return Err(Malformed);
     }
@@ -523,7 +538,10 @@ pub(crate) fn put_heuristic(out: &mut Vec<u8>, heuristic: &Heuristic) {
 }
 
 pub(crate) fn heuristic(r: &mut Reader<'_>, commit: bool) -> Result<Heuristic, Malformed> {
-    let (at_ms, wall_ms, outcome, queue) = (r.u64()?, r.u64()? as i64, r.u8()?, QueueId(r.u64()?));
+    let at_ms = r.u64()?;
+    let wall_ms = r.u64()? as i64;
+    let outcome = r.u8()?;
+    let queue = QueueId(r.u64()?);
     let outcome = match outcome {
         1 => HeuristicOutcome::Committed,
         2 => HeuristicOutcome::RolledBack,
@@ -531,7 +549,9 @@ pub(crate) fn heuristic(r: &mut Reader<'_>, commit: bool) -> Result<Heuristic, M
         4 => HeuristicOutcome::PartRolledBack(queue),
         _ => return Err(Malformed),
     };
-    let (xid, who, reason) = (xid(r)?, r.text()?.into(), r.text()?.into());
+    let xid = xid(r)?;
+    let who = r.text()?.into();
+    let reason = r.text()?.into();
     Ok(Heuristic {
         xid,
         outcome,
@@ -689,7 +709,8 @@ fn remove(r: &mut Reader<'_>) -> Result<(Sequence, u32, u32), Malformed> {
 }
 
 fn redelivery(r: &mut Reader<'_>, changed: bool) -> Result<Redelivery, Malformed> {
-    let (deliveries, attempts) = (r.u32()?, r.u32()?);
+    let deliveries = r.u32()?;
+    let attempts = r.u32()?;
     let overlay = if changed {
         Some(Box::new(overlay(r)?))
     } else {

@@ -52,7 +52,9 @@ impl Window {
             return Ok(self.bytes.slice(from..from + length as usize));
         }
         let bytes = disk.read(name, offset, length.max(self.stride))?;
-        (self.name, self.start, self.bytes) = (name, offset, bytes.clone());
+        self.name = name;
+        self.start = offset;
+        self.bytes = bytes.clone();
         Ok(bytes.slice(..bytes.len().min(length as usize)))
     }
 

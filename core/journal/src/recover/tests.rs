@@ -37,7 +37,8 @@ fn log(ops: impl FnOnce(&mut Batch)) -> SimDisk {
     let sim = start(SimDisk::new(1)).unwrap();
     let mut handle = sim.handle(ShardId(0));
     let mut batch = Batch::default();
-    let (name, settings) = (QueueName::new("orders").unwrap(), QueueSettings::default());
+    let name = QueueName::new("orders").unwrap();
+    let settings = QueueSettings::default();
     batch.push(Op::QueueCreate {
         id: QUEUE,
         name,
@@ -106,7 +107,8 @@ fn prepare() -> Op {
             bytes: 8,
         },
     )];
-    let (xid, client) = (xid(1), "client".into());
+    let xid = xid(1);
+    let client = "client".into();
     Op::Prepare(Box::new(Prepare {
         txn: TXN,
         xid,
@@ -131,7 +133,8 @@ fn forged(mut disk: SimDisk, from: &[u8], to: &[u8]) -> (usize, JournalError) {
     let HeaderState::Valid(segment) = SegmentHeader::decode(&bytes) else {
         panic!("a segment")
     };
-    let (mut at, mut last) = (UNIT as usize, None);
+    let mut at = UNIT as usize;
+    let mut last = None;
     while let Some((header, _)) = BlockHeader::decode(&bytes[at..], segment.salt) {
         last = Some((at, header));
         at += header.padded() as usize;
@@ -177,7 +180,8 @@ fn a_decision_whose_operations_are_missing_is_damage_at_its_place() {
         else {
             panic!("{error}")
         };
-        let (records, ops) = (u32::from_le_bytes(to[..4].try_into().unwrap()), to[4]);
+        let records = u32::from_le_bytes(to[..4].try_into().unwrap());
+        let ops = to[4];
         let expected = format!(
             "block 3: the {what} of transaction {TXN} expects {records} earlier records with {ops} operations in \
              queue {QUEUE}, but found 1 with 2"

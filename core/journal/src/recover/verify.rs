@@ -85,7 +85,8 @@ pub(super) fn check_large_files(
     let sizes: Map<FileName, u64> = disk.list(Dir::Large)?.into_iter().collect();
     let mut problems = Vec::new();
     for (id, length) in fold.large() {
-        let (name, expected) = (FileName::Large(id.0), large::file_bytes(length));
+        let name = FileName::Large(id.0);
+        let expected = large::file_bytes(length);
         let header = sizes
             .get(&name)
             .map(|_| disk.read(name, 0, large::HEADER as u32))

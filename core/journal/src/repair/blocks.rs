@@ -63,10 +63,8 @@ impl Blocks {
         if offset < self.window_start
             || offset + length > self.window_start + self.window.len() as u64
         {
-            (self.window_start, self.window) = (
-                offset,
-                source.read(self.file.name, offset, WINDOW_BYTES.max(length as u32)),
-            );
+            self.window_start = offset;
+            self.window = source.read(self.file.name, offset, WINDOW_BYTES.max(length as u32));
         }
         let from = (offset - self.window_start) as usize;
         self.window
@@ -114,7 +112,8 @@ impl Blocks {
         sum: u32,
         content: Place,
     ) -> Option<Bytes> {
-        let (bit, mut meta) = (flipped_bit(self.salt, damaged, sum)?, damaged.to_vec());
+        let bit = flipped_bit(self.salt, damaged, sum)?;
+        let mut meta = damaged.to_vec();
         meta[bit / 8] ^= 1 << (bit % 8);
         let mut bodies = Fold::bodies_of(&meta, content).ok()?.into_iter();
         bodies
@@ -133,7 +132,8 @@ fn correct_header(head: &mut [u8; HEADER], salt: u32) -> Option<()> {
     if (field(head, 0) ^ field(b"phBK", 0)).count_ones() > 1 {
         return None;
     }
-    let (fields, sum) = (&head[..HEADER_SUM], field(head, HEADER_SUM));
+    let fields = &head[..HEADER_SUM];
+    let sum = field(head, HEADER_SUM);
     let difference = crc(salt, fields) ^ sum;
     let in_sum = difference
         .is_power_of_two()

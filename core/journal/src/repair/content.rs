@@ -36,7 +36,8 @@ pub(crate) fn read_around_errors(
     if let Ok(bytes) = read(offset, length) {
         return (bytes, None);
     }
-    let (mut bytes, mut failure) = (Vec::new(), None);
+    let mut bytes = Vec::new();
+    let mut failure = None;
     while bytes.len() < length as usize {
         let at = offset + bytes.len() as u64;
         let step = ((UNIT - at % UNIT) as usize).min(length as usize - bytes.len());
@@ -80,7 +81,8 @@ pub(crate) fn read_bodies(
             {
                 break;
             }
-            (span, count) = (span.max(from + length), count + 1);
+            span = span.max(from + length);
+            count = count + 1;
         }
         let bytes = read(FileName::Segment(start.segment), start.offset.into(), span);
         for &(place, length, sum, position) in &rest[..count] {

@@ -15,7 +15,8 @@ pub(crate) struct Driver<'a> {
 
 /// Runs an operation. The error names it.
 pub(crate) fn run(disk: &mut dyn BlockingDisk, op: DiskOp) -> Result<IoDone, JournalError> {
-    let (verb, subject) = (op.verb(), op.subject());
+    let verb = op.verb();
+    let subject = op.subject();
     let needed = match &op {
         DiskOp::Create { length, .. } => *length,
         DiskOp::Write { pieces, .. } => pieces.iter().map(|piece| piece.len() as u64).sum(),

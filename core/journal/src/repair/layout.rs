@@ -46,7 +46,9 @@ impl Layout {
         source: &mut Source<'_>,
         findings: &mut Findings,
     ) -> Result<Layout, JournalError> {
-        let (mut files, mut checkpoints, mut identities) = (Vec::new(), Vec::new(), Vec::new());
+        let mut files = Vec::new();
+        let mut checkpoints = Vec::new();
+        let mut identities = Vec::new();
         let mut layout = Layout::default();
         for dir in [Dir::Root, Dir::Journal, Dir::Pool] {
             let fault = |error| JournalError::Fault {
@@ -139,7 +141,8 @@ impl Layout {
         files: Vec<(Slot, Option<Header>, u64, bool)>,
         findings: &mut Findings,
     ) {
-        let (mut unusable, count) = (Vec::new(), files.len());
+        let mut unusable = Vec::new();
+        let count = files.len();
         for (slot, header, size, is_blank) in files {
             let own =
                 header.filter(|header| header.moment.store == self.store && header.length <= size);

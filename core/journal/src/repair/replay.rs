@@ -59,7 +59,8 @@ fn replay_once(
     let seen = checkpoint.map_or(0, |header| header.seen);
     // The highest block that is known to have been written.
     let mut known = seen.max(layout.head.map_or(0, |head| head.block));
-    let (mut tolerance, mut corrected) = (Tolerance::new(&fold), Vec::new());
+    let mut tolerance = Tolerance::new(&fold);
+    let mut corrected = Vec::new();
     for file in layout.segments.range(start.segment..).map(|(_, file)| file) {
         known = known.max(
             file.header
@@ -88,7 +89,8 @@ fn replay_once(
                 return Ok(());
             };
             if (header.number, header.previous) != (next, chain) {
-                let (first_block, from_ms) = (next.min(header.number), time.map(|time| time.1));
+                let first_block = next.min(header.number);
+                let from_ms = time.map(|time| time.1);
                 let last_block = Some(first_block.max(header.number - 1));
                 findings.gaps.push(Gap {
                     first_block,
@@ -99,7 +101,9 @@ fn replay_once(
                 tolerance.on_gap(next > seen);
             }
             corrected.extend(block.corrected.then_some((file.id, block.offset)));
-            (next, chain, run) = (header.number + 1, block.sum, header.run);
+            next = header.number + 1;
+            chain = block.sum;
+            run = header.run;
             time = Some((header.broker_ms, header.wall_ms));
             fold.apply_tolerantly(
                 &meta,
@@ -234,20 +238,17 @@ fn rebuild_pages(
     let pages = fold.take_damaged_pages(&mut |extent| layout.read_page(source, extent));
     let mut segments = SortedSet::new();
     for (id, page) in &pages {
-        let (place, queue) = (page.extent.place, fold.queue_name(*id).clone());
-        let (file, what) = (
-            FileName::Segment(place.segment),
-            page.describe_damage(&queue),
-        );
+        let place = page.extent.place;
+        let queue = fold.queue_name(*id).clone();
+        let file = FileName::Segment(place.segment);
+        let what = page.describe_damage(&queue);
         let problem = format!("{file} is damaged at byte {}: {what}", place.offset);
         if !findings.problems.contains(&problem) {
             findings.problems.push(problem);
         }
-        let (first, last, count) = (
-            page.members.first(),
-            page.members.last(),
-            page.members.len() as u64,
-        );
+        let first = page.members.first();
+        let last = page.members.last();
+        let count = page.members.len() as u64;
         findings.rebuilt.push(Messages {
             queue,
             branch: None,

@@ -217,17 +217,16 @@ impl Walk<'_, '_> {
         } = &mut *self.inspection;
         source.progress.messages += 1;
         if let Some(size) = size {
-            (findings.messages, findings.bytes) = (findings.messages + 1, findings.bytes + size);
+            findings.messages = findings.messages + 1;
+            findings.bytes = findings.bytes + size;
             self.open_losses.remove(&(queue, txn));
             return;
         }
         let position = *self.open_losses.entry((queue, txn)).or_insert_with(|| {
             self.losses
                 .extend(txn.is_none().then_some((queue, findings.lost.len())));
-            let (queue, branch) = (
-                fold.queue_name(queue).clone(),
-                txn.and_then(|txn| fold.xid(txn)).cloned(),
-            );
+            let queue = fold.queue_name(queue).clone();
+            let branch = txn.and_then(|txn| fold.xid(txn)).cloned();
             findings.lost.push(Messages {
                 queue,
                 branch,
@@ -238,11 +237,9 @@ impl Walk<'_, '_> {
             findings.lost.len() - 1
         });
         let lost = &mut findings.lost[position];
-        (lost.first, lost.last, lost.count) = (
-            lost.first.min(sequence),
-            lost.last.max(sequence),
-            lost.count + 1,
-        );
+        lost.first = lost.first.min(sequence);
+        lost.last = lost.last.max(sequence);
+        lost.count = lost.count + 1;
     }
 
     /// Returns whether the content is intact.

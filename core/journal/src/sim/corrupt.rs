@@ -113,7 +113,8 @@ impl Original {
         verify_large_files: bool,
         outcomes: &mut Outcomes,
     ) -> Result<(), String> {
-        let (before, checkpoint) = (outcomes.clone(), FileName::Checkpoint(Slot::A));
+        let before = outcomes.clone();
+        let checkpoint = FileName::Checkpoint(Slot::A);
         check(
             &self.contents,
             &self.history,
@@ -168,10 +169,8 @@ pub fn corrupt(cases: Range<u64>) -> BTreeMap<&'static str, Outcomes> {
         let n = case / CASES_PER_STORE;
         current.take_if(|(built, _)| *built != n);
         let (_, original) = current.get_or_insert_with(|| (n, Original::new(n)));
-        let (mut disk, kind) = (
-            original.disk.clone(),
-            DAMAGE_KINDS[case as usize % DAMAGE_KINDS.len()],
-        );
+        let mut disk = original.disk.clone();
+        let kind = DAMAGE_KINDS[case as usize % DAMAGE_KINDS.len()];
         let how = damage::inflict(&mut disk, &other, kind, &mut Draw::new(case));
         let outcomes = all.entry(kind).or_default();
         outcomes.compacted += u64::from(original.is_compacted);

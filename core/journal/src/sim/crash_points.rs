@@ -121,7 +121,8 @@ pub fn crash_everywhere_on(
         for _ in 0..if last { 10_000 } else { steps } {
             let sim = player.sim.clone();
             let running = {
-                let (states, confirmed) = (&player.states, player.confirmed);
+                let states = &player.states;
+                let confirmed = player.confirmed;
                 sim.step(&mut |disk, id, op| {
                     tally.disk_ops += 1;
                     match op {
@@ -254,7 +255,8 @@ impl Case<'_> {
                 let mode = [CrashMode::Lose, CrashMode::Torn(512), CrashMode::Torn(4096)]
                     [(self.draw.next() % 3) as usize];
                 let again = disk.crash(mode, self.draw.next());
-                let (states, confirmed) = (self.point.states, self.point.confirmed);
+                let states = self.point.states;
+                let confirmed = self.point.confirmed;
                 // The interrupted recovery may already have made its Start record durable.
                 self.recover_among(again, states, confirmed, 2)
                     .map_err(|e| {
@@ -278,7 +280,8 @@ impl Case<'_> {
                 .sim
                 .disk()
                 .crash(CrashMode::Torn(512), self.draw.next());
-            let (states, confirmed) = (std::mem::take(&mut player.states), player.confirmed);
+            let states = std::mem::take(&mut player.states);
+            let confirmed = player.confirmed;
             drop(player);
             let mut again = self
                 .recover_among(left, &states, confirmed, 1)
@@ -550,7 +553,8 @@ impl Player {
                 });
                 let expected: Vec<(u64, &[u8])> = expected.collect();
                 if loaded.bodies.len() != expected.len() {
-                    let (n, m) = (loaded.bodies.len(), expected.len());
+                    let n = loaded.bodies.len();
+                    let m = expected.len();
                     return Err(format!(
                         "queue {queue} level {level}: {n} bodies came and not {m}"
                     ));

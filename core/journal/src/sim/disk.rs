@@ -194,7 +194,8 @@ impl SimDisk {
 
     /// Cancels a scheduled power cut.
     pub fn crash_never(&mut self) {
-        (self.crash_at, self.crash_on) = (None, None);
+        self.crash_at = None;
+        self.crash_on = None;
     }
 
     /// Returns whether the power has been cut.
@@ -412,7 +413,8 @@ impl SimDisk {
         {
             *left -= 1;
             if *left == 0 {
-                (self.crash_at, self.crash_on) = (Some((self.ops, *when)), None);
+                self.crash_at = Some((self.ops, *when));
+                self.crash_on = None;
             }
         }
         if let Some((at, when)) = self.crash_at
@@ -461,7 +463,8 @@ impl SimDisk {
             }
             Some(Failure::Unsynced) => {
                 let _reported_as_failed = self.effect(&op, &mut running);
-                (running.sync, running.sync_dir) = (None, None);
+                running.sync = None;
+                running.sync_dir = None;
                 running.result = Err(IoError {
                     kind: IoErrorKind::Other,
                     text: "injected error".into(),
@@ -711,8 +714,12 @@ impl SimDisk {
         let mut draw = Draw::new(seed);
         if mode == CrashMode::Kill {
             let draw = Draw::new(draw.next());
-            let (crash_at, crash_on, crashed, running) = (None, None, false, BTreeMap::new());
-            let (faults, troubles) = (Vec::new(), self.troubles.lasting());
+            let crash_at = None;
+            let crash_on = None;
+            let crashed = false;
+            let running = BTreeMap::new();
+            let faults = Vec::new();
+            let troubles = self.troubles.lasting();
             return SimDisk {
                 draw,
                 crash_at,
@@ -937,7 +944,8 @@ mod tests {
     /// intermediate name, which would put a live segment among the spare ones.
     #[test]
     fn a_durable_name_is_not_undone_by_an_earlier_operation() {
-        let (free, again) = (FileName::Pool(1), FileName::Segment(2));
+        let free = FileName::Pool(1);
+        let again = FileName::Segment(2);
         let mut disk = disk();
         disk.run(DiskOp::Rename {
             from: NAME,

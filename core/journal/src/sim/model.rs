@@ -80,7 +80,9 @@ struct Producer {
 
 impl Entry {
     fn new(head: Head, content: Payload, volatile: bool) -> Entry {
-        let (overlay, suspect, held) = (None, None, false);
+        let overlay = None;
+        let suspect = None;
+        let held = false;
         Entry {
             head,
             volatile,
@@ -99,7 +101,8 @@ impl Entry {
 fn payload(stored: Stored, pieces: &[Bytes]) -> Payload {
     match stored {
         Stored::Body(b) => {
-            let (from, to) = (b.offset as usize, (b.offset + b.length) as usize);
+            let from = b.offset as usize;
+            let to = (b.offset + b.length) as usize;
             Payload::Bytes(pieces[b.piece as usize].slice(from..to))
         }
         Stored::Large { id, length } => Payload::Large(id.0, length),
@@ -157,7 +160,9 @@ impl Model {
                     overlay,
                 } => {
                     if let Some(e) = self.entries.get_mut(entry) {
-                        (e.deliveries, e.attempts, e.suspect) = (*deliveries, *attempts, None);
+                        e.deliveries = *deliveries;
+                        e.attempts = *attempts;
+                        e.suspect = None;
                         if overlay.is_some() {
                             e.overlay.clone_from(overlay);
                         }
@@ -172,8 +177,12 @@ impl Model {
                     overlay,
                 } => {
                     if let Some(mut e) = self.entries.remove(from) {
-                        (e.head, e.deliveries, e.attempts) = (*head, *deliveries, *attempts);
-                        (e.overlay, e.suspect, e.origin) = (Some(overlay.clone()), None, None);
+                        e.head = *head;
+                        e.deliveries = *deliveries;
+                        e.attempts = *attempts;
+                        e.overlay = Some(overlay.clone());
+                        e.suspect = None;
+                        e.origin = None;
                         self.entries.insert(*to, e);
                     }
                 }
@@ -216,7 +225,9 @@ impl Model {
                     settings,
                     reserved,
                 } => {
-                    let (name, settings, reserved) = (name.clone(), settings.clone(), *reserved);
+                    let name = name.clone();
+                    let settings = settings.clone();
+                    let reserved = *reserved;
                     self.queues.insert(
                         *id,
                         Queue {
@@ -306,7 +317,8 @@ impl Model {
             used_ms: 0,
         };
         let known = self.producers.entry((queue, producer)).or_insert(new);
-        (known.floor, known.used_ms) = (known.floor.max(floor), known.used_ms.max(at_ms));
+        known.floor = known.floor.max(floor);
+        known.used_ms = known.used_ms.max(at_ms);
         known.stored.extend(stored);
         known.stored = known.stored.split_off(&known.floor);
     }
@@ -392,7 +404,8 @@ impl Model {
     }
 
     fn producers_differ(&self, recovered: &[Vec<Recovered>]) -> Option<String> {
-        let (mut found, mut ids) = (BTreeMap::new(), BTreeMap::new());
+        let mut found = BTreeMap::new();
+        let mut ids = BTreeMap::new();
         for (shard, item) in recovered
             .iter()
             .enumerate()
@@ -414,7 +427,8 @@ impl Model {
                 .iter()
                 .flat_map(|(first, last)| *first..=*last)
                 .collect();
-            let (floor, used_ms) = (producer.floor, producer.used_ms);
+            let floor = producer.floor;
+            let used_ms = producer.used_ms;
             found.insert(
                 (producer.queue, producer.producer),
                 Producer {

@@ -127,7 +127,9 @@ fn contents(
     seed: u64,
 ) -> Result<(Vec<Recovered>, Vec<Option<Bytes>>), JournalError> {
     let sim = open(disk, seed).map_err(|(error, _)| error)?;
-    let (mut handle, mut found, mut events) = (sim.handle(ShardId(0)), Vec::new(), Vec::new());
+    let mut handle = sim.handle(ShardId(0));
+    let mut found = Vec::new();
+    let mut events = Vec::new();
     while handle.recover(100, &mut found) {}
     for item in &mut found {
         match item {

@@ -324,10 +324,8 @@ fn numbered(player: &mut Player, turn: u64) {
     let queue = queue_of(player, &mut batch, shard, 2);
     for _ in 0..player.below(4) {
         let producer = ProducerId([player.below(3) as u8; 16]);
-        let (floor, number) = (
-            turn.saturating_sub(player.below(16)),
-            turn + player.below(12),
-        );
+        let floor = turn.saturating_sub(player.below(16));
+        let number = turn + player.below(12);
         let stored = (player.below(4) > 0).then_some(number);
         if stored.is_some() {
             enqueue(player, &mut batch, queue, 50, false);
@@ -613,11 +611,9 @@ fn suspects(player: &mut Player, turn: u64) {
             0..=4 => {
                 // A time in the far future counts as recent for any crash.
                 let passed = if player.below(4) == 0 { PASSED } else { 0 };
-                let (first, last, at_ms) = (
-                    entry.sequence,
-                    entry.sequence + player.below(3),
-                    (u64::MAX / 2) | passed,
-                );
+                let first = entry.sequence;
+                let last = entry.sequence + player.below(3);
+                let at_ms = (u64::MAX / 2) | passed;
                 batch.push(Op::ExactMark {
                     queue,
                     first,
@@ -749,7 +745,8 @@ fn everything(player: &mut Player, turn: u64) {
                 _ => queue_of(player, &mut batch, shard, 3),
             };
             for _ in 0..player.below(4) {
-                let (bytes, volatile) = (player.below(2_000) as usize, player.below(6) == 0);
+                let bytes = player.below(2_000) as usize;
+                let volatile = player.below(6) == 0;
                 enqueue(player, &mut batch, queue, bytes, volatile);
             }
             if let Some(entry) = some_entry(player, queue) {

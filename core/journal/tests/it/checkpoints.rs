@@ -144,7 +144,8 @@ fn files(disk: &SimDisk) -> usize {
 #[test]
 fn a_steady_flow_keeps_the_directory_small_and_a_start_short() {
     let (sim, _) = started(SimDisk::new(1));
-    let (mut most, mut recycled) = (0, 0);
+    let mut most = 0;
+    let mut recycled = 0;
     let mut created = 0;
     for n in 0..10 {
         flow(&sim, n * 100, (n + 1) * 100, never, &mut |op| match op {
@@ -183,7 +184,8 @@ fn a_steady_flow_keeps_the_directory_small_and_a_start_short() {
 fn short_runs_do_not_accumulate_segments() {
     // Each run starts a new segment, writes almost nothing to it, and crashes a second later.
     const LIVES: u64 = 100;
-    let (mut disk, mut most) = (SimDisk::new(3), 0);
+    let mut disk = SimDisk::new(3);
+    let mut most = 0;
     for life in 0..LIVES {
         let (sim, report) = started(disk);
         most = most.max(report.bytes);

@@ -40,7 +40,8 @@ fn open(disk: SimDisk, paging: Paging) -> Result<Sim, JournalError> {
         ..Options::new(1, 5)
     };
     let mut safeguards = Safeguards::default();
-    (safeguards.paged, safeguards.paging) = (true, Some(paging));
+    safeguards.paged = true;
+    safeguards.paging = Some(paging);
     let opened = Sim::open_with(
         disk,
         &options,
@@ -66,10 +67,8 @@ impl Rig {
             next_traffic: 0,
         };
         for id in (1..=TRAFFIC.0).map(QueueId) {
-            let (name, settings) = (
-                QueueName::new(&format!("q{}", id.0)).unwrap(),
-                QueueSettings::default(),
-            );
+            let name = QueueName::new(&format!("q{}", id.0)).unwrap();
+            let settings = QueueSettings::default();
             rig.submit(|batch| {
                 batch.push(Op::QueueCreate {
                     id,
@@ -194,7 +193,8 @@ fn bodies(count: u64, length: usize) -> Vec<Option<Vec<u8>>> {
 
 /// Returns every location in the segments that holds this message's 200-byte body.
 fn occurrences(disk: &SimDisk, sequence: u64) -> Vec<(FileName, usize)> {
-    let (wanted, mut found) = (body(sequence, 200), Vec::new());
+    let wanted = body(sequence, 200);
+    let mut found = Vec::new();
     for name in disk.names().filter(|name| name.dir() == Dir::Journal) {
         let places = disk.content(name).unwrap().windows(200).enumerate();
         found.extend(
@@ -311,7 +311,8 @@ fn survivors_are_packed_and_each_body_is_copied_once_even_if_it_is_shared() {
             }
         });
         rig.wait(120);
-        let (live, done) = (150 * 7_500, rig.sim.compaction());
+        let live = 150 * 7_500;
+        let done = rig.sim.compaction();
         let case = format!(
             "paged {paged}, {queues} queues, {} bytes used: {done:?}",
             rig.used()
@@ -482,7 +483,8 @@ fn few_flushes_of_a_busy_log_overlap_a_compaction_write() {
             .filter(|n| n % 4 > 0)
             .for_each(|sequence| batch.acknowledge(QUEUE, sequence))
     });
-    let (mut flushes, mut writes) = (0, 0);
+    let mut flushes = 0;
+    let mut writes = 0;
     while rig.sim.compaction().segments < 20 {
         let mut batch = Batch::default();
         batch.acknowledge(TRAFFIC, 0);

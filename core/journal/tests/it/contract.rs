@@ -21,14 +21,12 @@ struct Journal {
 }
 
 fn open(disk: SimDisk, shards: u16, mode: Mode) -> Journal {
-    let (paged, segment_bytes) = (
-        mode != Mode::Plain,
-        if mode == Mode::Compacted {
-            16 * 1024
-        } else {
-            64 * 1024
-        },
-    );
+    let paged = mode != Mode::Plain;
+    let segment_bytes = if mode == Mode::Compacted {
+        16 * 1024
+    } else {
+        64 * 1024
+    };
     let options = Options {
         segment_bytes,
         remember: FEW,
@@ -40,7 +38,8 @@ fn open(disk: SimDisk, shards: u16, mode: Mode) -> Journal {
         wall_ms: 1_000_000,
     };
     let mut safeguards = Safeguards::default();
-    (safeguards.paged, safeguards.paging) = (paged, paged.then(|| Paging::new(3, 0)));
+    safeguards.paged = paged;
+    safeguards.paging = paged.then(|| Paging::new(3, 0));
     safeguards.compaction_allowance = (mode == Mode::Compacted).then_some(0);
     let (sim, _) = Sim::open_with(disk, &options, safeguards, now, UncleanExit::Crash)
         .unwrap_or_else(|(error, _)| panic!("{error}"));

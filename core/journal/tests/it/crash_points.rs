@@ -6,7 +6,10 @@ use packhorse_journal::sim::{
 
 #[test]
 fn a_crash_at_any_disk_operation_leaves_a_durable_prefix() {
-    let (mut recoveries, mut checkpoints, mut recycled, mut failures) = (0, 0, 0, Vec::new());
+    let mut recoveries = 0;
+    let mut checkpoints = 0;
+    let mut recycled = 0;
+    let mut failures = Vec::new();
     let all = workloads();
     assert!(all.len() >= 6);
     for workload in &all {

@@ -305,7 +305,8 @@ fn a_read_that_fails_twice_affects_only_the_requested_data() {
 #[test]
 fn a_full_disk_is_waited_for() {
     let (disk, ops) = prepared();
-    let (mut tried, mut said) = (0, 0);
+    let mut tried = 0;
+    let mut said = 0;
     for (n, op) in ops.iter().enumerate() {
         let large =
             matches!(op, DiskOp::Write { name, .. } if name.to_string().starts_with("large/"));

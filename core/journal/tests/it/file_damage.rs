@@ -10,7 +10,8 @@ use packhorse_store::{Batch, Op, Store, Stored};
 /// For each element of `lives`, starts the store, sends that many messages and kills it right after the last confirm.
 /// Only every 20th message and the last three of each run stay. Returns the disk and the number of messages on it.
 fn killed(mut disk: SimDisk, lives: &[u64]) -> (SimDisk, u64) {
-    let (mut sequence, mut live) = (0, 0);
+    let mut sequence = 0;
+    let mut live = 0;
     for count in lives {
         let (sim, _) = Sim::open(disk, &options(), Now::default())
             .unwrap_or_else(|(error, _)| panic!("{error}"));
@@ -103,7 +104,8 @@ fn damaged_versions(bytes: &[u8]) -> Vec<(String, Option<Vec<u8>>)> {
 
 #[test]
 fn damage_to_any_file_is_recovered_or_refused_by_name() {
-    let (mut cases, mut refused) = (0, 0);
+    let mut cases = 0;
+    let mut refused = 0;
     for (seed, lives) in [&[3][..], &[3, 3, 3], &[9], &[4, 0], &[70], &[30, 2]]
         .into_iter()
         .enumerate()
@@ -120,7 +122,8 @@ fn damage_to_any_file_is_recovered_or_refused_by_name() {
             let copies =
                 others.map(|(other, bytes)| (format!("replaced by {other}"), Some(bytes.to_vec())));
             for (how, content) in damaged_versions(bytes).into_iter().chain(copies) {
-                let (mut disk, case) = (disk.clone(), format!("lives {lives:?}, {name} {how}"));
+                let mut disk = disk.clone();
+                let case = format!("lives {lives:?}, {name} {how}");
                 disk.plant(name, content);
                 cases += 1;
                 if let Some(error) = recovers_or_refuses(&disk, messages, &case) {

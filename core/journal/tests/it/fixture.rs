@@ -460,7 +460,9 @@ fn prepare(batch: &mut Batch, number: u64, parts: Vec<(QueueId, TxnPart)>) {
             },
         )
     });
-    let (txn, xid, client) = (txn(number), xid(number), "client".into());
+    let txn = txn(number);
+    let xid = xid(number);
+    let client = "client".into();
     batch.push(Op::Prepare(Box::new(Prepare {
         txn,
         xid,
@@ -472,7 +474,9 @@ fn prepare(batch: &mut Batch, number: u64, parts: Vec<(QueueId, TxnPart)>) {
 }
 
 fn heuristic(number: u64, outcome: HeuristicOutcome) -> Heuristic {
-    let (numbers, who, reason) = (Vec::new(), "ann".into(), "stuck".into());
+    let numbers = Vec::new();
+    let who = "ann".into();
+    let reason = "stuck".into();
     Heuristic {
         xid: xid(number),
         outcome,
@@ -487,7 +491,8 @@ fn heuristic(number: u64, outcome: HeuristicOutcome) -> Heuristic {
 
 /// Adds one transaction record of each kind.
 fn transactions(batch: &mut Batch) {
-    let (id, name) = (C, QueueName::new("transfers").unwrap());
+    let id = C;
+    let name = QueueName::new("transfers").unwrap();
     batch.push(Op::QueueCreate {
         id,
         name,
@@ -515,14 +520,12 @@ fn transactions(batch: &mut Batch) {
         number(7),
         TxnOp::DuplicateId(duplicate("committed")),
     ]);
-    (whole.ahead, whole.numbers) = (
-        Ahead {
-            records: 1,
-            ops: 2,
-            bytes: 14,
-        },
-        Some(Numbers { first: 1, count: 3 }),
-    );
+    whole.ahead = Ahead {
+        records: 1,
+        ops: 2,
+        bytes: 14,
+    };
+    whole.numbers = Some(Numbers { first: 1, count: 3 });
     let token = Some(Token {
         broker: BrokerId([0xbb; 16]),
         session: SESSION,
@@ -575,7 +578,9 @@ fn transactions(batch: &mut Batch) {
         5,
         HeuristicOutcome::PartRolledBack(A),
     ))));
-    let (parts, token, at_ms) = (Vec::new(), None, 7);
+    let parts = Vec::new();
+    let token = None;
+    let at_ms = 7;
     batch.push(Op::Commit(Box::new(Commit {
         txn: txn(6),
         parts,
@@ -743,14 +748,16 @@ fn history(checkpoints: Checkpoints) -> SimDisk {
     handle.large(LargeOp::End { id: LARGE });
     sim.settle();
     let mut batch = Batch::default();
-    let (id, name) = (A, QueueName::new("orders").unwrap());
+    let id = A;
+    let name = QueueName::new("orders").unwrap();
     batch.push(Op::QueueCreate {
         id,
         name,
         settings: settings(NONE),
         reserved: RESERVE,
     });
-    let (id, name) = (B, QueueName::new("graveyard").unwrap());
+    let id = B;
+    let name = QueueName::new("graveyard").unwrap();
     batch.push(Op::QueueCreate {
         id,
         name,
@@ -798,16 +805,14 @@ fn history(checkpoints: Checkpoints) -> SimDisk {
         attempts: 2,
         overlay: None,
     });
-    let (from, to) = (
-        EntryKey {
-            queue: A,
-            sequence: 1,
-        },
-        EntryKey {
-            queue: B,
-            sequence: 0,
-        },
-    );
+    let from = EntryKey {
+        queue: A,
+        sequence: 1,
+    };
+    let to = EntryKey {
+        queue: B,
+        sequence: 0,
+    };
     batch.push(Op::Relocate {
         from,
         to,
@@ -824,7 +829,8 @@ fn history(checkpoints: Checkpoints) -> SimDisk {
         queue: B,
         up_to: 3 * RESERVE,
     });
-    let (id, name) = (QueueId(3), QueueName::new("short-lived").unwrap());
+    let id = QueueId(3);
+    let name = QueueName::new("short-lived").unwrap();
     batch.push(Op::QueueCreate {
         id,
         name,
@@ -1237,7 +1243,8 @@ fn check(sim: Sim, run: u64, marked: (u32, Option<u32>), limits: QueueLimits, ve
                 length: 70_000,
             },
         };
-        let (key, head) = (EntryKey { queue, sequence }, head(priority));
+        let key = EntryKey { queue, sequence };
+        let head = head(priority);
         let (deliveries, attempts) = numbers;
         Recovered::Entry(Box::new(RecoveredEntry {
             key,

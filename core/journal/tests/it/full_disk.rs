@@ -308,7 +308,9 @@ fn the_end_of_a_backlog_wakes_the_shards_that_it_throttled() {
         Now::default(),
     );
     let (sim, _) = opened.unwrap_or_else(|(error, _)| panic!("{error}"));
-    let (mut store, mut batch, mut woken) = (sim.handle(ShardId(0)), Batch::default(), Vec::new());
+    let mut store = sim.handle(ShardId(0));
+    let mut batch = Batch::default();
+    let mut woken = Vec::new();
     small::make_queue(&mut batch);
     let content =
         Stored::Body(batch.copy_body(&vec![1; store.capacity().unflushed_bytes as usize / 2]));

@@ -29,7 +29,8 @@ fn open(disk: SimDisk, paged: bool) -> Result<Sim, JournalError> {
         ..Options::new(1, 5)
     };
     let mut safeguards = Safeguards::default();
-    (safeguards.paged, safeguards.paging) = (paged, Some(Paging::new(128, 2048)));
+    safeguards.paged = paged;
+    safeguards.paging = Some(Paging::new(128, 2048));
     let opened = Sim::open_with(
         disk,
         &options,
@@ -56,10 +57,8 @@ type Source = fn(&mut Batch, Range<u64>);
 fn backlog(source: Source) -> Sim {
     let sim = open(SimDisk::new(1), true).unwrap();
     for id in (1..=QUEUES).map(QueueId) {
-        let (name, settings) = (
-            QueueName::new(&format!("orders-{}", id.0)).unwrap(),
-            QueueSettings::default(),
-        );
+        let name = QueueName::new(&format!("orders-{}", id.0)).unwrap();
+        let settings = QueueSettings::default();
         submit(&sim, |batch| {
             batch.push(Op::QueueCreate {
                 id,
@@ -119,16 +118,14 @@ fn fan_out(batch: &mut Batch, numbers: Range<u64>) {
 }
 
 fn relocate(batch: &mut Batch, sequence: u64) {
-    let (from, to) = (
-        EntryKey {
-            queue: QUEUE,
-            sequence,
-        },
-        EntryKey {
-            queue: QueueId(2),
-            sequence,
-        },
-    );
+    let from = EntryKey {
+        queue: QUEUE,
+        sequence,
+    };
+    let to = EntryKey {
+        queue: QueueId(2),
+        sequence,
+    };
     batch.push(Op::Relocate {
         from,
         to,
@@ -148,7 +145,8 @@ fn relocated(batch: &mut Batch, numbers: Range<u64>) {
 
 /// Local transactions and prepared branches, alternately.
 fn transacted(batch: &mut Batch, Range { start, end }: Range<u64>) {
-    let (content, count) = (Stored::Body(batch.copy_body(b"body")), (end - start) as u32);
+    let content = Stored::Body(batch.copy_body(b"body"));
+    let count = (end - start) as u32;
     let ops = (0..count)
         .map(|index| TxnOp::Enqueue {
             index,
@@ -156,17 +154,15 @@ fn transacted(batch: &mut Batch, Range { start, end }: Range<u64>) {
             content,
         })
         .collect();
-    let (txn, numbers) = (
-        TxnId {
-            run: 1,
-            number: end,
-            home: ShardId(0),
-        },
-        Numbers {
-            first: start,
-            count,
-        },
-    );
+    let txn = TxnId {
+        run: 1,
+        number: end,
+        home: ShardId(0),
+    };
+    let numbers = Numbers {
+        first: start,
+        count,
+    };
     if start.is_multiple_of(200) {
         let parts = vec![(
             QUEUE,
@@ -253,7 +249,8 @@ fn checkpoint_bytes(disk: &SimDisk) -> u64 {
 
 /// Flips a bit in the page that holds this entry.
 fn damage_page(disk: &mut SimDisk, sequence: u64) -> FileName {
-    let (sim, mut read) = (open(disk.clone(), true).unwrap(), None);
+    let sim = open(disk.clone(), true).unwrap();
+    let mut read = None;
     request(&sim, sequence, sequence);
     sim.step(&mut |_, _, op| {
         if let DiskOp::Read { name, offset, .. } = op {

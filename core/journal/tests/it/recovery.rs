@@ -514,7 +514,9 @@ fn unused_segments_and_spares_are_used_again() {
 fn fs_63_any_flipped_bit_is_noticed_or_costs_one_body() {
     let whole = stopped();
     let names: Vec<FileName> = whole.names().collect();
-    let (mut seed, mut refused, mut costly) = (1u64, 0, 0);
+    let mut seed = 1u64;
+    let mut refused = 0;
+    let mut costly = 0;
     let mut random = |below: usize| {
         seed = seed
             .wrapping_mul(6_364_136_223_846_793_005)
@@ -530,7 +532,8 @@ fn fs_63_any_flipped_bit_is_noticed_or_costs_one_body() {
             .iter()
             .rposition(|b| *b != 0)
             .map_or(1, |at| at + 1);
-        let (at, bit) = (random(used), random(8));
+        let at = random(used);
+        let bit = random(8);
         disk.damage(name, at, |bytes| bytes[0] ^= 1 << bit);
         match start(disk) {
             Err(error) => {

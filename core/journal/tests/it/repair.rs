@@ -48,10 +48,8 @@ fn open(disk: SimDisk, checkpoints: Checkpoints) -> Sim {
 
 /// Returns the entries that recovery finds, with the names of their queues.
 pub(crate) fn entries(disk: SimDisk) -> Vec<(String, RecoveredEntry)> {
-    let (mut handle, mut all) = (
-        open(disk, Checkpoints::never()).handle(ShardId(0)),
-        Vec::new(),
-    );
+    let mut handle = open(disk, Checkpoints::never()).handle(ShardId(0));
+    let mut all = Vec::new();
     while handle.recover(100, &mut all) {}
     let name = |queue| {
         all.iter().find_map(|fact| match fact {
@@ -100,7 +98,8 @@ fn enqueue(batch: &mut Batch, queue: QueueId, sequence: u64) {
 }
 
 fn create(batch: &mut Batch, id: QueueId, name: &str) {
-    let (name, settings) = (QueueName::new(name).unwrap(), QueueSettings::default());
+    let name = QueueName::new(name).unwrap();
+    let settings = QueueSettings::default();
     batch.push(Op::QueueCreate {
         id,
         name,
@@ -247,7 +246,8 @@ fn messages_survive_the_loss_of_their_queues_creation_or_deletion() {
 
 #[test]
 fn a_large_file_of_another_store_is_never_served() {
-    let (id, name) = (LargeId(9), FileName::Large(9));
+    let id = LargeId(9);
+    let name = FileName::Large(9);
     let [mut own, other] = [1, 2].map(|seed| {
         let (sim, _) = Sim::open(
             SimDisk::new(1),
@@ -295,7 +295,8 @@ fn a_large_file_of_another_store_is_never_served() {
 }
 
 fn scrub(sim: &Sim) -> Vec<ScrubDamage> {
-    let (mut cursor, mut found) = (ScrubCursor::default(), Vec::new());
+    let mut cursor = ScrubCursor::default();
+    let mut found = Vec::new();
     while let Some(step) = sim.with_log(|log| log.next_scrub_step(&mut cursor)) {
         found.extend(step.check(&mut sim.disk()));
     }

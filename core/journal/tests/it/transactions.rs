@@ -148,7 +148,9 @@ fn in_doubt() -> Sim {
                 bytes: 9 * 1500,
             },
         )];
-        let (txn, xid, client) = (txn(1), xid(1), "client".into());
+        let txn = txn(1);
+        let xid = xid(1);
+        let client = "client".into();
         batch.push(Op::Prepare(Box::new(Prepare {
             txn,
             xid,
@@ -342,8 +344,10 @@ fn a_large_decision_is_applied_in_slices_and_never_partly_visible() {
         let mut batch = Batch::default();
         batch.require_flush();
         batch.acknowledge(QUEUE, if commit { first + 8 } else { 1 });
-        let (mut events, mut next) = (Vec::new(), Some(batch));
-        let (mut slices, mut asked) = (0, false);
+        let mut events = Vec::new();
+        let mut next = Some(batch);
+        let mut slices = 0;
+        let mut asked = false;
         for _ in 0..100 {
             handle.poll(&mut events);
             let durable = events
@@ -431,7 +435,9 @@ fn work_written_ahead_is_kept_until_it_is_dropped_or_the_store_restarts() {
     assert_eq!(more(&sim), 2);
     // A commit without parts discards what transaction 1 wrote ahead.
     submit(&sim, |batch| {
-        let (parts, token, xid) = (Vec::new(), None, None);
+        let parts = Vec::new();
+        let token = None;
+        let xid = None;
         batch.push(Op::Commit(Box::new(Commit {
             txn: txn(1),
             parts,
@@ -553,10 +559,8 @@ fn work_written_ahead_is_deleted_with_its_queue() {
     let sim = new_store();
     let id = QueueId(2);
     submit(&sim, |batch| {
-        let (name, settings) = (
-            QueueName::new("short-lived").unwrap(),
-            QueueSettings::default(),
-        );
+        let name = QueueName::new("short-lived").unwrap();
+        let settings = QueueSettings::default();
         batch.push(Op::QueueCreate {
             id,
             name,
@@ -621,7 +625,9 @@ fn a_large_branch_is_recovered_in_order_across_checkpoints() {
                 bytes: 0,
             },
         )];
-        let (txn, xid, client) = (txn(1), xid(1), "client".into());
+        let txn = txn(1);
+        let xid = xid(1);
+        let client = "client".into();
         batch.push(Op::Prepare(Box::new(Prepare {
             txn,
             xid,
@@ -653,13 +659,11 @@ fn a_committed_entry_behaves_like_any_other_across_checkpoints() {
             ops: 4,
             bytes: 6000,
         };
-        let (ops, numbers) = (
-            adds(batch, 4..8),
-            Some(Numbers {
-                first: 10,
-                count: 8,
-            }),
-        );
+        let ops = adds(batch, 4..8);
+        let numbers = Some(Numbers {
+            first: 10,
+            count: 8,
+        });
         let parts = vec![(
             QUEUE,
             TxnPart {

@@ -102,10 +102,8 @@ pub fn any_history_folds_to_the_same_facts<S: StoreUnderTest>(make: Make<'_, S>)
 fn count_coverage(found: &Found, coverage: &mut [usize; 9]) {
     let branches = found.branches.values();
     let in_doubt = branches.clone().filter(|b| b.decided.is_none());
-    let (over, parts) = (
-        branches.clone().filter(|b| b.decided.is_some()).count(),
-        |b: &RecoveredBranch| b.parts.len(),
-    );
+    let over = branches.clone().filter(|b| b.decided.is_some()).count();
+    let parts = |b: &RecoveredBranch| b.parts.len();
     let lost = in_doubt
         .clone()
         .filter(|b| !b.lost.is_empty() && parts(b) > 0)
@@ -317,7 +315,8 @@ fn batch(random: &mut Random, shard: usize, state: &mut State) -> Build {
                 });
             }
             (5, Some(at)) => {
-                let (first, at_ms) = (state.alive[shard][queue][at], u64::MAX / 2);
+                let first = state.alive[shard][queue][at];
+                let at_ms = u64::MAX / 2;
                 build = build.op(Op::ExactMark {
                     queue: id,
                     first,
@@ -328,10 +327,8 @@ fn batch(random: &mut Random, shard: usize, state: &mut State) -> Build {
             (6..=8, _) => build = transact(random, state, shard, build),
             (9, _) => {
                 let floor = random.below(8);
-                let (stored, at_ms) = (
-                    (random.below(4) > 0).then(|| random.below(24)),
-                    state.transactor.now_ms(),
-                );
+                let stored = (random.below(4) > 0).then(|| random.below(24));
+                let at_ms = state.transactor.now_ms();
                 let producer = producer(random.below(3));
                 build = build.op(Op::Producer {
                     queue: id,

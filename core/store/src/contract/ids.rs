@@ -83,7 +83,8 @@ pub fn ids_come_with_their_messages<S: StoreUnderTest>(make: Make<'_, S>) {
 /// Above the count limit, the oldest ids are evicted, regardless of their queue. Each id also expires by age.
 pub fn the_last_ids_are_known<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
-    let (t, max) = (now_ms(&mut store), u64::from(store.remember().ids_max));
+    let t = now_ms(&mut store);
+    let max = u64::from(store.remember().ids_max);
     let queue = |n: u64| if n.is_multiple_of(2) { A } else { B };
     let mut at = 0;
     while at < max + 2 {

@@ -171,16 +171,14 @@ pub fn an_arrival_and_its_floor_are_atomic<S: StoreUnderTest>(make: Make<'_, S>)
 
 /// An origin ends when its entry is acknowledged or moves to another queue.
 pub fn an_origin_lasts_as_long_as_its_entry<S: StoreUnderTest>(make: Make<'_, S>) {
-    let (from, to) = (
-        EntryKey {
-            queue: A,
-            sequence: 3,
-        },
-        EntryKey {
-            queue: B,
-            sequence: 3,
-        },
-    );
+    let from = EntryKey {
+        queue: A,
+        sequence: 3,
+    };
+    let to = EntryKey {
+        queue: B,
+        sequence: 3,
+    };
     let relocate = Op::Relocate {
         from,
         to,
@@ -280,7 +278,8 @@ pub fn handovers_last_until_they_are_released<S: StoreUnderTest>(make: Make<'_, 
 /// A reinserted entry has its new content, whether that is a body or a file, and no trace of its predecessor.
 pub fn a_message_comes_home_to_its_sequence_number<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
-    let (id, bytes) = (LargeId(1 << 32 | 1), Bytes::from_static(b"large"));
+    let id = LargeId(1 << 32 | 1);
+    let bytes = Bytes::from_static(b"large");
     for op in [
         LargeOp::Begin { id },
         LargeOp::Chunk {

@@ -142,7 +142,8 @@ pub fn a_number_comes_with_its_message<S: StoreUnderTest>(make: Make<'_, S>) {
 /// Above the gap limit, a producer's lowest numbers are forgotten and its floor rises.
 pub fn a_producer_has_so_many_gaps<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
-    let (t, gaps) = (now_ms(&mut store), u64::from(store.remember().gaps_max));
+    let t = now_ms(&mut store);
+    let gaps = u64::from(store.remember().gaps_max);
     let runs = |from: u64, to: u64| (from..to).map(|n| (10 * n, 10 * n + 1)).collect::<Vec<_>>();
     let named = |from: u64, to: u64| {
         (from..to).fold(Build::default(), |build, n| {
@@ -175,10 +176,8 @@ pub fn a_producer_has_so_many_gaps<S: StoreUnderTest>(make: Make<'_, S>) {
 /// Above the count limit, the least recently used producers are evicted, regardless of their queue.
 pub fn the_producers_used_last_are_known<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
-    let (t, max) = (
-        now_ms(&mut store),
-        u64::from(store.remember().producers_max),
-    );
+    let t = now_ms(&mut store);
+    let max = u64::from(store.remember().producers_max);
     let queue = |n: u64| if n.is_multiple_of(2) { A } else { B };
     let mut from = 0;
     while from < max {
@@ -214,7 +213,8 @@ pub fn the_producers_used_last_are_known<S: StoreUnderTest>(make: Make<'_, S>) {
 /// An expired producer is forgotten at the next record for any producer, including itself, and at startup.
 pub fn producers_are_forgotten_in_time<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
-    let (t, keep) = (now_ms(&mut store), store.remember().producers_ms);
+    let t = now_ms(&mut store);
+    let keep = store.remember().producers_ms;
     let build = Build::default()
         .opens(A, 1, 0, t)
         .opens(A, 2, 0, t)
@@ -254,7 +254,8 @@ fn message(index: u32, of: u64, number: u64) -> [Do; 2] {
 pub fn numbers_count_with_their_commit<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let t = now_ms(&mut store);
-    let (first, second) = (message(0, 1, 3), message(1, 1, 4));
+    let first = message(0, 1, 3);
+    let second = message(1, 1, 4);
     Build::default()
         .opens(A, 1, 0, t)
         .opens(B, 1, 0, t)

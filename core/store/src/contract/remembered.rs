@@ -136,7 +136,8 @@ pub fn outcomes_are_remembered<S: StoreUnderTest>(make: Make<'_, S>) {
 /// Above the count limit, the oldest outcomes are evicted. Outcomes with equal times are evicted in record order.
 pub fn the_oldest_outcomes_are_forgotten_first<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
-    let (t, max) = (now_ms(&mut store), u64::from(store.remember().branches_max));
+    let t = now_ms(&mut store);
+    let max = u64::from(store.remember().branches_max);
     let at = |n: u64| t + n / 3;
     // Complete the branches in an order that differs from xid order.
     let name = |n: u64| {
@@ -175,7 +176,8 @@ pub fn the_oldest_outcomes_are_forgotten_first<S: StoreUnderTest>(make: Make<'_,
 /// An expired outcome is forgotten when another item is remembered, and at startup.
 pub fn outcomes_are_forgotten_in_time<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
-    let (t, keep) = (now_ms(&mut store), store.remember().branches_ms);
+    let t = now_ms(&mut store);
+    let keep = store.remember().branches_ms;
     Build::default()
         .complete(1, t)
         .complete(2, t + 1)
@@ -269,7 +271,8 @@ pub fn commits_of_sessions_are_remembered<S: StoreUnderTest>(make: Make<'_, S>) 
 /// Above the gap limit, a session's lowest numbers are forgotten and its floor rises.
 pub fn a_session_has_so_many_gaps<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
-    let (t, gaps) = (now_ms(&mut store), u64::from(store.remember().gaps_max));
+    let t = now_ms(&mut store);
+    let gaps = u64::from(store.remember().gaps_max);
     let runs = |from: u64, to: u64| (from..to).map(|n| (10 * n, 10 * n + 1)).collect::<Vec<_>>();
     let named = |from: u64, to: u64| {
         (from..to).fold(Build::default(), |build, n| {
@@ -298,7 +301,8 @@ pub fn a_session_has_so_many_gaps<S: StoreUnderTest>(make: Make<'_, S>) {
 /// its floor, so its earlier commits are unknown rather than rolled back.
 pub fn the_sessions_used_last_are_remembered<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
-    let (t, max) = (now_ms(&mut store), u64::from(store.remember().sessions_max));
+    let t = now_ms(&mut store);
+    let max = u64::from(store.remember().sessions_max);
     let name = |n: u64| {
         if n.is_multiple_of(2) {
             n
@@ -346,7 +350,8 @@ pub fn the_sessions_used_last_are_remembered<S: StoreUnderTest>(make: Make<'_, S
 /// An expired session is forgotten at the next commit of any session, including itself, and at startup.
 pub fn sessions_are_forgotten_in_time<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
-    let (t, keep) = (now_ms(&mut store), store.remember().sessions_ms);
+    let t = now_ms(&mut store);
+    let keep = store.remember().sessions_ms;
     Build::default()
         .token(1, 1, t)
         .token(2, 1, t)

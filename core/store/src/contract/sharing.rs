@@ -10,7 +10,8 @@ use packhorse_model::{LargeId, QueueId, QueueKind, ShardId};
 pub fn shared_content_lasts_as_long_as_any_entry<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = super::with_queues(make, 1);
     let queues = [21, 22, 23].map(|serial| QueueId(serial).with_kind(QueueKind::Subscription));
-    let (id, file) = (LargeId(5), Bytes::from_static(b"file"));
+    let id = LargeId(5);
+    let file = Bytes::from_static(b"file");
     for step in [
         LargeOp::Begin { id },
         LargeOp::Chunk {

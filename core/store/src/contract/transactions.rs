@@ -260,7 +260,8 @@ pub fn operations_ahead_belong_to_their_commit<S: StoreUnderTest>(make: Make<'_,
     let mut store = with_queues(make, 2);
     enqueued(&mut store, 2, A, &[0, 1, 2]);
     enqueued(&mut store, 2, B, &[0, 1]);
-    let (a, b) = (A.owner(2).0, B.owner(2).0);
+    let a = A.owner(2).0;
+    let b = B.owner(2).0;
     let first = [add(0, &[1; 3_000]), remove(2)];
     let second = [add(1, b"1")];
     let b_work = [add(0, b""), remove(0)];
@@ -366,10 +367,8 @@ fn with_in_doubt_branch<S: StoreUnderTest>(make: Make<'_, S>) -> (S, [Vec<Recove
     let mut store = with_queues(make, 2);
     enqueued(&mut store, 2, A, &[0, 1, 2, 3]);
     enqueued(&mut store, 2, B, &[0, 1]);
-    let (first, rest) = (
-        [add(0, &[5; 4_000]), Do::Remove(1, 4, 2)],
-        [Do::Remove(3, 1, 0), Do::Add(1, 9, b"high".to_vec())],
-    );
+    let first = [add(0, &[5; 4_000]), Do::Remove(1, 4, 2)];
+    let rest = [Do::Remove(3, 1, 0), Do::Add(1, 9, b"high".to_vec())];
     let b = [add(0, b"b"), remove(0)];
     Build::default()
         .ahead(txn(1), A, 0, &first)
@@ -1086,7 +1085,8 @@ pub fn a_large_part_is_whole_and_in_order<S: StoreUnderTest>(make: Make<'_, S>) 
 pub fn a_crash_between_any_two_records_leaves_one_state<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut met = [[false; 4]; 2];
     for seed in 0..24u64 {
-        let (prepares, commits) = (seed % 2 == 0, seed % 4 < 2);
+        let prepares = seed % 2 == 0;
+        let commits = seed % 4 < 2;
         let mut store = with_queues(make, 2);
         enqueued(&mut store, 2, A, &[0, 1]);
         enqueued(&mut store, 2, B, &[0, 1]);
@@ -1221,10 +1221,8 @@ pub fn large_files_of_a_branch_stay_until_its_end<S: StoreUnderTest>(make: Make<
             content,
             volatile: false,
         };
-        let (first, rest) = (
-            [Do::Large(0, ahead_of, 100_000)],
-            [Do::Large(1, new, 100_000), remove(0)],
-        );
+        let first = [Do::Large(0, ahead_of, 100_000)];
+        let rest = [Do::Large(1, new, 100_000), remove(0)];
         Build::default().op(enqueue).submit(&mut store, 0);
         let build = Build::default().ahead(txn(1), A, 0, &first).ahead(
             txn(2),

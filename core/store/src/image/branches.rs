@@ -168,7 +168,8 @@ impl Image {
                 {
                     assert!(!entry.held, "an entry is in one branch");
                     // The consumer settled the entry, so it did not cause a crash.
-                    (entry.held, entry.suspect) = (true, None);
+                    entry.held = true;
+                    entry.suspect = None;
                 }
             }
             parts.insert(*queue, work);
@@ -384,8 +385,10 @@ impl Image {
                     ..
                 } => {
                     if let Some(e) = self.entry(&EntryKey { queue, sequence }) {
-                        (e.deliveries, e.attempts) = (back.deliveries, back.attempts);
-                        (e.held, e.suspect) = (false, None);
+                        e.deliveries = back.deliveries;
+                        e.attempts = back.attempts;
+                        e.held = false;
+                        e.suspect = None;
                         if back.overlay.is_some() {
                             e.overlay.clone_from(&back.overlay);
                         }
@@ -438,7 +441,9 @@ impl Image {
                     ..
                 } => {
                     if let Some(e) = self.entry(&EntryKey { queue, sequence }) {
-                        (e.deliveries, e.attempts, e.held) = (deliveries, attempts, false);
+                        e.deliveries = deliveries;
+                        e.attempts = attempts;
+                        e.held = false;
                     }
                 }
                 Work::Number { .. } | Work::DuplicateId(_) => {}

@@ -26,7 +26,8 @@ impl Image {
         match op {
             LaneOp::Open { epoch, label } => {
                 let lane = self.lanes.entry(id).or_default();
-                (lane.epoch, lane.label) = (*epoch, label.clone());
+                lane.epoch = *epoch;
+                lane.label = label.clone();
                 lane.open.entry(*epoch).or_default();
             }
             LaneOp::Leave {

@@ -7,7 +7,8 @@ use packhorse_model::EntryKey;
 impl Image {
     /// Returns up to `limit` entries from `first` on, ending before the first one that must be listed.
     pub(crate) fn recover_page(&self, first: EntryKey, limit: usize) -> RecoveredPage {
-        let (mut page, moving) = (RecoveredPage::new(first.queue), self.moving());
+        let mut page = RecoveredPage::new(first.queue);
+        let moving = self.moving();
         for (&sequence, entry) in self.queues[&first.queue]
             .entries
             .range(first.sequence..)

@@ -62,7 +62,9 @@ impl Producers {
             .iter()
             .filter(move |((queue, _), _)| owned(*queue))
             .map(|(&(queue, producer), (used_ms, p))| {
-                let (floor, runs, used_ms) = (p.floor, p.runs(), *used_ms);
+                let floor = p.floor;
+                let runs = p.runs();
+                let used_ms = *used_ms;
                 Recovered::Producer(Box::new(RecoveredProducer {
                     queue,
                     producer,

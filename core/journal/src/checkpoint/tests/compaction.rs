@@ -35,7 +35,8 @@ pub(super) fn empty_segment(
     segment: u32,
     looks: usize,
 ) -> u64 {
-    let (before, mut cursor) = (index.live_in(segment), Cursor::default());
+    let before = index.live_in(segment);
+    let mut cursor = Cursor::default();
     while !cursor.is_done() {
         for pinned in index.find_pinned(&mut cursor, &[segment].into_iter().collect(), looks) {
             match pinned {
@@ -54,7 +55,8 @@ pub(super) fn empty_segment(
                     entries
                         .iter()
                         .for_each(|paged| encoder.push(&paged.entry, paged.note.as_deref()));
-                    let (length, crc) = (encoder.bytes.len() as u32, crc(0, &encoder.bytes));
+                    let length = encoder.bytes.len() as u32;
+                    let crc = crc(0, &encoder.bytes);
                     let place = file.insert(1, encoder.bytes.clone().into());
                     index.pager.cache(place, encoder.bytes.into());
                     index.move_page(queue, key, old, Extent { place, length, crc }, &entries);

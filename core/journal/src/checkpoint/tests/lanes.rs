@@ -22,11 +22,9 @@ impl History {
             peer: BrokerId([1; 16]),
             peer_queue: QueueId(2),
         };
-        let (epoch, number, text) = (
-            self.below(2),
-            self.below(8),
-            Bytes::from(vec![self.below(2) as u8; 3]),
-        );
+        let epoch = self.below(2);
+        let number = self.below(8);
+        let text = Bytes::from(vec![self.below(2) as u8; 3]);
         let op = match self.below(20) {
             0..4 => LaneOp::Open { epoch, label: text },
             4..8 => {

@@ -110,7 +110,8 @@ impl History {
             });
             part.adds += 1;
             if self.below(3) == 0 {
-                let (producer, number) = (ProducerId([self.below(2) as u8; 16]), self.below(50));
+                let producer = ProducerId([self.below(2) as u8; 16]);
+                let number = self.below(50);
                 ops.push(TxnOp::Number {
                     producer,
                     number,
@@ -126,7 +127,8 @@ impl History {
     fn ahead(&mut self, batch: &mut Batch, txn: TxnId, parts: &mut Parts) {
         let queue = self.some_queue();
         let part = parts.entry(queue).or_default();
-        let (before, record) = (batch.content_bytes(), part.ahead.records);
+        let before = batch.content_bytes();
+        let record = part.ahead.records;
         let ops = self.some_ops(batch, queue, part);
         part.ahead.records += 1;
         part.ahead.ops += ops.iter().filter(|op| op.counts()).count() as u64;
@@ -227,7 +229,8 @@ impl History {
     }
 
     pub(super) fn numbered(&mut self, batch: &mut Batch) {
-        let (queue, producer) = (self.some_queue(), ProducerId([self.below(4) as u8; 16]));
+        let queue = self.some_queue();
+        let producer = ProducerId([self.below(4) as u8; 16]);
         if self.below(4) > 0 {
             batch.push(Op::Producer {
                 queue,
@@ -237,7 +240,8 @@ impl History {
                 at_ms: self.at_ms(),
             });
         }
-        let (floor, stored) = (self.below(20), Some(self.below(40)));
+        let floor = self.below(20);
+        let stored = Some(self.below(40));
         batch.push(Op::Producer {
             queue,
             producer,
@@ -245,7 +249,8 @@ impl History {
             stored,
             at_ms: self.at_ms(),
         });
-        let (id, at_ms) = (DuplicateId([self.below(9) as u8; 16]), self.at_ms());
+        let id = DuplicateId([self.below(9) as u8; 16]);
+        let at_ms = self.at_ms();
         batch.push(Op::DuplicateId { queue, id, at_ms });
     }
 
@@ -260,7 +265,8 @@ impl History {
                 let (txn, mut parts) = self.some_transaction();
                 if self.below(12) == 0 {
                     // A commit without parts discards what was written ahead.
-                    let (parts, at_ms) = (std::mem::take(&mut parts), self.at_ms());
+                    let parts = std::mem::take(&mut parts);
+                    let at_ms = self.at_ms();
                     self.back(parts);
                     batch.push(Op::Commit(Box::new(Commit {
                         txn,
@@ -293,7 +299,8 @@ impl History {
                 })));
             }
             10..14 => {
-                let ((txn, mut parts), xid) = (self.some_transaction(), self.some_xid());
+                let (txn, mut parts) = self.some_transaction();
+                let xid = self.some_xid();
                 let told = self.told(batch, &mut parts, false);
                 let told = told.into_iter().map(|(queue, part)| {
                     let Staged { adds, removes, .. } = &parts[&queue];
@@ -307,8 +314,10 @@ impl History {
                         },
                     )
                 });
-                let (parts_told, at_ms) = (told.collect(), self.at_ms());
-                let (client, wall_ms) = ("client".into(), -7);
+                let parts_told = told.collect();
+                let at_ms = self.at_ms();
+                let client = "client".into();
+                let wall_ms = -7;
                 let prepare = Prepare {
                     txn,
                     xid: xid.clone(),
@@ -324,7 +333,8 @@ impl History {
             what => {
                 let at = self.below(self.transactions.branches.len() as u64) as usize;
                 let (xid, mut parts) = self.transactions.branches.remove(at);
-                let (commit, at_ms) = (self.below(2) == 0, self.at_ms());
+                let commit = self.below(2) == 0;
+                let at_ms = self.at_ms();
                 let numbers = if commit {
                     self.numbers_of(&parts)
                 } else {
@@ -350,7 +360,9 @@ impl History {
                         None if commit => HeuristicOutcome::Committed,
                         None => HeuristicOutcome::Mixed,
                     };
-                    let (who, reason, wall_ms) = ("ann".into(), "old".into(), 8);
+                    let who = "ann".into();
+                    let reason = "old".into();
+                    let wall_ms = 8;
                     let told = Heuristic {
                         xid: xid.clone(),
                         outcome,

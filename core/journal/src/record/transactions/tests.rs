@@ -193,7 +193,8 @@ fn all() -> Batch {
         HeuristicOutcome::PartRolledBack(Q),
     ];
     for (outcome, commit) in outcomes.into_iter().zip([true, false, true, false]) {
-        let (who, reason) = ("anna".into(), "stuck for days".into());
+        let who = "anna".into();
+        let reason = "stuck for days".into();
         let numbers = numbers.clone();
         let heuristic = Heuristic {
             xid: xid(2, 2),

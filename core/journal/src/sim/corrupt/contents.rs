@@ -49,14 +49,12 @@ impl Contents {
             ..Safeguards::default()
         };
         let log = recover_with(&mut disk, &options(7), safeguards, NOW, UncleanExit::Kill)?.log;
-        let (mut driver, mut all) = (
-            Driver {
-                log,
-                disk: &mut disk,
-                now: NOW,
-            },
-            Vec::new(),
-        );
+        let mut driver = Driver {
+            log,
+            disk: &mut disk,
+            now: NOW,
+        };
+        let mut all = Vec::new();
         while driver.log.recover(SHARD, usize::MAX, &mut all) {}
         let xid = |txn| {
             all.iter().find_map(|fact| match fact {

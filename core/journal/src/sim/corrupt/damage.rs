@@ -103,7 +103,8 @@ fn inflict_once(
             return format!("{name} removed");
         }
         _ => {
-            let (mode, is_alike) = (draw.next() % 4, !draw.next().is_multiple_of(4));
+            let mode = draw.next() % 4;
+            let is_alike = !draw.next().is_multiple_of(4);
             let is_partner = |file: FileName| {
                 let is_same_sort = file.dir() == name.dir()
                     || (file.dir(), name.dir()) == (Dir::Pool, Dir::Journal);

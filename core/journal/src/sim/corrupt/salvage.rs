@@ -8,7 +8,8 @@ use crate::sim::{CrashMode, SimDisk, Tally, When};
 
 /// Checks that an interrupted salvage leaves nothing, a directory that is refused, or the complete result.
 pub fn crash_salvages(seed: u64) -> Tally {
-    let (mut tally, mut draw) = (Tally::default(), Draw::new(seed));
+    let mut tally = Tally::default();
+    let mut draw = Draw::new(seed);
     // Stores of several workloads, and one of an older format.
     for n in [0, 1, 2, 3, 7].map(|n| seed * 16 + n) {
         let Original { name, mut disk, .. } = Original::new(n);
@@ -16,10 +17,8 @@ pub fn crash_salvages(seed: u64) -> Tally {
         let how = damage::inflict(&mut disk, &other, "zeroed-block", &mut draw);
         let mut complete = SimDisk::new(n);
         salvage_to(&mut disk, &mut complete).expect("the target works");
-        let (ops, expected) = (
-            complete.ops(),
-            Contents::read(complete, true).expect("a salvaged store opens"),
-        );
+        let ops = complete.ops();
+        let expected = Contents::read(complete, true).expect("a salvaged store opens");
         tally.disk_ops += ops;
         for (op, when) in (1..=ops)
             .flat_map(|op| [When::Before, When::During, When::After].map(|when| (op, when)))

@@ -70,14 +70,19 @@ impl Backup {
 
 /// Takes backups throughout each workload and restores them.
 pub fn back_up_under_load(seed: u64) -> Tally {
-    let (mut tally, mut draw) = (Tally::default(), Draw::new(seed));
+    let mut tally = Tally::default();
+    let mut draw = Draw::new(seed);
     for n in (1..2 * workloads().len() as u64)
         .step_by(2)
         .chain([0, 2, 4, 6, 10])
     {
-        let (workload, seed) = (workload(n), seed + n * 1000);
-        let (mut running, mut finished, mut false_alarms) = (None, Vec::new(), Vec::new());
-        let (mut cursor, mut scrubbing) = (ScrubCursor::default(), VecDeque::<ScrubStep>::new());
+        let workload = workload(n);
+        let seed = seed + n * 1000;
+        let mut running = None;
+        let mut finished = Vec::new();
+        let mut false_alarms = Vec::new();
+        let mut cursor = ScrubCursor::default();
+        let mut scrubbing = VecDeque::<ScrubStep>::new();
         let (player, _) = play(&workload, seed, &mut |player| {
             tally.disk_ops += 1;
             let backup = running.get_or_insert_with(|| Backup::begin(player));

@@ -45,7 +45,8 @@ fn mixed(player: &mut Player, turn: u64) {
         "branches-of-earlier-lives",
         "lanes",
     ];
-    let (all, name) = (workloads(), PARTS[turn as usize % PARTS.len()]);
+    let all = workloads();
+    let name = PARTS[turn as usize % PARTS.len()];
     let part = all
         .iter()
         .find(|workload| workload.name == name)

@@ -31,7 +31,9 @@ impl Model {
     }
 
     pub(super) fn lanes_differ(&self, recovered: &[Vec<Recovered>]) -> Option<String> {
-        let (mut lanes, mut origins, mut values) = (Vec::new(), BTreeMap::new(), Vec::new());
+        let mut lanes = Vec::new();
+        let mut origins = BTreeMap::new();
+        let mut values = Vec::new();
         for item in recovered.iter().flatten() {
             match item {
                 Recovered::Lane(lane) => lanes.push((**lane).clone()),

@@ -121,7 +121,8 @@ impl Model {
                 }
             }
             Op::Prepare(prepare) => {
-                let (mut parts, mut volatile) = (BTreeMap::new(), 0);
+                let mut parts = BTreeMap::new();
+                let mut volatile = 0;
                 for (queue, part, figures) in &prepare.parts {
                     let works = self.take_all_ops(prepare.txn, *queue, part, pieces);
                     volatile += figures.adds + figures.removes - messages(&works);
@@ -132,16 +133,15 @@ impl Model {
                                 sequence,
                             })
                         {
-                            (entry.held, entry.suspect) = (true, None);
+                            entry.held = true;
+                            entry.suspect = None;
                         }
                     }
                     parts.insert(*queue, works);
                 }
-                let (txn, client, times) = (
-                    prepare.txn,
-                    prepare.client.to_string(),
-                    (prepare.wall_ms, prepare.at_ms),
-                );
+                let txn = prepare.txn;
+                let client = prepare.client.to_string();
+                let times = (prepare.wall_ms, prepare.at_ms);
                 let branch = Branch {
                     txn,
                     client,
@@ -249,10 +249,11 @@ impl Model {
                 }
                 Work::Remove(sequence, .., Some(back)) => {
                     if let Some(entry) = self.entries.get_mut(&EntryKey { queue, sequence }) {
-                        (entry.deliveries, entry.attempts, entry.held) =
-                            (back.deliveries, back.attempts, false);
-                        (entry.suspect, entry.overlay) =
-                            (None, back.overlay.clone().or(entry.overlay.take()));
+                        entry.deliveries = back.deliveries;
+                        entry.attempts = back.attempts;
+                        entry.held = false;
+                        entry.suspect = None;
+                        entry.overlay = back.overlay.clone().or(entry.overlay.take());
                     }
                 }
                 Work::Number(producer, number, floor) => {
@@ -283,7 +284,9 @@ impl Model {
                 if let Work::Remove(sequence, deliveries, attempts, _) = work
                     && let Some(entry) = self.entries.get_mut(&EntryKey { queue, sequence })
                 {
-                    (entry.deliveries, entry.attempts, entry.held) = (deliveries, attempts, false);
+                    entry.deliveries = deliveries;
+                    entry.attempts = attempts;
+                    entry.held = false;
                 }
             }
         }
@@ -313,7 +316,8 @@ impl Model {
             BTreeMap::<(TxnId, QueueId), Vec<&RecoveredWork>>::new(),
             BTreeMap::new(),
         );
-        let (mut completed, mut sessions) = (Vec::new(), Vec::new());
+        let mut completed = Vec::new();
+        let mut sessions = Vec::new();
         for (shard, item) in recovered
             .iter()
             .enumerate()
@@ -393,7 +397,8 @@ impl Model {
                 decided,
                 ..
             } = expected.clone();
-            let (xid, decided) = (xid.clone(), decided.map(Box::new));
+            let xid = xid.clone();
+            let decided = decided.map(Box::new);
             let client = client.as_str().into();
             let expected = RecoveredBranch {
                 txn,

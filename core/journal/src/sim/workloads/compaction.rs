@@ -77,7 +77,8 @@ fn shared_bodies(player: &mut Player, turn: u64) {
     let length = [0, 40, 300][player.below(3) as usize];
     let body = batch.copy_body(&vec![turn as u8; length]);
     for &queue in &queues {
-        let (sequence, content) = (player.draw_sequence(queue), Stored::Body(body));
+        let sequence = player.draw_sequence(queue);
+        let content = Stored::Body(body);
         batch.push(Op::Enqueue {
             queue,
             sequence,

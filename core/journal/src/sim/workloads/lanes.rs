@@ -7,7 +7,8 @@ use packhorse_model::{BrokerId, EntryKey, LaneId, LaneRole, QueueId};
 use packhorse_store::{Batch, Handover, LaneOp, Meta, Op, Run, Stored};
 
 pub(super) fn turn(player: &mut Player, turn: u64) {
-    let (shard, epoch) = ((turn % 2) as u16, 2 + turn / 8);
+    let shard = (turn % 2) as u16;
+    let epoch = 2 + turn / 8;
     let mut batch = Batch::default();
     let queue = queue_of(player, &mut batch, shard, 2);
     let source = LaneId {

@@ -200,7 +200,8 @@ fn ops(
     let mut free = free(player, queue);
     for _ in 0..step.removes.min(free.len() as u64) {
         let sequence = free.swap_remove(player.below(free.len() as u64) as usize);
-        let (deliveries, attempts) = (1 + player.below(4) as u32, player.below(3) as u32);
+        let deliveries = 1 + player.below(4) as u32;
+        let attempts = player.below(3) as u32;
         ops.push(TxnOp::Acknowledge {
             sequence,
             deliveries,
@@ -251,7 +252,8 @@ fn parts(
             Work::Add(_, _, super::Payload::Bytes(bytes)) => bytes.len() as u64,
             _ => 0,
         });
-        let (ops_ahead, bytes) = (messages(&before), bytes.sum());
+        let ops_ahead = messages(&before);
+        let bytes = bytes.sum();
         let ops = if more.contains(&queue) {
             ops(player, batch, queue, indexes(&before), step)
         } else {
@@ -339,7 +341,8 @@ fn prepare(player: &mut Player, txn: TxnId, more: &[QueueId], step: Step, turn: 
     let xid = again
         .filter(|_| player.below(6) == 0)
         .unwrap_or_else(|| xid(txn));
-    let (client, wall_ms) = (format!("client {turn}").into(), turn as i64 - 20);
+    let client = format!("client {turn}").into();
+    let wall_ms = turn as i64 - 20;
     batch.push(Op::Prepare(Box::new(Prepare {
         txn,
         xid,
@@ -639,14 +642,12 @@ fn branches(player: &mut Player, turn: u64) {
 /// Small transactions that stay open or in doubt for many turns.
 pub(super) fn linger(player: &mut Player, turn: u64) {
     let both = queues(player);
-    let (txn, step) = (
-        some_open(player),
-        Step {
-            adds: 1,
-            bytes: 120,
-            removes: player.below(2),
-        },
-    );
+    let txn = some_open(player);
+    let step = Step {
+        adds: 1,
+        bytes: 120,
+        removes: player.below(2),
+    };
     ahead(player, txn, both[(turn % 2) as usize], step);
     match player.below(8) {
         0..=2 => prepare(player, txn, &both[..1], step, turn),
@@ -673,7 +674,8 @@ fn held_and_back(player: &mut Player, turn: u64) {
             first: first / 4 * 4,
             count: 8,
         });
-        let (last, at_ms) = (first + 6, u64::MAX / 2);
+        let last = first + 6;
+        let at_ms = u64::MAX / 2;
         batch.push(Op::ExactMark {
             queue,
             first: *first,
@@ -722,7 +724,8 @@ fn operators_decide(player: &mut Player, turn: u64) {
         turn,
     );
     if let Some((xid, branch)) = in_doubt(player) {
-        let (commit, part) = (player.below(2) == 0, branch.parts.keys().next().copied());
+        let commit = player.below(2) == 0;
+        let part = branch.parts.keys().next().copied();
         let (outcome, commit) = match (player.below(4), part) {
             (0 | 1, Some(queue)) => (HeuristicOutcome::PartRolledBack(queue), false),
             (2, _) => (HeuristicOutcome::Mixed, commit),
@@ -734,7 +737,9 @@ fn operators_decide(player: &mut Player, turn: u64) {
         } else {
             Vec::new()
         };
-        let (who, reason, wall_ms) = ("anna".into(), format!("stuck in turn {turn}"), turn as i64);
+        let who = "anna".into();
+        let reason = format!("stuck in turn {turn}");
+        let wall_ms = turn as i64;
         let mut batch = Batch::default();
         let heuristic = Heuristic {
             xid,
@@ -856,10 +861,8 @@ fn large_ones(player: &mut Player, turn: u64) {
         let commit = player.below(2) == 0;
         decide(player, xid, &branch, commit, turn);
     }
-    let (abort, length) = (
-        player.below(6) == 0,
-        [0, 10, 70_000][player.below(3) as usize],
-    );
+    let abort = player.below(6) == 0;
+    let length = [0, 10, 70_000][player.below(3) as usize];
     player.large((turn % 2) as u16, length, abort);
 }
 

@@ -33,7 +33,8 @@ pub(crate) fn options() -> Options {
 }
 
 pub(crate) fn make_queue(batch: &mut Batch) {
-    let (name, settings) = (QueueName::new("orders").unwrap(), QueueSettings::default());
+    let name = QueueName::new("orders").unwrap();
+    let settings = QueueSettings::default();
     batch.push(Op::QueueCreate {
         id: QUEUE,
         name,

@@ -200,7 +200,9 @@ fn stage(
         bytes,
     } = figures(&work);
     let f = &mut share.figures;
-    (f.adds, f.removes, f.bytes) = (f.adds + adds, f.removes + removes, f.bytes + bytes);
+    f.adds = f.adds + adds;
+    f.removes = f.removes + removes;
+    f.bytes = f.bytes + bytes;
     work
 }
 
@@ -504,7 +506,9 @@ fn operate(random: &mut Random, state: &mut State, build: Build) -> Build {
     }
     let at = random.below(count) as usize;
     let at_ms = state.transactor.now(random);
-    let (who, reason, wall_ms) = (String::from("op"), String::new(), at_ms as i64);
+    let who = String::from("op");
+    let reason = String::new();
+    let wall_ms = at_ms as i64;
     let (xid, mut shares, lost) = state.transactor.in_doubt.remove(at);
     let queues: Vec<QueueId> = shares.keys().copied().collect();
     if !queues.is_empty() && random.below(2) == 0 {

@@ -23,7 +23,8 @@ pub fn what_went_ahead_is_dropped_in_one_queue<S: StoreUnderTest>(make: Make<'_,
     let mut store = with_queues(make, 2);
     enqueued(&mut store, 2, A, &[0, 1, 2, 3]);
     enqueued(&mut store, 2, B, &[0, 1]);
-    let (a, b) = (A.owner(2).0, B.owner(2).0);
+    let a = A.owner(2).0;
+    let b = B.owner(2).0;
     let first = [add(0, &[1; 3_000]), remove(0), remove(1)];
     let other = [add(0, b"other"), remove(2)];
     let there = [add(0, b"there"), remove(0)];
@@ -110,10 +111,8 @@ pub fn a_crash_around_a_drop_leaves_one_state<S: StoreUnderTest>(make: Make<'_, 
     for seed in 0..24u64 {
         let mut store = with_queues(make, 1);
         enqueued(&mut store, 1, A, &[0, 1]);
-        let (first, again) = (
-            [add(0, &[3; 2_000]), remove(1)],
-            [add(0, &[4; 2_000]), remove(0)],
-        );
+        let first = [add(0, &[3; 2_000]), remove(1)];
+        let again = [add(0, &[4; 2_000]), remove(0)];
         Build::default()
             .ahead(txn(1), A, 0, &first)
             .submit(&mut store, 0);

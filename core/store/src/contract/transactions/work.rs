@@ -118,7 +118,9 @@ pub(in crate::contract) fn told(work: &[Do]) -> Vec<RecoveredWork> {
             }
         }
         Do::Remove(sequence, deliveries, attempts) => {
-            let (sequence, deliveries, attempts) = (*sequence, *deliveries, *attempts);
+            let sequence = *sequence;
+            let deliveries = *deliveries;
+            let attempts = *attempts;
             RecoveredWork::Acknowledge {
                 sequence,
                 deliveries,
@@ -127,7 +129,9 @@ pub(in crate::contract) fn told(work: &[Do]) -> Vec<RecoveredWork> {
             }
         }
         Do::Return(sequence, deliveries, attempts, redelivery) => {
-            let (sequence, deliveries, attempts) = (*sequence, *deliveries, *attempts);
+            let sequence = *sequence;
+            let deliveries = *deliveries;
+            let attempts = *attempts;
             RecoveredWork::Acknowledge {
                 sequence,
                 deliveries,
@@ -200,7 +204,9 @@ impl Build {
                 }
             }
             Do::Remove(sequence, deliveries, attempts) => {
-                let (sequence, deliveries, attempts) = (*sequence, *deliveries, *attempts);
+                let sequence = *sequence;
+                let deliveries = *deliveries;
+                let attempts = *attempts;
                 TxnOp::Acknowledge {
                     sequence,
                     deliveries,
@@ -209,7 +215,9 @@ impl Build {
                 }
             }
             Do::Return(sequence, deliveries, attempts, redelivery) => {
-                let (sequence, deliveries, attempts) = (*sequence, *deliveries, *attempts);
+                let sequence = *sequence;
+                let deliveries = *deliveries;
+                let attempts = *attempts;
                 TxnOp::Acknowledge {
                     sequence,
                     deliveries,
@@ -276,7 +284,8 @@ impl Build {
             .iter()
             .map(|(queue, part)| (*queue, self.txn_part(part), part.figures))
             .collect();
-        let (client, wall_ms) = ("ann".into(), at_ms as i64 - 5);
+        let client = "ann".into();
+        let wall_ms = at_ms as i64 - 5;
         self.op(Op::Prepare(Box::new(Prepare {
             txn,
             xid,
@@ -339,7 +348,8 @@ pub(in crate::contract) fn operator(
     outcome: HeuristicOutcome,
     numbers: &[(QueueId, Numbers)],
 ) -> Heuristic {
-    let (who, reason) = (String::from("joe"), String::from("stuck: \u{20ac}"));
+    let who = String::from("joe");
+    let reason = String::from("stuck: \u{20ac}");
     let commit = !numbers.is_empty() || outcome == HeuristicOutcome::Committed;
     Heuristic {
         xid: xid(number),
