@@ -141,13 +141,18 @@ impl Batch {
     /// Appends an acknowledgement, or extends the previous operation if that acknowledges the preceding entry.
     #[inline]
     pub fn acknowledge(&mut self, queue: QueueId, sequence: Sequence) {
-        if let Some(Op::Acknowledge { queue: q, last, .. }) = self.ops.last_mut()
-            && *q == queue
+        if let Some(Op::Acknowledge {
+            queue: previous_queue,
+            last,
+            ..
+        }) = self.ops.last_mut()
+            && *previous_queue == queue
             && *last + 1 == sequence
         {
             *last = sequence;
             return;
         }
+
         self.push(Op::Acknowledge {
             queue,
             first: sequence,

@@ -63,6 +63,7 @@ impl Blame {
         if crashed_ms.saturating_sub(marked_ms & !PASSED) >= BLAME_MS {
             return Blame::default();
         }
+
         let (crashes, passed) = match marked_ms & PASSED {
             0 => (self.crashes() + 1, self.passed()),
             // Other messages are more likely causes, so this one need not be dispatched alone.

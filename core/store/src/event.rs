@@ -111,7 +111,7 @@ pub enum Event {
     },
     /// The store has failed permanently. Nothing more becomes durable, and the process must exit with code 70.
     Failed(Failure),
-    /// News about an address in the store's outbox. Shard 0 only.
+    /// An event for an address in the store's outbox. Shard 0 only.
     Outbox(Box<(Arc<str>, OutboxEvent)>),
     /// The reply to a [`LoadEntries`](crate::LoadEntries).
     EntriesLoaded(Box<LoadedEntries>),

@@ -131,7 +131,7 @@ impl Entry {
             content: self.content.recovered(),
             deliveries: self.deliveries,
             attempts: self.attempts,
-            suspect: self.suspect.map(|s| s.blame),
+            suspect: self.suspect.map(|suspect| suspect.blame),
             overlay: self.overlay.clone(),
         }
     }
@@ -148,15 +148,20 @@ impl Entry {
         {
             return;
         }
+
         // Suspects are dispatched only under exact marks, so dispatch marks do not apply to them.
-        let delivered = self.suspect.map_or(marked, |s| s.marked_ms.is_some());
+        let delivered = self
+            .suspect
+            .map_or(marked, |suspect| suspect.marked_ms.is_some());
         if delivered {
             self.deliveries = crate::after_interruption(self.deliveries, self.attempts);
         }
+
         self.suspect = match (crashed_ms, self.suspect) {
             // A graceful shutdown clears all suspects.
             (None, _) => None,
-            (Some(_), None) => marked.then(Suspect::default),
+            (Some(_), None) if marked => Some(Suspect::default()),
+            (Some(_), None) => None,
             (Some(crashed), Some(Suspect { blame, marked_ms })) => Some(Suspect {
                 blame: blame.after_crash(marked_ms, crashed),
                 marked_ms: None,
@@ -168,22 +173,17 @@ impl Entry {
 impl Image {
     /// Creates the state of an empty store with the given limits.
     pub(crate) fn new(remember: Remember) -> Image {
-        let (queues, files, branches, lanes, meta) = Default::default();
-        let remembered = Remembered::new(remember);
-        let gaps_max = remember.gaps_max;
-        let producers = Aged::new(remember.producers_ms, remember.producers_max);
-        let ids = Aged::new(remember.ids_ms, remember.ids_max);
         Image {
-            queues,
+            queues: BTreeMap::new(),
             next_queue: 0,
-            files,
-            branches,
-            remembered,
-            producers,
-            ids,
-            gaps_max,
-            lanes,
-            meta,
+            files: BTreeMap::new(),
+            branches: Branches::default(),
+            remembered: Remembered::new(remember),
+            producers: Aged::new(remember.producers_ms, remember.producers_max),
+            ids: Aged::new(remember.ids_ms, remember.ids_max),
+            gaps_max: remember.gaps_max,
+            lanes: BTreeMap::new(),
+            meta: BTreeMap::new(),
         }
     }
 
@@ -207,9 +207,9 @@ impl Image {
                 self.insert(*queue, *sequence, entry);
             }
             Op::Acknowledge { queue, first, last } => {
-                while let Some(q) = self.queues.get_mut(queue)
-                    && let Some((&sequence, _)) = q.entries.range(*first..=*last).next()
-                    && let Some(entry) = q.entries.remove(&sequence)
+                while let Some(queue) = self.queues.get_mut(queue)
+                    && let Some((&sequence, _)) = queue.entries.range(*first..=*last).next()
+                    && let Some(entry) = queue.entries.remove(&sequence)
                 {
                     assert!(
                         !entry.held,
@@ -224,13 +224,16 @@ impl Image {
                 attempts,
                 overlay,
             } => {
-                if let Some(e) = self.entry(entry) {
-                    assert!(!e.held, "what a branch in doubt removes is nobody else's");
-                    e.deliveries = *deliveries;
-                    e.attempts = *attempts;
-                    e.suspect = None;
+                if let Some(entry) = self.entry(entry) {
+                    assert!(
+                        !entry.held,
+                        "what a branch in doubt removes is nobody else's"
+                    );
+                    entry.deliveries = *deliveries;
+                    entry.attempts = *attempts;
+                    entry.suspect = None;
                     if overlay.is_some() {
-                        e.overlay.clone_from(overlay);
+                        entry.overlay.clone_from(overlay);
                     }
                 }
             }
@@ -245,7 +248,7 @@ impl Image {
                 let moved = self
                     .queues
                     .get_mut(&from.queue)
-                    .and_then(|q| q.entries.remove(&from.sequence));
+                    .and_then(|queue| queue.entries.remove(&from.sequence));
                 if let Some(moved) = moved {
                     assert!(
                         !moved.held,
@@ -268,15 +271,15 @@ impl Image {
                 first,
                 count,
             } => {
-                if let Some(q) = self.queues.get_mut(queue)
+                if let Some(queue) = self.queues.get_mut(queue)
                     && *count > 0
                 {
-                    q.marks.insert((*first, first + u64::from(*count) - 1));
+                    queue.marks.insert((*first, first + u64::from(*count) - 1));
                 }
             }
             Op::ClearMarks { queue } => {
-                if let Some(q) = self.queues.get_mut(queue) {
-                    q.marks.clear();
+                if let Some(queue) = self.queues.get_mut(queue) {
+                    queue.marks.clear();
                 }
             }
             Op::ExactMark {
@@ -285,16 +288,12 @@ impl Image {
                 last,
                 at_ms,
             } => {
-                let entries = self
-                    .queues
-                    .get_mut(queue)
-                    .map(|q| q.entries.range_mut(*first..=*last));
-                for suspect in entries
-                    .into_iter()
-                    .flatten()
-                    .filter_map(|(_, e)| e.suspect.as_mut())
-                {
-                    suspect.marked_ms = Some(*at_ms);
+                if let Some(queue) = self.queues.get_mut(queue) {
+                    for (_, entry) in queue.entries.range_mut(*first..=*last) {
+                        if let Some(suspect) = &mut entry.suspect {
+                            suspect.marked_ms = Some(*at_ms);
+                        }
+                    }
                 }
             }
             Op::QueueCreate {
@@ -307,6 +306,7 @@ impl Image {
                     assert!(id.0 >= self.next_queue, "a queue's id is never used again");
                     self.next_queue = self.next_queue.max(id.serial() + 1);
                 }
+
                 let queue = Queue {
                     name: name.clone(),
                     settings: settings.clone(),
@@ -318,24 +318,24 @@ impl Image {
                 self.queues.insert(*id, queue);
             }
             Op::QueueChange { id, settings } => {
-                if let Some(q) = self.queues.get_mut(id) {
-                    q.settings = settings.clone();
+                if let Some(queue) = self.queues.get_mut(id) {
+                    queue.settings = settings.clone();
                 }
             }
             Op::QueueDelete { id } => {
-                let entries = self.queues.remove(id).map(|q| q.entries);
-                entries
-                    .into_iter()
-                    .flatten()
-                    .for_each(|(_, entry)| self.drop_content(&entry.content));
+                if let Some(queue) = self.queues.remove(id) {
+                    for entry in queue.entries.values() {
+                        self.drop_content(&entry.content);
+                    }
+                }
                 self.drop_queue_parts(*id);
                 self.end_handovers(*id);
                 self.producers.retain(|(queue, _)| queue != id);
                 self.ids.retain(|(queue, _)| queue != id);
             }
             Op::Reserve { queue, up_to } => {
-                if let Some(q) = self.queues.get_mut(queue) {
-                    q.reserved = q.reserved.max(*up_to);
+                if let Some(queue) = self.queues.get_mut(queue) {
+                    queue.reserved = queue.reserved.max(*up_to);
                 }
             }
             Op::Producer {
@@ -347,7 +347,7 @@ impl Image {
             } => {
                 self.producers.expire(*at_ms);
                 if self.queues.contains_key(queue) {
-                    self.producers.take(
+                    self.producers.record(
                         (*queue, *producer),
                         *floor,
                         *stored,
@@ -389,16 +389,16 @@ impl Image {
     /// Returns an operation's content, and counts the reference to its file.
     fn payload(&mut self, content: Stored, pieces: &[Bytes]) -> Payload {
         match content {
-            Stored::Body(b) => {
-                let from = b.offset as usize;
-                let to = (b.offset + b.length) as usize;
-                Payload::Bytes(pieces[b.piece as usize].slice(from..to))
+            Stored::Body(body) => {
+                let from = body.offset as usize;
+                let to = (body.offset + body.length) as usize;
+                Payload::Bytes(pieces[body.piece as usize].slice(from..to))
             }
             Stored::Large { id, length } => {
                 let file = self
                     .files
                     .get_mut(&id)
-                    .filter(|f| f.synced && f.bytes.len() as u64 == length);
+                    .filter(|file| file.synced && file.bytes.len() as u64 == length);
                 file.expect("an Enqueue refers to a file that is whole and synced")
                     .references += 1;
                 Payload::Large { id, length }
@@ -408,8 +408,8 @@ impl Image {
 
     /// Adds an entry to a queue, or drops it if the queue does not exist.
     fn insert(&mut self, queue: QueueId, sequence: Sequence, entry: Entry) {
-        if let Some(q) = self.queues.get_mut(&queue) {
-            let before = q.entries.insert(sequence, entry);
+        if let Some(queue) = self.queues.get_mut(&queue) {
+            let before = queue.entries.insert(sequence, entry);
             assert!(before.is_none(), "a number is drawn once");
         } else {
             self.drop_content(&entry.content);
@@ -480,9 +480,9 @@ impl Image {
     }
 
     pub(crate) fn cut_large_files(&mut self, length: usize) {
-        self.files
-            .values_mut()
-            .for_each(|file| file.bytes.truncate(length));
+        for file in self.files.values_mut() {
+            file.bytes.truncate(length);
+        }
         self.files.retain(|_, file| !file.bytes.is_empty());
     }
 
@@ -491,13 +491,14 @@ impl Image {
     pub(crate) fn start(&mut self, crashed_ms: Option<u64>, started_ms: u64) {
         let moving = self.moving();
         for (id, queue) in &mut self.queues {
-            queue.entries.retain(|_, e| !e.volatile);
+            queue.entries.retain(|_, entry| !entry.volatile);
             let marks = core::mem::take(&mut queue.marks);
             for (sequence, entry) in &mut queue.entries {
-                if moving.contains(&EntryKey {
+                let key = EntryKey {
                     queue: *id,
                     sequence: *sequence,
-                }) {
+                };
+                if moving.contains(&key) {
                     entry.suspect = None;
                     continue;
                 }
@@ -506,19 +507,32 @@ impl Image {
                     .any(|(first, last)| (*first..=*last).contains(sequence));
                 entry.on_restart(marked, crashed_ms);
             }
+
             queue.next = queue.reserved;
             queue.reserved += RESERVE;
         }
+
         self.start_branches();
         self.remembered.expire(started_ms);
         self.producers.expire(started_ms);
         self.ids.expire(started_ms);
-        let entries = self.queues.values().flat_map(|q| q.entries.values());
-        let entries = entries.filter_map(|e| match e.content {
+        self.recount_file_references();
+    }
+
+    /// Counts the references that have survived a restart, and deletes the files without any.
+    fn recount_file_references(&mut self) {
+        let entries = self
+            .queues
+            .values()
+            .flat_map(|queue| queue.entries.values());
+        let entries = entries.filter_map(|entry| match entry.content {
             Payload::Large { id, .. } => Some(id),
             Payload::Bytes(_) => None,
         });
-        self.files.values_mut().for_each(|file| file.references = 0);
+
+        for file in self.files.values_mut() {
+            file.references = 0;
+        }
         for id in entries.chain(self.branches.files()) {
             self.files.entry(id).and_modify(|file| file.references += 1);
         }
@@ -527,12 +541,12 @@ impl Image {
 
     /// Returns all queues, followed by the lowest unused queue id.
     pub(crate) fn recover_queues(&self) -> Vec<Recovered> {
-        let queues = self.queues.iter().map(|(id, q)| Recovered::Queue {
+        let queues = self.queues.iter().map(|(id, queue)| Recovered::Queue {
             id: *id,
-            name: q.name.clone(),
-            settings: q.settings.clone(),
-            next: q.next,
-            reserved: q.reserved,
+            name: queue.name.clone(),
+            settings: queue.settings.clone(),
+            next: queue.next,
+            reserved: queue.reserved,
         });
         queues
             .chain([Recovered::NextQueueId(QueueId(self.next_queue))])
@@ -545,16 +559,15 @@ impl Image {
         after: Option<EntryKey>,
         owned: impl Fn(QueueId) -> bool,
     ) -> Option<RecoveredEntry> {
-        let (from, mut below) =
-            after.map_or((QueueId(0), None), |key| (key.queue, Some(key.sequence)));
-        for (id, q) in self.queues.range(from..).filter(|(id, _)| owned(**id)) {
-            let below = if *id == from { below.take() } else { None };
-            let next = q
-                .entries
-                .range((below.map_or(Unbounded, Excluded), Unbounded))
-                .next();
-            if let Some((sequence, e)) = next {
-                return Some(e.recovered(EntryKey {
+        let from = after.map_or(QueueId(0), |key| key.queue);
+        for (id, queue) in self.queues.range(from..).filter(|(id, _)| owned(**id)) {
+            let start = match after {
+                Some(key) if key.queue == *id => Excluded(key.sequence),
+                _ => Unbounded,
+            };
+            let next = queue.entries.range((start, Unbounded)).next();
+            if let Some((sequence, entry)) = next {
+                return Some(entry.recovered(EntryKey {
                     queue: *id,
                     sequence: *sequence,
                 }));
@@ -580,6 +593,7 @@ impl Image {
         out.extend(
             ids.map(|(&(queue, id), &(at_ms, ()))| Recovered::DuplicateId { queue, id, at_ms }),
         );
+
         if all {
             out.extend(self.branches.recover());
             out.extend(self.remembered.recover_completed());
@@ -596,7 +610,8 @@ impl Image {
         let entries = self
             .queues
             .get(&load.queue)
-            .map(|q| q.entries.range(load.from..));
+            .map(|queue| queue.entries.range(load.from..));
+
         for (sequence, entry) in entries.into_iter().flatten() {
             if entry.head.level() != load.level || entry.held {
                 continue;
@@ -604,6 +619,7 @@ impl Image {
             let Payload::Bytes(bytes) = &entry.content else {
                 continue;
             };
+
             let full = !bodies.is_empty() && buffer.len() + bytes.len() > load.bytes as usize;
             if bodies.len() as u32 == load.count || full {
                 break;
@@ -614,6 +630,7 @@ impl Image {
             });
             buffer.extend_from_slice(bytes);
         }
+
         Loaded {
             load,
             buffer: Bytes::from(buffer),

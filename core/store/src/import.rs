@@ -1,7 +1,7 @@
 //! Rebuilds what a store has recovered in an empty store, using only the operations that every store has.
 
 use crate::{
-    Ahead, Batch, Body, Commit, Decide, Figures, Heuristic, HeuristicOutcome, LaneOp, LostPart, Op,
+    Ahead, Batch, Body, Commit, Decide, Figures, Heuristic, HeuristicOutcome, LaneOp, Op,
     OriginRun, Prepare, Recovered, RecoveredBranch, RecoveredEntry, RecoveredEpoch, RecoveredLane,
     RecoveredProducer, RecoveredSession, RecoveredWork, Remember, Stored, TxOps, TxnOp, TxnPart,
 };
@@ -20,7 +20,7 @@ const BATCH_OPS: usize = 16_384;
 /// An import replays every remembered commit, and a long-lived client has millions. Clients query only their latest
 /// commits, so only this many are copied.
 const COMMITS_PER_SESSION: u64 = 1024;
-/// Exists during the import. It is transient, so it uses up no id.
+/// A queue that exists only during the import, for the non-persistent totals of branches. It is transient, so it uses up no id.
 const SCRATCH_QUEUE: QueueId = QueueId(1 << 62);
 
 /// The empty store that an [`Importer`] fills.
@@ -48,14 +48,14 @@ pub struct Importer<T> {
 impl<T: ImportTarget> Importer<T> {
     /// Creates the queues.
     pub fn begin(target: T, facts: &[Recovered]) -> Result<Importer<T>, T::Error> {
-        let (batch, bodies, ahead) = Default::default();
         let mut importer = Importer {
             target,
-            batch,
-            bodies,
-            ahead,
+            batch: Batch::default(),
+            bodies: BTreeMap::new(),
+            ahead: BTreeMap::new(),
             transactions: 0,
         };
+
         let mut by_serial = BTreeMap::new();
         for fact in facts {
             match *fact {
@@ -84,12 +84,9 @@ impl<T: ImportTarget> Importer<T> {
                 _ => {}
             }
         }
-        importer.extend(
-            by_serial
-                .into_values()
-                .flatten()
-                .chain([create_placeholder(SCRATCH_QUEUE)]),
-        )?;
+
+        importer.extend(by_serial.into_values().flatten())?;
+        importer.extend([create_placeholder(SCRATCH_QUEUE)])?;
         Ok(importer)
     }
 
@@ -100,11 +97,15 @@ impl<T: ImportTarget> Importer<T> {
 
     /// Adds everything that is not a message, and writes the last batch.
     pub fn finish(mut self, mut facts: Vec<Recovered>) -> Result<T, T::Error> {
-        // A completed xid may have been prepared again.
+        // Branches come last, because the xid of a completed branch may have been prepared again.
         sort_by_key(&mut facts, |fact| matches!(fact, Recovered::Branch(_)));
-        facts.into_iter().try_for_each(|fact| self.add_fact(fact))?;
+        for fact in facts {
+            self.add_fact(fact)?;
+        }
+
         self.batch.push(Op::QueueDelete { id: SCRATCH_QUEUE });
-        self.submit().map(|()| self.target)
+        self.submit()?;
+        Ok(self.target)
     }
 
     fn extend(&mut self, ops: impl IntoIterator<Item = Op>) -> Result<(), T::Error> {
@@ -122,16 +123,19 @@ impl<T: ImportTarget> Importer<T> {
         self.target.write(core::mem::take(&mut self.batch))
     }
 
-    fn keep(&mut self, content: Content, bytes: Bytes) -> Stored {
+    /// Copies a body into the batch, unless an equal one is there already.
+    fn store_content(&mut self, content: Content, bytes: Bytes) -> Stored {
         if let Content::Large { id, length } = content {
             return Stored::Large { id, length };
         }
-        Stored::Body(self.bodies.get(&bytes).copied().unwrap_or_else(|| {
-            let body = self.batch.copy_body(&bytes);
-            // `bytes` would keep its whole page in memory.
-            self.bodies.insert(Bytes::copy_from_slice(&bytes), body);
-            body
-        }))
+        if let Some(&body) = self.bodies.get(&bytes) {
+            return Stored::Body(body);
+        }
+
+        let body = self.batch.copy_body(&bytes);
+        // The key is a copy, because `bytes` would keep its whole buffer in memory.
+        self.bodies.insert(Bytes::copy_from_slice(&bytes), body);
+        Stored::Body(body)
     }
 
     /// Adds an entry with its body, which is empty for a large message.
@@ -149,20 +153,20 @@ impl<T: ImportTarget> Importer<T> {
             queue,
             sequence,
             head,
-            content: self.keep(content, bytes),
+            content: self.store_content(content, bytes),
             volatile: false,
         };
-        let has_history = deliveries > 0 || attempts > 0 || overlay.is_some();
-        self.extend(
-            [enqueue]
-                .into_iter()
-                .chain(has_history.then_some(Op::Redeliver {
-                    entry,
-                    deliveries,
-                    attempts,
-                    overlay,
-                })),
-        )
+        self.extend([enqueue])?;
+
+        if deliveries > 0 || attempts > 0 || overlay.is_some() {
+            self.extend([Op::Redeliver {
+                entry,
+                deliveries,
+                attempts,
+                overlay,
+            }])?;
+        }
+        Ok(())
     }
 
     /// Adds an operation of a prepared branch, with the body that it adds, if any.
@@ -182,7 +186,7 @@ impl<T: ImportTarget> Importer<T> {
             } => TxnOp::Enqueue {
                 index,
                 head,
-                content: self.keep(content, bytes),
+                content: self.store_content(content, bytes),
             },
             RecoveredWork::Acknowledge {
                 sequence,
@@ -206,13 +210,13 @@ impl<T: ImportTarget> Importer<T> {
             },
             RecoveredWork::DuplicateId(id) => TxnOp::DuplicateId(id),
         };
+
         let ahead = self.ahead.entry((txn, queue)).or_default();
         let record = ahead.records;
-        *ahead = Ahead {
-            records: record + 1,
-            ops: ahead.ops + u64::from(op.counts()),
-            bytes: ahead.bytes + length,
-        };
+        ahead.records += 1;
+        ahead.ops += u64::from(op.counts());
+        ahead.bytes += length;
+
         self.extend([Op::TxOps(Box::new(TxOps {
             txn,
             queue,
@@ -231,6 +235,7 @@ impl<T: ImportTarget> Importer<T> {
                     runs,
                     used_ms: at_ms,
                 } = *producer;
+                // The first operation has no number, which registers the producer.
                 let stored = [None].into_iter().chain(numbers(runs).map(Some));
                 self.extend(stored.map(|stored| Op::Producer {
                     queue,
@@ -249,21 +254,7 @@ impl<T: ImportTarget> Importer<T> {
                 committed,
                 at_ms,
             } => self.add_outcome(xid, committed, at_ms),
-            Recovered::Session(session) => numbers(session.runs).try_for_each(|counter| {
-                let token = Some(Token {
-                    broker: self.target.broker(),
-                    session: session.session,
-                    counter,
-                });
-                let commit = Commit {
-                    txn: self.unused_txn(),
-                    parts: Vec::new(),
-                    token,
-                    xid: None,
-                    at_ms: session.used_ms,
-                };
-                self.extend([Op::Commit(Box::new(commit))])
-            }),
+            Recovered::Session(session) => self.add_session(*session),
             Recovered::Origins { queue, run } => self.add_origins(queue, run),
             Recovered::Page(_) => unreachable!("a migration opens its stores unpaged"),
             Recovered::Lane(lane) => self.add_lane(*lane),
@@ -273,6 +264,26 @@ impl<T: ImportTarget> Importer<T> {
             | Recovered::Entry(_)
             | Recovered::BranchOp(_) => Ok(()),
         }
+    }
+
+    /// Rebuilds a session with one empty commit for each remembered number.
+    fn add_session(&mut self, session: RecoveredSession) -> Result<(), T::Error> {
+        for counter in numbers(session.runs) {
+            let token = Some(Token {
+                broker: self.target.broker(),
+                session: session.session,
+                counter,
+            });
+            let commit = Commit {
+                txn: self.unused_txn(),
+                parts: Vec::new(),
+                token,
+                xid: None,
+                at_ms: session.used_ms,
+            };
+            self.extend([Op::Commit(Box::new(commit))])?;
+        }
+        Ok(())
     }
 
     /// Returns a transaction id with run 0, which cannot collide because real runs start at 1.
@@ -285,6 +296,7 @@ impl<T: ImportTarget> Importer<T> {
         }
     }
 
+    /// Rebuilds a remembered outcome by preparing and deciding an empty branch.
     fn add_outcome(&mut self, xid: Xid, commit: bool, at_ms: u64) -> Result<(), T::Error> {
         let txn = self.unused_txn();
         let prepare = Prepare {
@@ -313,31 +325,28 @@ impl<T: ImportTarget> Importer<T> {
             client,
             wall_ms,
             at_ms,
-            parts,
+            mut parts,
             lost,
             volatile,
             decided,
         } = branch;
+
         // A store derives the non-persistent count from the difference between a part's totals and its operations.
-        let parts = parts.into_iter().chain((volatile > 0).then(|| {
-            (
-                SCRATCH_QUEUE,
-                Figures {
-                    adds: volatile,
-                    ..Figures::default()
-                },
-            )
-        }));
-        let parts = parts.map(|(queue, figures)| {
-            (
-                queue,
-                TxnPart {
-                    ahead: self.ahead.remove(&(txn, queue)).unwrap_or_default(),
-                    ..TxnPart::default()
-                },
-                figures,
-            )
+        if volatile > 0 {
+            let totals = Figures {
+                adds: volatile,
+                ..Figures::default()
+            };
+            parts.push((SCRATCH_QUEUE, totals));
+        }
+        let parts = parts.into_iter().map(|(queue, totals)| {
+            let part = TxnPart {
+                ahead: self.ahead.remove(&(txn, queue)).unwrap_or_default(),
+                ..TxnPart::default()
+            };
+            (queue, part, totals)
         });
+
         let prepare = Prepare {
             txn,
             xid: xid.clone(),
@@ -346,32 +355,22 @@ impl<T: ImportTarget> Importer<T> {
             wall_ms,
             at_ms,
         };
-        let lost = lost.into_iter().map(
-            |LostPart {
-                 queue,
-                 who,
-                 reason,
-                 wall_ms,
-             }| {
-                let xid = xid.clone();
-                let outcome = HeuristicOutcome::PartRolledBack(queue);
-                Box::new(Heuristic {
-                    xid,
-                    outcome,
-                    commit: false,
-                    numbers: Vec::new(),
-                    who,
-                    reason,
-                    wall_ms,
-                    at_ms,
-                })
-            },
-        );
-        self.extend(
-            [Op::Prepare(Box::new(prepare))]
-                .into_iter()
-                .chain(lost.chain(decided).map(Op::Heuristic)),
-        )
+        self.extend([Op::Prepare(Box::new(prepare))])?;
+
+        for part in lost {
+            let rollback = Heuristic {
+                xid: xid.clone(),
+                outcome: HeuristicOutcome::PartRolledBack(part.queue),
+                commit: false,
+                numbers: Vec::new(),
+                who: part.who,
+                reason: part.reason,
+                wall_ms: part.wall_ms,
+                at_ms,
+            };
+            self.extend([Op::Heuristic(Box::new(rollback))])?;
+        }
+        self.extend(decided.map(Op::Heuristic))
     }
 
     /// Origins outlive the lane that brought them, so they arrive over a temporary one.
@@ -380,22 +379,16 @@ impl<T: ImportTarget> Importer<T> {
             role: LaneRole::Target,
             ..LaneId::first_of(queue)
         };
+        let open = LaneOp::Open {
+            epoch: 1,
+            label: Bytes::new(),
+        };
         let arrive = LaneOp::Arrive {
             epoch: 1,
             floor: 0,
             origins: vec![run],
         };
-        self.extend(
-            [
-                LaneOp::Open {
-                    epoch: 1,
-                    label: Bytes::new(),
-                },
-                arrive,
-                LaneOp::Forget,
-            ]
-            .map(|op| Op::lane(lane, op)),
-        )
+        self.extend([open, arrive, LaneOp::Forget].map(|op| Op::lane(lane, op)))
     }
 
     fn add_lane(
@@ -407,6 +400,7 @@ impl<T: ImportTarget> Importer<T> {
             mut open,
         }: RecoveredLane,
     ) -> Result<(), T::Error> {
+        // Create the lane even if none of its epochs is open.
         let mut ops = vec![
             LaneOp::Open {
                 epoch: current,
@@ -414,6 +408,8 @@ impl<T: ImportTarget> Importer<T> {
             },
             LaneOp::Close { up_to: current },
         ];
+
+        // The epoch that is opened last becomes the current one.
         sort_by_key(&mut open, |open| open.epoch == current);
         for RecoveredEpoch {
             epoch,
@@ -457,11 +453,13 @@ fn create_placeholder(id: QueueId) -> Op {
 }
 
 impl RecoveredSession {
-    /// Raises a session's floor, below which the broker answers that the outcome is unknown.
+    /// Keeps only the latest commits by raising the session's floor, below which the broker answers that the outcome is unknown. Returns `None` if no commit remains.
     pub fn latest_commits(mut self: Box<Self>) -> Option<Box<RecoveredSession>> {
+        let &(_, latest) = self.runs.last()?;
         let floor = self
             .floor
-            .max(self.runs.last()?.1.saturating_sub(COMMITS_PER_SESSION - 1));
+            .max(latest.saturating_sub(COMMITS_PER_SESSION - 1));
+
         self.runs.retain(|&(_, last)| last >= floor);
         let (first, _) = self.runs.first_mut()?;
         *first = floor.max(*first);
@@ -473,12 +471,11 @@ impl RecoveredSession {
 impl Remember {
     /// The limits for copying a store, during which nothing may expire. The broker applies its own limits when it starts.
     pub fn unexpiring() -> Remember {
-        let [branches_ms, sessions_ms, producers_ms, ids_ms] = [u64::MAX; 4];
         Remember {
-            branches_ms,
-            sessions_ms,
-            producers_ms,
-            ids_ms,
+            branches_ms: u64::MAX,
+            sessions_ms: u64::MAX,
+            producers_ms: u64::MAX,
+            ids_ms: u64::MAX,
             branches_max: u32::MAX,
             ..Remember::default()
         }

@@ -10,6 +10,14 @@
 //! - Nothing is confirmed before its ticket is durable.
 //! - A failed write or flush is fatal.
 //! - Recovery may lose an unflushed suffix of a shard's batches, but never leaves a gap.
+//!
+//! # Where to start reading
+//!
+//! 1. [`Store`] is a shard's handle. It takes a [`Batch`] of [`Op`]s, reports [`Event`]s, and lists the [`Recovered`] state at startup.
+//! 2. `image.rs` defines what each operation means. It is the state of the memory store (feature `memory`).
+//! 3. `contract.rs` holds the tests that every store must pass (feature `contract`).
+//!
+//! [`Importer`] turns recovered state back into batches, for migration and salvage.
 #![no_std]
 
 extern crate alloc;

@@ -140,8 +140,10 @@ impl Memory {
     pub fn hold_parts(&self, hold: bool) {
         let mut world = self.world.borrow_mut();
         world.hold_parts = hold;
-        for shard in world.shards.iter_mut().filter(|_| !hold) {
-            shard.events.append(&mut shard.parts);
+        if !hold {
+            for shard in &mut world.shards {
+                shard.events.append(&mut shard.parts);
+            }
         }
     }
 
@@ -150,8 +152,10 @@ impl Memory {
     pub fn hold_files(&self, hold: bool) {
         let mut world = self.world.borrow_mut();
         world.hold_files = hold;
-        for shard in world.shards.iter_mut().filter(|_| !hold) {
-            shard.events.append(&mut shard.syncing);
+        if !hold {
+            for shard in &mut world.shards {
+                shard.events.append(&mut shard.syncing);
+            }
         }
     }
 
@@ -241,22 +245,25 @@ impl Memory {
     /// process.
     pub fn crash(&self, shards: u16, seed: u64) -> Memory {
         let crashed_ms = self.world.borrow().now_ms;
-        self.end(shards, seed, Some(crashed_ms))
+        self.next_run(shards, seed, Some(crashed_ms))
     }
 
-    fn end(&self, shards: u16, seed: u64, crashed_ms: Option<u64>) -> Memory {
+    fn next_run(&self, shards: u16, seed: u64, crashed_ms: Option<u64>) -> Memory {
         let world = self.world.borrow();
         let mut image = world.image.clone();
         let mut kept: Vec<&PendingBatch> = Vec::new();
         for (index, shard) in world.shards.iter().enumerate() {
-            let draw = mix(seed.wrapping_add(index as u64)) as usize % (shard.waiting.len() + 1);
-            kept.extend(shard.waiting.iter().take(draw));
+            let survivors =
+                mix(seed.wrapping_add(index as u64)) as usize % (shard.waiting.len() + 1);
+            kept.extend(shard.waiting.iter().take(survivors));
         }
+
         kept.sort_by_key(|waiting| waiting.number);
         for waiting in kept {
             image.apply(&waiting.ops, &waiting.pieces);
         }
         image.start(crashed_ms, world.now_ms);
+
         let next = Memory::from_image(image, shards, world.auto, world.run + 1, world.now_ms);
         next.set_broker(world.broker);
         next.world.borrow_mut().page_entries = world.page_entries;
@@ -266,7 +273,7 @@ impl Memory {
     /// Simulates a graceful shutdown and returns the store restarted with `shards` shards.
     pub fn restart(&self, shards: u16) -> Memory {
         self.flush_all();
-        self.end(shards, 0, None)
+        self.next_run(shards, 0, None)
     }
 }
 
@@ -275,13 +282,12 @@ impl World {
         if self.failed {
             return 0;
         }
-        let hold = self.hold_files;
-        let mut synced = if hold {
-            Vec::new()
-        } else {
-            core::mem::take(&mut self.shards[shard].syncing)
-        };
-        self.shards[shard].events.append(&mut synced);
+
+        if !self.hold_files {
+            let state = &mut self.shards[shard];
+            state.events.append(&mut state.syncing);
+        }
+
         let mut flushed = 0;
         while flushed < count
             && let Some(waiting) = self.shards[shard].waiting.pop_front()
@@ -291,6 +297,7 @@ impl World {
             self.status.written_bytes += waiting.bytes;
             flushed += 1;
         }
+
         if flushed > 0 {
             self.status.flushes += 1;
             self.status.durable_block += 1;
@@ -324,6 +331,7 @@ impl Store for MemoryStore {
         world.submitted += 1;
         world.status.content_bytes += bytes;
         let number = world.submitted;
+
         let shard = &mut world.shards[self.shard];
         shard.submitted = shard.submitted.next();
         shard.waiting.push_back(PendingBatch {
@@ -333,6 +341,7 @@ impl Store for MemoryStore {
             bytes,
         });
         let ticket = shard.submitted;
+
         if world.auto {
             world.flush(self.shard, usize::MAX);
         }
@@ -344,6 +353,7 @@ impl Store for MemoryStore {
         if world.failed {
             return;
         }
+
         let length = world.image.large(&op);
         let at_once = world.auto && !world.hold_files;
         let shard = &mut world.shards[self.shard];
@@ -409,6 +419,7 @@ impl Store for MemoryStore {
         let shards = world.shards.len() as u16;
         let owned =
             |queue: packhorse_model::QueueId| usize::from(queue.owner(shards).0) == self.shard;
+
         let mut cursor = world.shards[self.shard]
             .recovered
             .unwrap_or(Cursor::Queues(0));
@@ -418,14 +429,8 @@ impl Store for MemoryStore {
             cursor = match cursor {
                 Cursor::Queues(at) => {
                     let before = out.len();
-                    out.extend(
-                        world
-                            .image
-                            .recover_queues()
-                            .into_iter()
-                            .skip(at)
-                            .take(end - before),
-                    );
+                    let queues = world.image.recover_queues();
+                    out.extend(queues.into_iter().skip(at).take(end - before));
                     if out.len() == before {
                         Cursor::Entries(None)
                     } else {
@@ -448,11 +453,9 @@ impl Store for MemoryStore {
                         Cursor::Entries(Some(key))
                     }
                     None => {
-                        world.shards[self.shard].unreported =
-                            world.image.recover_transactions(owned, self.shard == 0);
-                        world.shards[self.shard]
-                            .unreported
-                            .extend(world.image.recover_lanes(owned));
+                        let mut rest = world.image.recover_transactions(owned, self.shard == 0);
+                        rest.extend(world.image.recover_lanes(owned));
+                        world.shards[self.shard].unreported = rest;
                         Cursor::Transactions
                     }
                 },
@@ -464,6 +467,7 @@ impl Store for MemoryStore {
                 }
             };
         }
+
         world.shards[self.shard].recovered = Some(cursor);
         more
     }
@@ -485,8 +489,8 @@ impl Store for MemoryStore {
             .borrow()
             .shards
             .iter()
-            .flat_map(|s| &s.waiting)
-            .map(|w| w.bytes)
+            .flat_map(|shard| &shard.waiting)
+            .map(|batch| batch.bytes)
             .sum()
     }
 

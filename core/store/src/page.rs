@@ -113,15 +113,20 @@ impl RecoveredPage {
             Some(last) if last.end == sequence => last.end += 1,
             _ => self.sequences.push(sequence..sequence + 1),
         }
-        let at = self
+
+        let level = head.level();
+        let at = match self
             .levels
             .iter()
-            .position(|summary| summary.level == head.level())
-            .unwrap_or_else(|| {
+            .position(|summary| summary.level == level)
+        {
+            Some(at) => at,
+            None => {
                 self.levels.reserve_exact(1);
-                self.levels.push(Summary::new(head.level()));
+                self.levels.push(Summary::new(level));
                 self.levels.len() - 1
-            });
+            }
+        };
         self.levels[at].add(sequence, head, length);
     }
 

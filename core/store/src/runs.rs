@@ -41,7 +41,10 @@ impl<T: Clone + PartialEq> Run<T> {
     /// The key that has this value, if any.
     pub fn key_of(&self, value: u64) -> Option<u64> {
         let offset = value.wrapping_sub(self.value);
-        (offset < self.count).then(|| self.first + offset)
+        if offset >= self.count {
+            return None;
+        }
+        Some(self.first + offset)
     }
 
     /// Appends the run to a list, as part of the last run if it continues that one.
@@ -116,6 +119,8 @@ impl<T: Clone + PartialEq> Runs<T> {
             return;
         }
         self.remove(run.keys());
+
+        // Merge with the run before. A merge with the run after has that run's last key, so the insertion replaces it.
         if let Some(key) = run.first.checked_sub(1)
             && self
                 .by_last
@@ -152,8 +157,15 @@ impl<T: Clone + PartialEq> Runs<T> {
         if start >= end {
             return None;
         }
+
         let taken = run.part(start..end);
-        let before = (run.first < start).then(|| run.part(run.first..start));
+        let before = if run.first < start {
+            Some(run.part(run.first..start))
+        } else {
+            None
+        };
+
+        // Keep what lies after the taken keys in place, and what lies before them as a new run.
         if end <= last {
             run.value = run.value_of(end);
             run.first = end;
@@ -161,15 +173,18 @@ impl<T: Clone + PartialEq> Runs<T> {
         } else {
             self.by_last.remove(&last);
         }
-        self.by_last
-            .extend(before.map(|before| (start - 1, before)));
+        if let Some(before) = before {
+            self.by_last.insert(start - 1, before);
+        }
         Some(taken)
     }
 }
 
 impl<T: Clone + PartialEq> Extend<Run<T>> for Runs<T> {
     fn extend<I: IntoIterator<Item = Run<T>>>(&mut self, runs: I) {
-        runs.into_iter().for_each(|run| self.insert(run));
+        for run in runs {
+            self.insert(run);
+        }
     }
 }
 
@@ -199,9 +214,9 @@ mod tests {
                 runs.insert(run);
             }
             let mut expected = Vec::new();
-            plain.iter().for_each(|(key, (value, tag))| {
-                Run::single(*key, *value, *tag).append_to(&mut expected)
-            });
+            for (key, (value, tag)) in plain.iter() {
+                Run::single(*key, *value, *tag).append_to(&mut expected);
+            }
             assert!(runs.iter_from(0).eq(&expected), "step {step}");
             assert_eq!(
                 runs.get(step % 50),

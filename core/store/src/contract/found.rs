@@ -258,9 +258,9 @@ pub(super) fn recover<S: StoreUnderTest>(store: &mut S, shards: u16) -> Found {
                 (_, None) => assert_eq!(shard, 0, "what is of the whole store is told to shard 0"),
             }
             if let Recovered::Page(page) = &thing {
-                super::paging::entries_of(store, shard, page)
-                    .into_iter()
-                    .for_each(|entry| found.add(Recovered::Entry(entry.into())));
+                for entry in super::paging::entries_of(store, shard, page) {
+                    found.add(Recovered::Entry(entry.into()));
+                }
             } else {
                 found.add(thing);
             }

@@ -132,10 +132,9 @@ fn count_coverage(found: &Found, coverage: &mut [usize; 9]) {
         staged,
         found.ids.len(),
     ];
-    coverage
-        .iter_mut()
-        .zip(counts)
-        .for_each(|(coverage, count)| *coverage += count);
+    for (coverage, count) in coverage.iter_mut().zip(counts) {
+        *coverage += count;
+    }
 }
 
 fn history<S: StoreUnderTest>(make: Make<'_, S>, seed: u64, coverage: &mut [usize; 9]) {
@@ -375,7 +374,9 @@ fn expected_state(image: &Image) -> Found {
         .recover_queues()
         .into_iter()
         .chain(image.recover_transactions(|_| true, true));
-    items.for_each(|item| found.add(item));
+    for item in items {
+        found.add(item);
+    }
     let mut after = None;
     while let Some(entry) = image.recover_after(after, |id| id.owner(SHARDS) <= ShardId(SHARDS)) {
         after = Some(entry.key);

@@ -50,9 +50,9 @@ pub(super) fn entries_of<S: StoreUnderTest>(
                 .any(|range| range.contains(&entry.key.sequence))
         });
         let mut actual = Summary::new(level);
-        entries
-            .iter()
-            .for_each(|entry| actual.add(entry.key.sequence, &entry.head, entry.content.length()));
+        for entry in entries.iter() {
+            actual.add(entry.key.sequence, &entry.head, entry.content.length());
+        }
         let Summary {
             count,
             bytes,

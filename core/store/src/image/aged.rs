@@ -30,6 +30,7 @@ impl<K: Ord + Copy, V> Aged<K, V> {
         self.remove(key);
         self.entries.insert(key, (used_ms, value));
         self.by_age.insert((used_ms, key));
+
         while self.entries.len() > self.max as usize
             && let Some((_, oldest)) = self.by_age.pop_first()
         {
@@ -38,9 +39,9 @@ impl<K: Ord + Copy, V> Aged<K, V> {
     }
 
     pub(super) fn remove(&mut self, key: K) -> Option<(u64, V)> {
-        self.entries
-            .remove(&key)
-            .inspect(|(used_ms, _)| _ = self.by_age.remove(&(*used_ms, key)))
+        let (used_ms, value) = self.entries.remove(&key)?;
+        self.by_age.remove(&(used_ms, key));
+        Some((used_ms, value))
     }
 
     pub(super) fn retain(&mut self, keep: impl Fn(&K) -> bool) {

@@ -70,11 +70,12 @@ impl Image {
     /// Stores operations that are written ahead, without applying them. As in all transaction records, operations for a
     /// deleted queue are dropped.
     pub(super) fn tx_ops(&mut self, ops: &TxOps, pieces: &[Bytes]) {
-        let (work, bytes) = self.work(&ops.ops, pieces);
+        let (work, bytes) = self.resolve_ops(&ops.ops, pieces);
         if !self.queues.contains_key(&ops.queue) {
             self.drop_work(&work);
             return;
         }
+
         let ahead = self.branches.ahead.entry((ops.txn, ops.queue)).or_default();
         assert_eq!(ahead.records, ops.record, "a part's records come in order");
         ahead.records += 1;
@@ -121,14 +122,16 @@ impl Image {
 
     /// Discards what a transaction wrote ahead in queues that its commit or prepare record does not list.
     fn drop_unlisted_parts(&mut self, txn: TxnId) {
-        let left: Vec<QueueId> = self
+        let unlisted: Vec<QueueId> = self
             .branches
             .ahead
             .keys()
-            .filter(|(t, _)| *t == txn)
+            .filter(|(owner, _)| *owner == txn)
             .map(|(_, queue)| *queue)
             .collect();
-        left.into_iter().for_each(|queue| self.tx_drop(txn, queue));
+        for queue in unlisted {
+            self.tx_drop(txn, queue);
+        }
     }
 
     pub(super) fn commit(&mut self, commit: &Commit, pieces: &[Bytes]) {
@@ -138,6 +141,7 @@ impl Image {
             }
         }
         self.drop_unlisted_parts(commit.txn);
+
         if let Some(xid) = &commit.xid {
             self.remembered.complete(xid, true, commit.at_ms);
         }
@@ -157,8 +161,9 @@ impl Image {
             };
             let all = figures.adds + figures.removes;
             volatile += all
-                .checked_sub(messages(&work))
+                .checked_sub(count_messages(&work))
                 .expect("a part's figures count all of its operations");
+
             for work in &work {
                 if let Work::Acknowledge { sequence, .. } = *work
                     && let Some(entry) = self.entry(&EntryKey {
@@ -175,6 +180,7 @@ impl Image {
             parts.insert(*queue, work);
         }
         self.drop_unlisted_parts(prepare.txn);
+
         let Prepare {
             txn,
             client,
@@ -203,7 +209,8 @@ impl Image {
             .remove(&decide.xid)
             .expect("what is decided was prepared");
         assert!(branch.decided.is_none(), "a branch is decided once");
-        self.end(branch.parts, decide.commit, &decide.numbers, decide.at_ms);
+
+        self.end_parts(branch.parts, decide.commit, &decide.numbers, decide.at_ms);
         self.remembered
             .complete(&decide.xid, decide.commit, decide.at_ms);
     }
@@ -215,6 +222,7 @@ impl Image {
             .get_mut(&heuristic.xid)
             .expect("what is decided was prepared");
         assert!(branch.decided.is_none(), "a branch is decided once");
+
         let parts = if let HeuristicOutcome::PartRolledBack(queue) = heuristic.outcome {
             assert!(
                 !heuristic.commit,
@@ -232,23 +240,18 @@ impl Image {
                 reason,
                 wall_ms,
             });
-            branch
-                .parts
-                .remove(&queue)
-                .map(|work| (queue, work))
-                .into_iter()
-                .collect()
+            BTreeMap::from_iter(branch.parts.remove_entry(&queue))
         } else {
             branch.decided = Some(Box::new(heuristic.clone()));
             core::mem::take(&mut branch.parts)
         };
-        self.end(parts, heuristic.commit, &heuristic.numbers, heuristic.at_ms);
+        self.end_parts(parts, heuristic.commit, &heuristic.numbers, heuristic.at_ms);
     }
 
     pub(super) fn forget(&mut self, xid: &Xid) {
         let branch = self.branches.branches.remove(xid);
         assert!(
-            branch.is_none_or(|b| b.decided.is_some()),
+            branch.is_none_or(|branch| branch.decided.is_some()),
             "a branch in doubt is not forgotten"
         );
         self.remembered.forget(xid);
@@ -264,10 +267,11 @@ impl Image {
         pieces: &[Bytes],
     ) -> Option<Vec<Work>> {
         if !self.queues.contains_key(&queue) {
-            let work = self.work(&part.ops, pieces).0;
+            let (work, _) = self.resolve_ops(&part.ops, pieces);
             self.drop_work(&work);
             return None;
         }
+
         let Ahead {
             records,
             bytes,
@@ -279,19 +283,21 @@ impl Image {
             .unwrap_or_default();
         let found = crate::Ahead {
             records,
-            ops: messages(&whole),
+            ops: count_messages(&whole),
             bytes,
         };
         assert_eq!(
             found, part.ahead,
             "what went ahead of {txn}'s record in queue {queue} is all there"
         );
-        whole.extend(self.work(&part.ops, pieces).0);
+
+        let (inline, _) = self.resolve_ops(&part.ops, pieces);
+        whole.extend(inline);
         Some(whole)
     }
 
     /// Resolves the contents of `ops`. Also returns the total size of their bodies.
-    fn work(&mut self, ops: &[TxnOp], pieces: &[Bytes]) -> (Vec<Work>, u64) {
+    fn resolve_ops(&mut self, ops: &[TxnOp], pieces: &[Bytes]) -> (Vec<Work>, u64) {
         let mut bytes = 0;
         let work = ops.iter().map(|op| match op.clone() {
             TxnOp::Enqueue {
@@ -334,7 +340,7 @@ impl Image {
     }
 
     /// Commits or rolls back parts of a branch.
-    fn end(
+    fn end_parts(
         &mut self,
         parts: BTreeMap<QueueId, Vec<Work>>,
         commit: bool,
@@ -345,11 +351,11 @@ impl Image {
             if commit {
                 let numbers = numbers
                     .iter()
-                    .find(|(q, _)| *q == queue)
+                    .find(|(id, _)| *id == queue)
                     .map(|(_, numbers)| *numbers);
                 self.commit_part(queue, work, numbers, at_ms);
             } else {
-                self.undo(queue, work);
+                self.roll_back_part(queue, work);
             }
         }
     }
@@ -381,16 +387,16 @@ impl Image {
                 }
                 Work::Acknowledge {
                     sequence,
-                    redelivery: Some(back),
+                    redelivery: Some(redelivery),
                     ..
                 } => {
-                    if let Some(e) = self.entry(&EntryKey { queue, sequence }) {
-                        e.deliveries = back.deliveries;
-                        e.attempts = back.attempts;
-                        e.held = false;
-                        e.suspect = None;
-                        if back.overlay.is_some() {
-                            e.overlay.clone_from(&back.overlay);
+                    if let Some(entry) = self.entry(&EntryKey { queue, sequence }) {
+                        entry.deliveries = redelivery.deliveries;
+                        entry.attempts = redelivery.attempts;
+                        entry.held = false;
+                        entry.suspect = None;
+                        if redelivery.overlay.is_some() {
+                            entry.overlay.clone_from(&redelivery.overlay);
                         }
                     }
                 }
@@ -402,7 +408,7 @@ impl Image {
                     if let Some(entry) = self
                         .queues
                         .get_mut(&queue)
-                        .and_then(|q| q.entries.remove(&sequence))
+                        .and_then(|queue| queue.entries.remove(&sequence))
                     {
                         self.drop_content(&entry.content);
                     }
@@ -413,7 +419,7 @@ impl Image {
                     floor,
                 } => {
                     self.producers.expire(at_ms);
-                    self.producers.take(
+                    self.producers.record(
                         (queue, producer),
                         floor,
                         Some(number),
@@ -430,7 +436,7 @@ impl Image {
     }
 
     /// Rolls back a part: discards the added messages and returns the settled entries to their queue.
-    fn undo(&mut self, queue: QueueId, work: Vec<Work>) {
+    fn roll_back_part(&mut self, queue: QueueId, work: Vec<Work>) {
         for work in work {
             match work {
                 Work::Enqueue { content, .. } => self.drop_content(&content),
@@ -440,10 +446,10 @@ impl Image {
                     attempts,
                     ..
                 } => {
-                    if let Some(e) = self.entry(&EntryKey { queue, sequence }) {
-                        e.deliveries = deliveries;
-                        e.attempts = attempts;
-                        e.held = false;
+                    if let Some(entry) = self.entry(&EntryKey { queue, sequence }) {
+                        entry.deliveries = deliveries;
+                        entry.attempts = attempts;
+                        entry.held = false;
                     }
                 }
                 Work::Number { .. } | Work::DuplicateId(_) => {}
@@ -457,12 +463,12 @@ impl Image {
         self.branches.ahead.clear();
         for branch in self.branches.branches.values_mut() {
             for (queue, work) in &mut branch.parts {
-                let entries = self.queues.get(queue).map(|q| &q.entries);
+                let entries = self.queues.get(queue).map(|queue| &queue.entries);
                 let before = work.len();
                 work.retain(|work| match work {
                     Work::Enqueue { .. } | Work::Number { .. } | Work::DuplicateId(_) => true,
                     Work::Acknowledge { sequence, .. } => {
-                        entries.is_some_and(|e| e.contains_key(sequence))
+                        entries.is_some_and(|entries| entries.contains_key(sequence))
                     }
                 });
                 branch.volatile += (before - work.len()) as u64;
@@ -477,10 +483,12 @@ impl Branches {
         &self,
         owned: impl Fn(QueueId) -> bool,
     ) -> impl Iterator<Item = Recovered> {
-        let parts = self
-            .branches
-            .values()
-            .flat_map(|b| b.parts.iter().map(|(q, work)| (b.txn, *q, work)));
+        let parts = self.branches.values().flat_map(|branch| {
+            branch
+                .parts
+                .iter()
+                .map(|(queue, work)| (branch.txn, *queue, work))
+        });
         let parts = parts.filter(move |(_, queue, _)| owned(*queue));
         parts.flat_map(|(txn, queue, work)| {
             work.iter().map(move |work| {
@@ -523,18 +531,18 @@ impl Branches {
 
     /// Returns all prepared and heuristically decided branches.
     pub(super) fn recover(&self) -> impl Iterator<Item = Recovered> {
-        self.branches.iter().map(|(xid, b)| {
-            let parts = b.parts.iter().filter(|(_, work)| !work.is_empty());
+        self.branches.iter().map(|(xid, branch)| {
+            let parts = branch.parts.iter().filter(|(_, work)| !work.is_empty());
             Recovered::Branch(Box::new(RecoveredBranch {
-                txn: b.txn,
+                txn: branch.txn,
                 xid: xid.clone(),
-                client: b.client.clone(),
-                wall_ms: b.wall_ms,
-                at_ms: b.at_ms,
+                client: branch.client.clone(),
+                wall_ms: branch.wall_ms,
+                at_ms: branch.at_ms,
                 parts: parts.map(|(queue, work)| (*queue, figures(work))).collect(),
-                lost: b.lost.clone(),
-                volatile: b.volatile,
-                decided: b.decided.clone(),
+                lost: branch.lost.clone(),
+                volatile: branch.volatile,
+                decided: branch.decided.clone(),
             }))
         })
     }
@@ -544,7 +552,7 @@ impl Branches {
         let work = self
             .branches
             .values()
-            .flat_map(|b| b.parts.values().flatten());
+            .flat_map(|branch| branch.parts.values().flatten());
         work.filter_map(|work| match work {
             Work::Enqueue {
                 content: Payload::Large { id, .. },
@@ -559,7 +567,7 @@ impl Branches {
 }
 
 /// Counts the operations that add or remove a message.
-fn messages(work: &[Work]) -> u64 {
+fn count_messages(work: &[Work]) -> u64 {
     work.iter()
         .filter(|work| !matches!(work, Work::Number { .. } | Work::DuplicateId(_)))
         .count() as u64

@@ -58,12 +58,11 @@ impl Image {
                 open.floor = open.floor.max(*floor);
                 for run in origins {
                     for sequence in run.keys() {
-                        let entry = self
-                            .entry(&EntryKey {
-                                queue: id.queue,
-                                sequence,
-                            })
-                            .expect("an origin has an entry");
+                        let key = EntryKey {
+                            queue: id.queue,
+                            sequence,
+                        };
+                        let entry = self.entry(&key).expect("an origin has an entry");
                         entry.origin = Some(Origin {
                             route: run.tag.clone(),
                             sequence: run.value_of(sequence),
@@ -76,7 +75,9 @@ impl Image {
                     lane.open.retain(|epoch, _| epoch > up_to);
                 }
             }
-            LaneOp::Forget => drop(self.lanes.remove(&id)),
+            LaneOp::Forget => {
+                self.lanes.remove(&id);
+            }
         }
     }
 
@@ -100,9 +101,9 @@ impl Image {
             .lanes
             .range_mut(LaneId::first_of(queue)..)
             .take_while(|(id, _)| id.queue == queue);
-        lanes
-            .flat_map(|(_, lane)| lane.open.values_mut())
-            .for_each(|open| open.handovers.clear());
+        for open in lanes.flat_map(|(_, lane)| lane.open.values_mut()) {
+            open.handovers.clear();
+        }
     }
 
     pub(super) fn moving(&self) -> BTreeSet<EntryKey> {
@@ -134,6 +135,7 @@ impl Image {
                     .map(|run| Recovered::Origins { queue, run }),
             );
         }
+
         for (&id, lane) in self.lanes.iter().filter(|(id, _)| owned(id.queue)) {
             let open = lane.open.iter().map(|(&epoch, open)| {
                 let mut handovers = Vec::new();
@@ -154,6 +156,7 @@ impl Image {
             };
             out.push(Recovered::Lane(Box::new(lane)));
         }
+
         out.extend(
             self.meta
                 .values()

@@ -23,7 +23,7 @@ pub(super) type Producers = Aged<Key, Producer>;
 
 impl Producers {
     /// Applies [`crate::Op::Producer`].
-    pub(super) fn take(
+    pub(super) fn record(
         &mut self,
         key: Key,
         floor: u64,
@@ -43,13 +43,16 @@ impl Producers {
                 },
             ),
         };
+
         producer.floor = producer.floor.max(floor);
         producer.stored.extend(stored);
         producer.drop_below_floor();
         while producer.runs().len() > gaps_max as usize + 1 {
-            producer.floor = producer.runs()[0].1.saturating_add(1);
+            let (_, lowest_run_end) = producer.runs()[0];
+            producer.floor = lowest_run_end.saturating_add(1);
             producer.drop_below_floor();
         }
+
         self.insert(key, used_ms.max(at_ms), producer);
     }
 
@@ -61,16 +64,13 @@ impl Producers {
         self.entries()
             .iter()
             .filter(move |((queue, _), _)| owned(*queue))
-            .map(|(&(queue, producer), (used_ms, p))| {
-                let floor = p.floor;
-                let runs = p.runs();
-                let used_ms = *used_ms;
+            .map(|(&(queue, producer), (used_ms, known))| {
                 Recovered::Producer(Box::new(RecoveredProducer {
                     queue,
                     producer,
-                    floor,
-                    runs,
-                    used_ms,
+                    floor: known.floor,
+                    runs: known.runs(),
+                    used_ms: *used_ms,
                 }))
             })
     }

@@ -52,6 +52,7 @@ impl Remembered {
         self.outcomes
             .insert(xid.clone(), Outcome { committed, order });
         self.by_order.insert(order, xid.clone());
+
         while self.outcomes.len() > self.bounds.branches_max as usize {
             let Some((_, oldest)) = self.by_order.pop_first() else {
                 break;
@@ -74,22 +75,20 @@ impl Remembered {
         } = *token;
         // Expire first, so that an expired session starts afresh with its lower numbers unknown.
         self.expire(at_ms);
-        let new = (
-            at_ms,
-            Session {
-                floor: counter,
-                runs: BTreeMap::new(),
-            },
-        );
-        let (used_ms, mut s) = self.sessions.remove(session).unwrap_or(new);
-        s.commit(counter);
-        while s.runs.len() as u64 > u64::from(self.bounds.gaps_max) + 1 {
-            let Some((_, last)) = s.runs.pop_first() else {
+
+        let new = Session {
+            floor: counter,
+            runs: BTreeMap::new(),
+        };
+        let (used_ms, mut state) = self.sessions.remove(session).unwrap_or((at_ms, new));
+        state.commit(counter);
+        while state.runs.len() as u64 > u64::from(self.bounds.gaps_max) + 1 {
+            let Some((_, last)) = state.runs.pop_first() else {
                 break;
             };
-            s.floor = s.floor.max(last.saturating_add(1));
+            state.floor = state.floor.max(last.saturating_add(1));
         }
-        self.sessions.insert(session, used_ms.max(at_ms), s);
+        self.sessions.insert(session, used_ms.max(at_ms), state);
     }
 
     /// Forgets the outcomes and sessions that have expired at `now_ms`.
@@ -120,11 +119,15 @@ impl Remembered {
         self.sessions
             .entries()
             .iter()
-            .map(|(&session, &(used_ms, ref s))| {
-                let runs = s.runs.iter().map(|(first, last)| (*first, *last)).collect();
+            .map(|(&session, &(used_ms, ref state))| {
+                let runs = state
+                    .runs
+                    .iter()
+                    .map(|(first, last)| (*first, *last))
+                    .collect();
                 Recovered::Session(Box::new(RecoveredSession {
                     session,
-                    floor: s.floor,
+                    floor: state.floor,
                     runs,
                     used_ms,
                 }))

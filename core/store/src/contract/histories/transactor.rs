@@ -107,10 +107,9 @@ impl State {
         for key in core::mem::take(&mut self.later) {
             self.slot(key.queue).push(key.sequence);
         }
-        self.transactor
-            .open
-            .iter_mut()
-            .for_each(|open| open.unsettled.clear());
+        for open in self.transactor.open.iter_mut() {
+            open.unsettled.clear();
+        }
     }
 }
 
@@ -122,10 +121,9 @@ fn redelivery(random: &mut Random, deliveries: u32) -> Arc<Redelivery> {
         1 => Some(overlay("returned")),
         _ => {
             let mut letter = dead_letter(u64::from(deliveries));
-            letter
-                .dead_letter
-                .iter_mut()
-                .for_each(|letter| letter.leaving = true);
+            for letter in letter.dead_letter.iter_mut() {
+                letter.leaving = true;
+            }
             Some(letter)
         }
     };
@@ -200,9 +198,9 @@ fn stage(
         bytes,
     } = figures(&work);
     let f = &mut share.figures;
-    f.adds = f.adds + adds;
-    f.removes = f.removes + removes;
-    f.bytes = f.bytes + bytes;
+    f.adds += adds;
+    f.removes += removes;
+    f.bytes += bytes;
     work
 }
 
