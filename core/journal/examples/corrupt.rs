@@ -75,10 +75,9 @@ fn main() -> ExitCode {
             ]
             .map(|n| n.to_string()),
         );
-        failures
-            .iter()
-            .take(3)
-            .for_each(|failure| println!("  {failure}"));
+        for failure in failures.iter().take(3) {
+            println!("  {failure}");
+        }
         failed += failures.len() as u64;
     }
     println!("{} passed, {failed} failed", count - failed);

@@ -49,6 +49,7 @@ impl BlockHeader {
         if r.u32().ok()? != MAGIC {
             return None;
         }
+
         let header = BlockHeader {
             run: r.u32().ok()?,
             number: r.u64().ok()?,
@@ -61,17 +62,21 @@ impl BlockHeader {
             previous: r.u32().ok()?,
         };
         let _meta_crc = r.u32().ok()?;
-        let sum = r.u32().ok()?;
-        let fits = u64::from(header.length) >= HEADER as u64 + u64::from(header.meta)
+        let checksum = r.u32().ok()?;
+
+        let has_valid_lengths = u64::from(header.length) >= HEADER as u64 + u64::from(header.meta)
             && header.meta.is_multiple_of(8);
-        (sum == crc(salt, &bytes[..HEADER - 4]) && fits).then_some((header, sum))
+        if checksum != crc(salt, &bytes[..HEADER - 4]) || !has_valid_lengths {
+            return None;
+        }
+        Some((header, checksum))
     }
 
     /// Returns whether `meta` matches the metadata CRC in the encoded header `bytes`.
     pub(crate) fn meta_holds(bytes: &[u8], meta: &[u8], salt: u32) -> bool {
         bytes
             .get(56..60)
-            .is_some_and(|sum| sum == crc(salt, meta).to_le_bytes())
+            .is_some_and(|checksum| checksum == crc(salt, meta).to_le_bytes())
     }
 }
 
@@ -100,16 +105,19 @@ pub(crate) fn finish(out: &mut [u8], header: &BlockHeader, salt: u32) -> u32 {
     bytes[48..52].copy_from_slice(&header.count.to_le_bytes());
     bytes[52..56].copy_from_slice(&header.previous.to_le_bytes());
     bytes[56..60].copy_from_slice(&meta_crc.to_le_bytes());
-    let sum = crc(salt, &bytes[..60]);
-    bytes[60..64].copy_from_slice(&sum.to_le_bytes());
+
+    let checksum = crc(salt, &bytes[..60]);
+    bytes[60..64].copy_from_slice(&checksum.to_le_bytes());
     out[..HEADER].copy_from_slice(&bytes);
-    sum
+    checksum
 }
 
 /// Returns the zeros that pad a block of `length` bytes to a whole unit, so that no page is partly written.
 pub(crate) fn padding(length: u64) -> Option<Bytes> {
-    let n = (padded(length) - length) as usize;
-    (n > 0).then(|| crate::bytes_io::zeros(n))
+    match padded(length) - length {
+        0 => None,
+        missing => Some(crate::bytes_io::zeros(missing as usize)),
+    }
 }
 
 #[cfg(test)]
@@ -136,8 +144,8 @@ mod tests {
     #[test]
     fn a_header_is_read_back_under_its_salt_only() {
         let (mut out, header) = sample();
-        let sum = finish(&mut out, &header, 42);
-        assert_eq!(BlockHeader::decode(&out, 42), Some((header, sum)));
+        let checksum = finish(&mut out, &header, 42);
+        assert_eq!(BlockHeader::decode(&out, 42), Some((header, checksum)));
         assert!(BlockHeader::meta_holds(&out, &out[HEADER..], 42));
         assert_eq!(BlockHeader::decode(&out, 43), None);
         assert!(!BlockHeader::meta_holds(&out, &out[HEADER..], 43));

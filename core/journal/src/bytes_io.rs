@@ -16,11 +16,15 @@ pub(crate) fn put_u64(out: &mut Vec<u8>, value: u64) {
 }
 
 pub(crate) fn put_u32s(out: &mut Vec<u8>, values: &[u32]) {
-    values.iter().for_each(|value| put_u32(out, *value));
+    for value in values.iter() {
+        put_u32(out, *value);
+    }
 }
 
 pub(crate) fn put_u64s(out: &mut Vec<u8>, values: &[u64]) {
-    values.iter().for_each(|value| put_u64(out, *value));
+    for value in values.iter() {
+        put_u64(out, *value);
+    }
 }
 
 /// Appends a u32 length followed by the bytes.

@@ -45,6 +45,7 @@ pub(crate) fn sections<'a>(header: &Header, mut bytes: &'a [u8]) -> Option<Vec<&
     if bytes.len() as u64 != header.length {
         return None;
     }
+
     while !bytes.is_empty() {
         let mut r = Reader::new(bytes);
         let length = r.u32().ok()? as usize;
@@ -57,5 +58,9 @@ pub(crate) fn sections<'a>(header: &Header, mut bytes: &'a [u8]) -> Option<Vec<&
         sections.push(items);
         bytes = &bytes[SECTION_HEADER + length..];
     }
-    (sum == header.sum).then_some(sections)
+
+    if sum != header.sum {
+        return None;
+    }
+    Some(sections)
 }

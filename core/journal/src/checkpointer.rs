@@ -98,6 +98,7 @@ impl Summary {
     }
 }
 
+/// The steps of writing a checkpoint, in order. The header comes last, after a sync, so that it never describes sections that are not on the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Create,
@@ -117,6 +118,40 @@ struct Job {
     /// Covers the sections written so far. `seen` and `next_queue` are set when the walk is complete.
     header: Header,
     held: SortedSet<u32>,
+}
+
+impl Job {
+    /// Completes the last section with the remaining relocations and the table of segments.
+    fn end_walk(
+        &mut self,
+        index: &mut Index,
+        segments: &SortedMap<u32, SegmentInfo>,
+        next_block: u64,
+        section: &mut Vec<u8>,
+    ) {
+        self.walk.moved(index, section);
+        index.watch(false);
+        self.header.seen = next_block - 1;
+        self.header.next_queue = index.next_queue();
+
+        let mut held = Vec::new();
+        for id in self.walk.segments() {
+            // An unknown segment can only be that of a body in a block that is not covered.
+            let Some(info) = segments.get(&id) else {
+                continue;
+            };
+            held.push(Held {
+                id,
+                salt: info.salt,
+                end: info.end.min(self.header.moment.block + 1),
+                listed: 0,
+                whole: self.walk.held(id),
+            });
+        }
+
+        self.held = held.iter().map(|segment| segment.id).collect();
+        put_segments(section, held.into_iter());
+    }
 }
 
 /// The schedule of checkpoints, and the one that is being written.
@@ -156,7 +191,7 @@ impl Checkpointer {
         Checkpointer {
             rules,
             draw: Draw::new(seed),
-            number: newest.as_ref().map_or(0, |s| s.number),
+            number: newest.as_ref().map_or(0, |newest| newest.number),
             newest,
             exist,
             preallocated,
@@ -168,9 +203,14 @@ impl Checkpointer {
     }
 
     /// Accounts for a new block, and whether it holds batches.
-    pub(crate) fn on_block(&mut self, bytes: u64, batches: bool) {
+    pub(crate) fn on_block(&mut self, bytes: u64, has_batches: bool) {
         self.bytes += bytes;
-        self.changed |= batches;
+        self.changed |= has_batches;
+    }
+
+    /// Records a change that no block carries, so that a checkpoint follows even if the log is idle.
+    pub(crate) fn mark_changed(&mut self) {
+        self.changed = true;
     }
 
     /// Returns whether checkpoints are taken while the log runs. Otherwise no segment is ever freed.
@@ -232,7 +272,7 @@ impl Checkpointer {
         now_us: u64,
         segments: &SortedMap<u32, SegmentInfo>,
     ) -> bool {
-        let waiting = || {
+        let has_unneeded_segment = || {
             self.newest
                 .as_ref()
                 .is_some_and(|newest| segments.keys().any(|id| !newest.needs(*id)))
@@ -240,7 +280,7 @@ impl Checkpointer {
         self.job.is_none()
             && now_us >= self.begun_us.saturating_add(FULL_DISK_INTERVAL_US)
             && self.is_enabled()
-            && (self.changed || waiting())
+            && (self.changed || has_unneeded_segment())
     }
 
     /// Returns whether a checkpoint should begin. `stop` means that a graceful shutdown has nothing else left to do.
@@ -260,14 +300,18 @@ impl Checkpointer {
 
     /// When a checkpoint becomes due if nothing else happens.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
-        let full = self.bytes >= self.rules.every_bytes;
-        let at = if full {
-            0
-        } else {
-            self.begun_us.saturating_add(self.rules.every_us)
-        };
-        (self.job.is_none() && self.changed && (full || self.is_enabled()))
-            .then(|| at.max(self.not_before_us))
+        if self.job.is_some() || !self.changed {
+            return None;
+        }
+        if self.bytes >= self.rules.every_bytes {
+            return Some(self.not_before_us);
+        }
+        if !self.is_enabled() {
+            return None;
+        }
+
+        let periodic_us = self.begun_us.saturating_add(self.rules.every_us);
+        Some(periodic_us.max(self.not_before_us))
     }
 
     /// Returns whether a checkpoint is being written.
@@ -275,6 +319,7 @@ impl Checkpointer {
         self.job.is_some()
     }
 
+    /// Begins a checkpoint in the file of the older one, so that the newest stays intact if this one is never finished.
     pub(crate) fn begin(&mut self, moment: Moment, index: &mut Index, now_us: u64) {
         let slot = self
             .newest
@@ -285,6 +330,7 @@ impl Checkpointer {
         self.changed = false;
         self.requested = false;
         self.begun_us = now_us;
+
         let number = self.number;
         let salt = self.draw.next() as u32;
         self.job = Some(Job {
@@ -320,6 +366,7 @@ impl Checkpointer {
     ) -> Option<DiskOp> {
         let job = self.job.as_mut().filter(|job| !job.running)?;
         let name = FileName::Checkpoint(job.slot);
+
         let op = match job.stage {
             Stage::Create if self.preallocated[job.slot as usize] => DiskOp::Rename {
                 from: FileName::SpareCheckpoint(job.slot),
@@ -334,26 +381,9 @@ impl Checkpointer {
                         .slice(index, &mut section, self.rules.slice_entries.max(1));
                 }
                 if job.walk.done() {
-                    job.walk.moved(index, &mut section);
-                    index.watch(false);
-                    job.header.seen = next_block - 1;
-                    job.header.next_queue = index.next_queue();
-                    let held = job.walk.segments().filter_map(|id| {
-                        // An unknown segment can only be that of a body in a block that is not covered.
-                        let kept = segments.get(&id)?;
-                        let end = kept.end.min(job.header.moment.block + 1);
-                        Some(Held {
-                            id,
-                            salt: kept.salt,
-                            end,
-                            listed: 0,
-                            whole: job.walk.held(id),
-                        })
-                    });
-                    let held: Vec<Held> = held.collect();
-                    job.held = held.iter().map(|held| held.id).collect();
-                    put_segments(&mut section, held.into_iter());
+                    job.end_walk(index, segments, next_block, &mut section);
                 }
+
                 job.header.sum = finish_section(&mut section, job.header.sum);
                 let offset = UNIT + job.header.length;
                 job.header.length += section.len() as u64;
@@ -374,6 +404,7 @@ impl Checkpointer {
                 sync: true,
             },
         };
+
         job.running = true;
         Some(op)
     }
@@ -407,8 +438,10 @@ impl Checkpointer {
                 index.watch(false);
                 return Ok(None);
             }
-            other => drop(other?),
+            Err(error) => return Err(error),
+            Ok(_) => {}
         }
+
         job.stage = match job.stage {
             Stage::Create => Stage::SyncDir,
             Stage::SyncDir => {

@@ -93,6 +93,7 @@ impl Pass {
                 return next;
             }
         }
+
         if self.step.is_empty() {
             self.step = Step::default();
             return if self.pending.is_empty() {
@@ -101,6 +102,8 @@ impl Pass {
                 Next::NeedsSegment
             };
         }
+
+        // A step reads its bodies, writes the copies, and changes the index only once that write is durable.
         if let Some(read) = self.step.next_read() {
             return Next::Io(read);
         }
@@ -110,6 +113,7 @@ impl Pass {
             self.targets.insert(cold.id());
             return Next::Io(write);
         }
+
         if !index.can_move() {
             return Next::Yield;
         }
@@ -129,6 +133,7 @@ impl Pass {
                 self.slice_entries,
             ));
         }
+
         while self.step.is_open() {
             match self.pending.front() {
                 None if self.cursor.is_done() => self.step.close(),
@@ -139,7 +144,9 @@ impl Pass {
                         match self.step.add_reference(*reference, &self.copies) {
                             Admission::Added => {}
                             Admission::Full => break,
-                            Admission::TooLarge => _ = self.stuck.insert(segment),
+                            Admission::TooLarge => {
+                                self.stuck.insert(segment);
+                            }
                         }
                     }
                     self.pending.pop_front();
@@ -153,7 +160,9 @@ impl Pass {
                         };
                         self.on_page(bytes, index);
                     }
-                    _ => drop(self.pending.pop_front()),
+                    _ => {
+                        self.pending.pop_front();
+                    }
                 },
             }
         }
@@ -168,6 +177,7 @@ impl Pass {
         } else {
             self.step.on_bodies(&bytes)
         };
+
         // A segment with nothing live may have been recycled since the search.
         for segment in failed
             .into_iter()
@@ -193,10 +203,11 @@ impl Pass {
             self.stuck.extend(page.usage().map(|used| used.segment));
             return vec![page.extent.place.segment];
         };
+
         let wanted = |sequence, segment| sequence >= from && self.victims.contains(&segment);
         match self
             .step
-            .add_page((queue, key), page, entries, wanted, &self.copies)
+            .add_page(queue, key, page, entries, wanted, &self.copies)
         {
             (Admission::Added, _) => {}
             (Admission::Full, next) => self.pending.push_front(Pinned::Page {

@@ -44,12 +44,11 @@ impl Default for Fold {
 impl Fold {
     /// Returns the fold of an empty log.
     pub(crate) fn new(remember: Remember) -> Fold {
-        let (listed, paged_bodies, paged) = Default::default();
         Fold {
             index: Index::for_replay(remember),
-            listed,
-            paged_bodies,
-            paged,
+            listed: Listed::default(),
+            paged_bodies: PagedBodies::default(),
+            paged: Map::default(),
             summarize: false,
         }
     }
@@ -62,6 +61,7 @@ impl Fold {
         let mut records = Records::new(meta);
         let mut batch = BatchSpan::new(content);
         let mut bodies = Vec::new();
+
         while let Some(record) = records.next()? {
             let mut add = |body: Where| {
                 let Where::Body {
@@ -72,21 +72,19 @@ impl Fold {
                 else {
                     return Ok(());
                 };
-                if u64::from(batch.start.offset) + u64::from(offset) + u64::from(length)
-                    > u64::from(batch.end)
-                {
+                let end = u64::from(batch.start.offset) + u64::from(offset) + u64::from(length);
+                if end > u64::from(batch.end) {
                     return Err(Malformed);
                 }
-                bodies.push((
-                    Place {
-                        offset: batch.start.offset + offset,
-                        ..content
-                    },
-                    length,
-                    crc,
-                ));
+
+                let place = Place {
+                    offset: batch.start.offset + offset,
+                    ..content
+                };
+                bodies.push((place, length, crc));
                 Ok(())
             };
+
             match record {
                 Record::Batch { content } => batch.advance(content)?,
                 Record::Enqueue { content, .. }
@@ -152,7 +150,8 @@ impl Fold {
             }
             _ => {}
         }
-        // Recovery finds unreferenced files of large messages by listing their directory.
+
+        // The unlinks are ignored: recovery finds unreferenced files of large messages by listing their directory.
         let mut slice = usize::MAX;
         let unlinks = &mut Vec::new();
         self.index

@@ -43,8 +43,8 @@ impl LogHead {
         out.extend_from_slice(&self.store);
         put_u64(&mut out, self.block);
         put_u32(&mut out, self.segment);
-        let sum = crc(0, &out);
-        put_u32(&mut out, sum);
+        let checksum = crc(0, &out);
+        put_u32(&mut out, checksum);
         out
     }
 
@@ -55,7 +55,11 @@ impl LogHead {
             block: r.u64().ok()?,
             segment: r.u32().ok()?,
         };
-        (r.u32().ok()? == crc(0, &bytes[..LogHead::BYTES - 4])).then_some(head)
+
+        if r.u32().ok()? != crc(0, &bytes[..LogHead::BYTES - 4]) {
+            return None;
+        }
+        Some(head)
     }
 }
 

@@ -23,7 +23,7 @@ mod transactions;
 use crate::bytes_io::Malformed;
 use crate::lanes::Lanes;
 use crate::page::Paged;
-use crate::record::{Record, Records, Where};
+use crate::record::{Record, Records};
 use crate::tally::Tally;
 use crate::transactions::{Refused, Transactions};
 use crate::values::Values;
@@ -76,7 +76,9 @@ impl BatchSpan {
 
     /// Moves to the next batch, which has `length` bytes of content.
     pub(crate) fn advance(&mut self, length: u32) -> Result<(), Malformed> {
-        (self.start.offset, self.end) = (self.end, self.end.checked_add(length).ok_or(Malformed)?);
+        let end = self.end.checked_add(length).ok_or(Malformed)?;
+        self.start.offset = self.end;
+        self.end = end;
         Ok(())
     }
 }
@@ -118,6 +120,11 @@ pub(crate) const SLICE_OPERATIONS: usize = 1024;
 
 /// A segment id that never exists. It marks an entry whose content is a large message, which the entry's note names.
 const LARGE: u32 = u32::MAX;
+/// The place of every entry whose content is a large message.
+const LARGE_PLACE: Place = Place {
+    segment: LARGE,
+    offset: 0,
+};
 /// Set in the length of an entry that recovery does not restore. The bit is free because a batch holds less than 2 GiB.
 const VOLATILE: u32 = 1 << 31;
 
@@ -178,12 +185,12 @@ impl Note {
         )
     }
 
-    pub(crate) fn redeliver(&mut self, back: Redelivery) {
-        self.deliveries = back.deliveries;
-        self.attempts = back.attempts;
+    pub(crate) fn redeliver(&mut self, redelivery: Redelivery) {
+        self.deliveries = redelivery.deliveries;
+        self.attempts = redelivery.attempts;
         self.suspect = None;
-        if back.overlay.is_some() {
-            self.overlay = back.overlay;
+        if redelivery.overlay.is_some() {
+            self.overlay = redelivery.overlay;
         }
     }
 }
@@ -199,14 +206,7 @@ impl Paged {
             Stored::Body { place, length, crc } => (place, length, crc),
             Stored::Large { id, length } => {
                 note.get_or_insert_default().large = Some((id, length));
-                (
-                    Place {
-                        segment: LARGE,
-                        offset: 0,
-                    },
-                    0,
-                    0,
-                )
+                (LARGE_PLACE, 0, 0)
             }
         };
         Paged {
@@ -236,13 +236,14 @@ impl Paged {
             suspect,
             ..
         } = self.note.map(|note| *note).unwrap_or_default();
+
         RecoveredEntry {
             key,
             head,
             content,
             deliveries,
             attempts,
-            suspect: suspect.map(|s| s.blame),
+            suspect: suspect.map(|suspect| suspect.blame),
             overlay,
         }
     }
@@ -282,10 +283,11 @@ impl Marks {
         let Some(more) = count.checked_sub(1) else {
             return;
         };
+
         let last = first.saturating_add(more);
         match self.ranges.last_mut() {
-            Some(before) if before.0 <= first && first <= before.1.saturating_add(1) => {
-                before.1 = before.1.max(last)
+            Some((start, end)) if *start <= first && first <= end.saturating_add(1) => {
+                *end = last.max(*end)
             }
             Some(_) => self.ranges.push((first, last)),
             // Most queues never have a second range.
@@ -395,6 +397,7 @@ impl Index {
         while let Some(record) = records.next()? {
             self.apply_record(record, &mut batch, &mut slice, unlinks)?;
         }
+
         self.pager.sources.clear();
         Ok(())
     }
@@ -412,60 +415,15 @@ impl Index {
         match record {
             Record::Batch { content } => batch.advance(content)?,
             Record::Enqueue {
-                queue: id,
+                queue,
                 sequence,
                 head,
                 content,
                 volatile,
             } => {
-                // A message that arrives after its queue was deleted is dropped.
-                let Some(queue) = self.queues.get_mut(&id) else {
-                    if let Where::Large { id, .. } = content {
-                        refer(&mut self.references, id);
-                        release(&mut self.references, id, unlinks);
-                    }
-                    return Ok(());
-                };
-                if !volatile {
-                    queue.facts.reserved = queue.facts.reserved.max(sequence.saturating_add(1));
-                }
-                let flag = if volatile { VOLATILE } else { 0 };
-                let stored = content.at(batch.start)?;
-                let (place, length, crc) = match stored {
-                    Stored::Body { place, length, crc } => {
-                        self.live.add_sized(place.segment, 1, length.into());
-                        (place, length, crc)
-                    }
-                    Stored::Large { .. } => (
-                        Place {
-                            segment: LARGE,
-                            offset: 0,
-                        },
-                        0,
-                        0,
-                    ),
-                };
-                self.pager.insert(
-                    id,
-                    queue,
-                    Entry {
-                        sequence,
-                        place,
-                        length: length | flag,
-                        crc,
-                        head,
-                    },
-                );
-                if let Stored::Large { id, length } = stored {
-                    queue.notes.insert(
-                        sequence,
-                        Box::new(Note {
-                            large: Some((id, length)),
-                            ..Note::default()
-                        }),
-                    );
-                    refer(&mut self.references, id);
-                }
+                let key = EntryKey { queue, sequence };
+                let stored = content.at(batch.start);
+                self.enqueue(key, head, stored, volatile, unlinks)?;
             }
             Record::Acknowledge { queue, ranges } => {
                 if self.is_behind() {
@@ -481,20 +439,13 @@ impl Index {
                 attempts,
                 overlay,
             } => {
-                self.catch_up_for_entries(
-                    entry.queue,
-                    once((entry.sequence, entry.sequence)),
-                    unlinks,
-                )?;
-                self.redeliver(
-                    entry.queue,
-                    entry.sequence,
-                    Redelivery {
-                        deliveries,
-                        attempts,
-                        overlay,
-                    },
-                );
+                self.catch_up_for_entry(entry, unlinks)?;
+                let redelivery = Redelivery {
+                    deliveries,
+                    attempts,
+                    overlay,
+                };
+                self.redeliver(entry.queue, entry.sequence, redelivery);
             }
             Record::Relocate {
                 from,
@@ -504,11 +455,7 @@ impl Index {
                 attempts,
                 overlay,
             } => {
-                self.catch_up_for_entries(
-                    from.queue,
-                    once((from.sequence, from.sequence)),
-                    unlinks,
-                )?;
+                self.catch_up_for_entry(from, unlinks)?;
                 let note = Note {
                     deliveries,
                     attempts,
@@ -521,15 +468,7 @@ impl Index {
                 queue,
                 first,
                 count,
-            } => {
-                if let Some(queue) = self.queues.get_mut(&queue) {
-                    queue.facts.marks.add(first, u64::from(count));
-                    // A replay may still add entries below the lowest one that its checkpoint holds.
-                    if queue.facts.marks.needs_normalizing() && !self.is_replay {
-                        queue.normalize_marks();
-                    }
-                }
-            }
+            } => self.mark_dispatched(queue, first, count),
             Record::ClearMarks { queue } => {
                 if let Some(queue) = self.queues.get_mut(&queue) {
                     queue.facts.marks = Marks::default();
@@ -540,56 +479,19 @@ impl Index {
                 first,
                 last,
                 at_ms,
-            } => {
-                self.recent_marks.add(at_ms & !PASSED);
-                let contents = self
-                    .queues
-                    .get_mut(&queue)
-                    .and_then(|queue| queue.contents());
-                let notes = contents
-                    .into_iter()
-                    .flat_map(|contents| contents.notes.iter_mut_from(first));
-                for suspect in notes
-                    .take_while(|(at, _)| **at <= last)
-                    .filter_map(|(_, note)| note.suspect.as_mut())
-                {
-                    suspect.marked_ms = Some(at_ms);
-                }
-            }
+            } => self.mark_suspects(queue, first, last, at_ms),
             Record::QueueCreate {
                 id,
                 name,
                 settings,
                 reserved,
-            } => {
-                if !id.is_transient() {
-                    self.next_queue = self.next_queue.max(id.serial() + 1);
-                }
-                self.restore_queue(
-                    id,
-                    Facts {
-                        name,
-                        settings: settings.into(),
-                        next: 0,
-                        reserved,
-                        marks: Marks::default(),
-                    },
-                    Runs::default(),
-                );
-            }
+            } => self.create_queue(id, name, settings, reserved),
             Record::QueueChange { id, settings } => {
                 if let Some(queue) = self.queues.get_mut(&id) {
                     queue.facts.settings = settings.into();
                 }
             }
-            Record::QueueDelete { id } => {
-                self.catch_up_for_deduplication(unlinks)?;
-                self.lanes.on_queue_deleted(id);
-                let gone = self.transactions.on_queue_deleted(id);
-                self.defer_ended(gone);
-                self.acknowledge(id, once((0, Sequence::MAX)), unlinks);
-                self.take_queue(id);
-            }
+            Record::QueueDelete { id } => self.delete_queue(id, unlinks)?,
             Record::Reserve { queue, up_to } => {
                 if let Some(queue) = self.queues.get_mut(&queue) {
                     queue.facts.reserved = queue.facts.reserved.max(up_to);
@@ -619,11 +521,138 @@ impl Index {
             Record::Lane(op) => self.apply_lane(op.0, op.1),
             Record::Value(meta) => self.values.apply(*meta),
             Record::Transaction(record) => {
-                self.transaction(*record, batch.start, unlinks)?;
+                self.apply_transaction(*record, batch.start, unlinks)?;
                 *slice = self.catch_up(*slice, unlinks)?;
             }
         }
         Ok(())
+    }
+
+    /// Adds an entry, and counts its content as live. An invalid location is an error only if the queue exists.
+    #[inline(always)]
+    fn enqueue(
+        &mut self,
+        key: EntryKey,
+        head: Head,
+        stored: Result<Stored, Malformed>,
+        volatile: bool,
+        unlinks: &mut Vec<LargeId>,
+    ) -> Result<(), Malformed> {
+        let Some(queue) = self.queues.get_mut(&key.queue) else {
+            // A message that arrives after its queue was deleted is dropped. Taking and releasing a reference deletes its file, unless another entry shares that.
+            if let Ok(Stored::Large { id, .. }) = stored {
+                refer(&mut self.references, id);
+                release(&mut self.references, id, unlinks);
+            }
+            return Ok(());
+        };
+
+        let sequence = key.sequence;
+        if !volatile {
+            queue.facts.reserved = queue.facts.reserved.max(sequence.saturating_add(1));
+        }
+
+        let stored = stored?;
+        let (place, length, crc) = match stored {
+            Stored::Body { place, length, crc } => {
+                self.live.add_sized(place.segment, 1, length.into());
+                (place, length, crc)
+            }
+            Stored::Large { .. } => (LARGE_PLACE, 0, 0),
+        };
+        let flag = if volatile { VOLATILE } else { 0 };
+        let entry = Entry {
+            sequence,
+            place,
+            length: length | flag,
+            crc,
+            head,
+        };
+        self.pager.insert(key.queue, queue, entry);
+
+        if let Stored::Large { id, length } = stored {
+            queue.notes.insert(
+                sequence,
+                Box::new(Note {
+                    large: Some((id, length)),
+                    ..Note::default()
+                }),
+            );
+            refer(&mut self.references, id);
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn mark_dispatched(&mut self, id: QueueId, first: Sequence, count: u32) {
+        let Some(queue) = self.queues.get_mut(&id) else {
+            return;
+        };
+
+        queue.facts.marks.add(first, u64::from(count));
+        // A replay may still add entries below the lowest one that its checkpoint holds.
+        if queue.facts.marks.needs_normalizing() && !self.is_replay {
+            queue.normalize_marks();
+        }
+    }
+
+    /// Applies an exact mark: records its time for each suspect from `first` to `last`.
+    fn mark_suspects(&mut self, id: QueueId, first: Sequence, last: Sequence, at_ms: u64) {
+        self.recent_marks.add(at_ms & !PASSED);
+
+        let Some(contents) = self.queues.get_mut(&id).and_then(|queue| queue.contents()) else {
+            return;
+        };
+        for (sequence, note) in contents.notes.iter_mut_from(first) {
+            if *sequence > last {
+                break;
+            }
+            if let Some(suspect) = &mut note.suspect {
+                suspect.marked_ms = Some(at_ms);
+            }
+        }
+    }
+
+    fn create_queue(
+        &mut self,
+        id: QueueId,
+        name: QueueName,
+        settings: QueueSettings,
+        reserved: Sequence,
+    ) {
+        if !id.is_transient() {
+            self.next_queue = self.next_queue.max(id.serial() + 1);
+        }
+
+        let facts = Facts {
+            name,
+            settings: settings.into(),
+            next: 0,
+            reserved,
+            marks: Marks::default(),
+        };
+        self.restore_queue(id, facts, Runs::default());
+    }
+
+    /// Deletes a queue with its entries, its handovers and its parts of transactions.
+    fn delete_queue(&mut self, id: QueueId, unlinks: &mut Vec<LargeId>) -> Result<(), Refused> {
+        self.catch_up_for_deduplication(unlinks)?;
+        self.lanes.on_queue_deleted(id);
+        let ended = self.transactions.on_queue_deleted(id);
+        self.defer_ended(ended);
+
+        self.acknowledge(id, once((0, Sequence::MAX)), unlinks);
+        self.take_queue(id);
+        Ok(())
+    }
+
+    #[inline]
+    fn catch_up_for_entry(
+        &mut self,
+        key: EntryKey,
+        unlinks: &mut Vec<LargeId>,
+    ) -> Result<(), Refused> {
+        self.catch_up_for_entries(key.queue, once((key.sequence, key.sequence)), unlinks)
     }
 
     /// Sets the maximum number of operations of transactions that are applied at once.
@@ -647,10 +676,12 @@ impl Index {
         let Some(queue) = self.queues.get_mut(&id) else {
             return;
         };
+
         for (first, last) in ranges {
             if !queue.pages.is_empty() {
-                self.pager.remove(id, queue, (first, last), &mut self.live);
+                self.pager.remove(id, queue, first, last, &mut self.live);
             }
+
             let Some(Contents {
                 levels,
                 notes,
@@ -663,6 +694,7 @@ impl Index {
             if !origins.is_empty() {
                 origins.remove(first..last.saturating_add(1));
             }
+
             for (_, line) in levels.iter_mut() {
                 line.remove(first, last, |entry| {
                     if !notes.is_empty()
@@ -679,17 +711,22 @@ impl Index {
                 });
             }
         }
+
         self.pager.spares.reclaim(queue);
     }
 
     /// Records that an entry has returned from a delivery.
-    fn redeliver(&mut self, id: QueueId, sequence: Sequence, back: Redelivery) {
+    fn redeliver(&mut self, id: QueueId, sequence: Sequence, redelivery: Redelivery) {
         let Some(queue) = self.queues.get_mut(&id) else {
             return;
         };
         if queue.is_resident(sequence) {
-            queue.notes.entry(sequence).or_default().redeliver(back);
-        } else if let Some(key) = queue.pages.redeliver(sequence, back) {
+            queue
+                .notes
+                .entry(sequence)
+                .or_default()
+                .redeliver(redelivery);
+        } else if let Some(key) = queue.pages.redeliver(sequence, redelivery) {
             self.pager.on_stale(id, key);
         }
     }
@@ -701,11 +738,14 @@ impl Index {
             .contents()?
             .origins
             .remove(key.sequence..key.sequence.saturating_add(1));
+
         if let Some(taken) = queue.take(key.sequence) {
             self.pager.resident -= 1;
             self.pager.spares.reclaim(queue);
             return Some(taken);
         }
+
+        // The entry is in a page, if it exists. That page accounts for the body, so count the body separately before the entry leaves it.
         queue.pages.find(key.sequence)?;
         let entry = self
             .pager
@@ -714,15 +754,12 @@ impl Index {
             .expect("sources are resolved before their block is built");
         self.live
             .add_sized(entry.place.segment, 1, entry.without_flags().length.into());
-        self.pager.remove(
-            key.queue,
-            queue,
-            (key.sequence, key.sequence),
-            &mut self.live,
-        );
+        self.pager
+            .remove(key.queue, queue, key.sequence, key.sequence, &mut self.live);
         Some(Paged { entry, note: None })
     }
 
+    /// Moves an entry to another key without copying its content. The entry is dropped if the target queue is gone.
     fn relocate(
         &mut self,
         from: EntryKey,
@@ -735,19 +772,23 @@ impl Index {
             .recorded_sources
             .remove(&from)
             .map(|stored| Paged::new(from.sequence, head, stored, None));
+        // The entry leaves its queue even if the recorded source takes precedence.
+        let taken = self.take(from);
         let Some(Paged {
             entry,
-            note: before,
-        }) = recorded.or(self.take(from))
+            note: old_note,
+        }) = recorded.or(taken)
         else {
             return;
         };
-        note.large = before.and_then(|note| note.large);
+        note.large = old_note.and_then(|note| note.large);
+
         if let Some(moved) = &mut self.moved
             && !entry.volatile()
         {
             moved.push((from, entry.stored(Some(&note))));
         }
+
         let Some(queue) = self.queues.get_mut(&to.queue) else {
             match note.large {
                 Some((id, _)) => release(&mut self.references, id, unlinks),
@@ -757,6 +798,7 @@ impl Index {
             }
             return;
         };
+
         if !entry.volatile() {
             queue.facts.reserved = queue.facts.reserved.max(to.sequence.saturating_add(1));
         }
@@ -785,6 +827,7 @@ impl Index {
 
     /// Adds a queue without entries, replacing one with the same id.
     pub(crate) fn restore_queue(&mut self, id: QueueId, mut facts: Facts, origins: Runs<Bytes>) {
+        // Share one allocation among queues with equal settings.
         if facts.settings == self.recent_settings {
             facts.settings = self.recent_settings.clone();
         }
@@ -797,14 +840,18 @@ impl Index {
         let Some(queue) = self.queues.get_mut(&id) else {
             return;
         };
+
         match entry.stored(note.as_deref()) {
             Stored::Body { place, length, .. } => {
                 self.live.add_sized(place.segment, 1, length.into())
             }
             Stored::Large { id, .. } => refer(&mut self.references, id),
         }
+
         self.pager.insert(id, queue, entry);
-        queue.notes.extend(note.map(|note| (entry.sequence, note)));
+        if let Some(note) = note {
+            queue.notes.insert(entry.sequence, note);
+        }
     }
 
     pub(crate) fn restore_next_queue(&mut self, next: u64) {
@@ -850,10 +897,11 @@ impl Index {
     /// older.
     pub(crate) fn expire_marks(&mut self, block_ms: u64) {
         let marks = &mut self.recent_marks.0;
-        while marks
-            .pop_front_if(|at_ms| at_ms.saturating_add(BLAME_MS) <= block_ms)
-            .is_some()
-        {}
+        while let Some(at_ms) = marks.front()
+            && at_ms.saturating_add(BLAME_MS) <= block_ms
+        {
+            marks.pop_front();
+        }
     }
 
     /// The broker time in ms at which a block should be written so that the oldest recent mark expires.
@@ -862,10 +910,12 @@ impl Index {
     }
 }
 
+/// Adds a reference to the file of a large message.
 fn refer(references: &mut SortedMap<LargeId, u32>, id: LargeId) {
     *references.entry(id).or_default() += 1;
 }
 
+/// Drops a reference to the file of a large message. The last one appends the file to `unlinks`.
 fn release(references: &mut SortedMap<LargeId, u32>, id: LargeId, unlinks: &mut Vec<LargeId>) {
     if let Some(count) = references.get_mut(&id) {
         *count -= 1;

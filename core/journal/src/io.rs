@@ -136,8 +136,12 @@ impl FileName {
             Dir::Large => FileName::Large(u64::from_str_radix(base, 16).ok()?),
             Dir::Attic => FileName::Attic(u64::from_str_radix(base, 16).ok()?),
         };
+
         // Accept only the canonical spelling. Otherwise `1.seg` and `00000001.seg` would name the same segment.
-        (name.to_string().rsplit('/').next() == Some(base)).then_some(name)
+        if name.to_string().rsplit('/').next() != Some(base) {
+            return None;
+        }
+        Some(name)
     }
 }
 
@@ -163,7 +167,7 @@ impl fmt::Display for FileName {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IoId(pub u64);
 
-/// The worker that runs an operation. Lanes never wait for one another.
+/// The worker that runs an operation. Lanes never wait for one another. They are unrelated to the lanes that move messages between brokers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
     /// Block writes: producers wait for them. At most two in flight.

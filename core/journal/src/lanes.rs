@@ -76,7 +76,9 @@ impl Lanes {
                     lane.open.retain(|open| open.epoch > up_to);
                 }
             }
-            LaneOp::Forget => drop(self.lanes.remove(&id)),
+            LaneOp::Forget => {
+                self.lanes.remove(&id);
+            }
         }
         Vec::new()
     }
@@ -95,9 +97,9 @@ impl Lanes {
             .lanes
             .iter_mut_from(LaneId::first_of(queue))
             .take_while(|(id, _)| id.queue == queue);
-        lanes
-            .flat_map(|(_, lane)| &mut lane.open)
-            .for_each(|open| open.handovers = Runs::default());
+        for open in lanes.flat_map(|(_, lane)| &mut lane.open) {
+            open.handovers = Runs::default();
+        }
     }
 
     /// The moving entries of a queue.
@@ -117,11 +119,9 @@ impl Lanes {
 
     /// Copies of the lanes that follow `after`, or of all lanes.
     pub(crate) fn iter_after(&self, after: Option<LaneId>) -> impl Iterator<Item = RecoveredLane> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.lanes
-            .range((
-                after.map_or(Bound::Unbounded, Bound::Excluded),
-                Bound::Unbounded,
-            ))
+            .range((from, Bound::Unbounded))
             .map(|(&id, lane)| {
                 let open = lane.open.iter().map(|open| RecoveredEpoch {
                     epoch: open.epoch,

@@ -66,7 +66,7 @@ pub(crate) struct LargeFiles {
     /// Files that have work, in the order in which they got it.
     ready: VecDeque<LargeId>,
     /// The number of files that wait for space.
-    full: usize,
+    waiting_for_space: usize,
 }
 
 impl LargeFiles {
@@ -79,6 +79,7 @@ impl LargeFiles {
         | LargeOp::Chunk { id, .. }
         | LargeOp::End { id }
         | LargeOp::Abort { id }) = op;
+
         match op {
             LargeOp::Begin { .. } => {
                 let before = self.files.insert(
@@ -103,6 +104,7 @@ impl LargeFiles {
                 file.waiting.clear();
             }
         }
+
         self.ready.push_back(id);
     }
 
@@ -123,16 +125,25 @@ impl LargeFiles {
             && self
                 .files
                 .values()
-                .all(|f| f.running.is_none() && f.retry.is_none())
+                .all(|file| file.running.is_none() && file.retry.is_none())
     }
 
     /// Returns the next disk operation, if any.
     pub(crate) fn next_io(&mut self, store: &[u8; 16], now_us: u64) -> Option<(LargeId, DiskOp)> {
-        if self.full > 0 {
-            let due = |f: &File| f.retry.as_ref().is_some_and(|(_, at)| *at <= now_us);
-            self.ready
-                .extend(self.files.iter().filter(|(_, f)| due(f)).map(|(id, _)| *id));
+        if self.waiting_for_space > 0 {
+            let due = |file: &File| {
+                file.retry
+                    .as_ref()
+                    .is_some_and(|(_, at_us)| *at_us <= now_us)
+            };
+            self.ready.extend(
+                self.files
+                    .iter()
+                    .filter(|(_, file)| due(file))
+                    .map(|(id, _)| *id),
+            );
         }
+
         while let Some(id) = self.ready.pop_front() {
             let Some(file) = self.files.get_mut(&id) else {
                 continue;
@@ -140,18 +151,27 @@ impl LargeFiles {
             if file.running.is_some() {
                 continue;
             }
-            if !file.aborted && file.retry.as_ref().is_some_and(|(_, at)| *at > now_us) {
+            if !file.aborted
+                && file
+                    .retry
+                    .as_ref()
+                    .is_some_and(|(_, at_us)| *at_us > now_us)
+            {
                 continue;
             }
+
             if let Some((op, _)) = file.retry.take() {
-                self.full -= 1;
+                self.waiting_for_space -= 1;
                 if !file.aborted {
-                    return Some((id, file.running.insert(op).clone()));
+                    file.running = Some(op.clone());
+                    return Some((id, op));
                 }
                 // Even a file that was never created ends with an unlink, which reports the end of the wait.
                 file.stage = Stage::Open;
             }
+
             let name = FileName::Large(id.0);
+            // Content is synced first and the directory last. Only then may a batch refer to the file.
             let op = match file.stage {
                 _ if file.aborted && file.stage == Stage::New => {
                     self.files.remove(&id);
@@ -170,7 +190,8 @@ impl LargeFiles {
                 Stage::Open => continue,
                 Stage::Synced => DiskOp::SyncDir { dir: Dir::Large },
             };
-            return Some((id, file.running.insert(op).clone()));
+            file.running = Some(op.clone());
+            return Some((id, op));
         }
         None
     }
@@ -186,17 +207,17 @@ impl LargeFiles {
 
     /// Returns whether a file waits for space.
     pub(crate) fn is_waiting_for_space(&self) -> bool {
-        self.full > 0
+        self.waiting_for_space > 0
     }
 
     /// When a file that waits for space is tried again.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
-        if self.full == 0 {
+        if self.waiting_for_space == 0 {
             return None;
         }
         self.files
             .values()
-            .filter_map(|f| f.retry.as_ref().map(|(_, at)| *at))
+            .filter_map(|file| file.retry.as_ref().map(|(_, at_us)| *at_us))
             .min()
     }
 
@@ -212,18 +233,21 @@ impl LargeFiles {
             .get_mut(&id)
             .expect("a file with a running step is kept");
         let running = file.running.take().expect("its step was running");
+
         match result {
             // A failed sync may have dropped the pages, and a second one would report success.
             Err(error) if matches!(running, DiskOp::Sync { .. }) => return Err(error),
             // Only this file's producer has to wait.
             Err(error) if error.kind == IoErrorKind::NoSpace && !file.aborted => {
                 file.retry = Some((running, now_us + RETRY_US));
-                self.full += 1;
+                self.waiting_for_space += 1;
                 return Ok(None);
             }
             Err(error) if error.kind == IoErrorKind::NoSpace => {}
-            other => drop(other?),
+            Err(error) => return Err(error),
+            Ok(_) => {}
         }
+
         let shard = file.shard;
         if file.aborted {
             if matches!(running, DiskOp::Unlink { .. }) {
@@ -234,6 +258,7 @@ impl LargeFiles {
             }
             return Ok(None);
         }
+
         let event = match running {
             DiskOp::Create { .. } => {
                 file.stage = Stage::Open;
@@ -264,32 +289,19 @@ impl File {
     /// units.
     fn write(&mut self, id: LargeId, store: &[u8; 16]) -> DiskOp {
         let mut pieces = Vec::new();
-        let first = self.written == 0;
-        if first {
+        let offset = if self.written == 0 {
             pieces.push(header(id, store));
-        }
-        let offset = if first {
             0
         } else {
             HEADER + self.unit * (UNIT as u64 + UNIT_HEADER)
         };
+
         for _ in 0..WRITE_UNITS {
-            while self.tail_bytes < UNIT
-                && let Some(mut bytes) = self.waiting.pop_front()
-            {
-                let part = bytes.split_to(bytes.len().min(UNIT - self.tail_bytes));
-                if !bytes.is_empty() {
-                    self.waiting.push_front(bytes);
-                }
-                self.tail_bytes += part.len();
-                self.written += part.len() as u64;
-                if !part.is_empty() {
-                    self.tail.push(part);
-                }
-            }
+            self.fill_tail();
             if self.tail_bytes == 0 {
                 break;
             }
+
             let sum = self
                 .tail
                 .iter()
@@ -302,15 +314,34 @@ impl File {
             if self.tail_bytes < UNIT {
                 break;
             }
+
             self.tail.clear();
             self.tail_bytes = 0;
             self.unit += 1;
         }
+
         DiskOp::Write {
             name: FileName::Large(id.0),
             offset,
             pieces,
             sync: false,
+        }
+    }
+
+    /// Moves waiting content into the last unit until that is full.
+    fn fill_tail(&mut self) {
+        while self.tail_bytes < UNIT
+            && let Some(mut bytes) = self.waiting.pop_front()
+        {
+            let part = bytes.split_to(bytes.len().min(UNIT - self.tail_bytes));
+            if !bytes.is_empty() {
+                self.waiting.push_front(bytes);
+            }
+            self.tail_bytes += part.len();
+            self.written += part.len() as u64;
+            if !part.is_empty() {
+                self.tail.push(part);
+            }
         }
     }
 }
@@ -362,25 +393,27 @@ pub(crate) fn read_op(id: LargeId, offset: u64, length: u32) -> DiskOp {
 pub(crate) fn extract(id: LargeId, offset: u64, length: u32, mut bytes: Bytes) -> Option<Bytes> {
     let mut unit = offset / UNIT as u64;
     let mut skip = (offset % UNIT as u64) as usize;
-    let mut left = length as usize;
-    let mut out = Vec::with_capacity(left);
-    while left > 0 && bytes.len() >= UNIT_HEADER as usize {
-        let n = bytes.get_u32_le() as usize;
-        let sum = bytes.get_u32_le();
-        if n > UNIT || n > bytes.len() {
+    let mut remaining = length as usize;
+    let mut out = Vec::with_capacity(remaining);
+
+    while remaining > 0 && bytes.len() >= UNIT_HEADER as usize {
+        let unit_length = bytes.get_u32_le() as usize;
+        let checksum = bytes.get_u32_le();
+        if unit_length > UNIT || unit_length > bytes.len() {
             return None;
         }
-        let content = bytes.split_to(n);
-        if crc(unit_seed(id, unit), &content) != sum {
+        let content = bytes.split_to(unit_length);
+        if crc(unit_seed(id, unit), &content) != checksum {
             return None;
         }
+
         let part = content.get(skip..).unwrap_or_default();
-        let part = &part[..part.len().min(left)];
+        let part = &part[..part.len().min(remaining)];
         out.extend_from_slice(part);
-        left -= part.len();
+        remaining -= part.len();
         skip = 0;
         unit += 1;
-        if n < UNIT {
+        if unit_length < UNIT {
             break;
         }
     }

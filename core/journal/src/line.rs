@@ -16,7 +16,7 @@ const SHORT: usize = 64;
 const DEAD: u32 = u32::MAX - 1;
 
 impl Entry {
-    fn live(&self) -> bool {
+    fn is_live(&self) -> bool {
         self.place.segment != DEAD
     }
 }
@@ -64,11 +64,13 @@ impl Line {
     fn insert_inside(&mut self, item: Entry) {
         let at = self.position(item.sequence);
         let next = &mut self.items[at];
-        if !next.live() || next.sequence == item.sequence {
-            self.dead -= usize::from(!next.live());
+        if !next.is_live() || next.sequence == item.sequence {
+            self.dead -= usize::from(!next.is_live());
             *next = item;
             return;
         }
+
+        // Rotate the insertion point to the front, and take off the next items with placeholders for the gaps between them.
         let length = (at.min(self.items.len() - at) / MOVES_PER_PLACEHOLDER).min(MAX_PLACEHOLDERS);
         self.items.rotate_left(at);
         let mut following = Vec::new();
@@ -92,11 +94,11 @@ impl Line {
             previous = next.sequence;
             following.push(next);
         }
-        following
-            .into_iter()
-            .rev()
-            .chain([item])
-            .for_each(|item| self.items.push_front(item));
+
+        for next in following.into_iter().rev() {
+            self.items.push_front(next);
+        }
+        self.items.push_front(item);
         self.items.rotate_right(at);
     }
 
@@ -104,7 +106,7 @@ impl Line {
     fn position(&self, sequence: Sequence) -> usize {
         match self.items.front() {
             Some(front) if front.sequence < sequence => {
-                self.items.partition_point(|i| i.sequence < sequence)
+                self.items.partition_point(|item| item.sequence < sequence)
             }
             _ => 0,
         }
@@ -122,19 +124,22 @@ impl Line {
         while let Some(item) = self.items.get_mut(at)
             && item.sequence <= last
         {
-            if item.live() {
+            if item.is_live() {
                 on_removed(item);
                 item.place.segment = DEAD;
                 self.dead += 1;
             }
             at += 1;
         }
-        while self.items.front().is_some_and(|item| !item.live()) {
+
+        // Removed items leave the front at once, and the middle once they are the majority.
+        while self.items.front().is_some_and(|item| !item.is_live()) {
             self.items.pop_front();
             self.dead -= 1;
         }
+
         if self.dead > 64 && self.dead * 2 > self.items.len() {
-            self.items.retain(Entry::live);
+            self.items.retain(Entry::is_live);
             self.dead = 0;
         }
         if self.items.is_empty() && self.items.capacity() > 512 {
@@ -147,20 +152,20 @@ impl Line {
         let at = self.position(sequence);
         self.items
             .get_mut(at)
-            .filter(|item| item.sequence == sequence && item.live())
+            .filter(|item| item.sequence == sequence && item.is_live())
     }
 
     pub(crate) fn contains(&self, sequence: Sequence) -> bool {
         self.items
             .get(self.position(sequence))
-            .is_some_and(|item| item.sequence == sequence && item.live())
+            .is_some_and(|item| item.sequence == sequence && item.is_live())
     }
 
     /// The live items from `sequence` on.
     pub(crate) fn from(&self, sequence: Sequence) -> impl Iterator<Item = &Entry> {
         self.items
             .range(self.position(sequence)..)
-            .filter(|item| item.live())
+            .filter(|item| item.is_live())
     }
 }
 
@@ -205,7 +210,9 @@ mod tests {
             moves += usize::from(line.items.len() > before);
         }
         assert!(moves < 200, "{moves}");
-        (10_000..30_000).rev().for_each(|n| line.insert(entry(n)));
+        for n in (10_000..30_000).rev() {
+            line.insert(entry(n));
+        }
         assert!(
             live(&line).into_iter().eq(0..40_000) && (0..40_000).all(|n| line.get_mut(n).is_some())
         );

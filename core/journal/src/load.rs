@@ -16,24 +16,52 @@ const READ_BYTES: u64 = 4 << 20;
 /// Up to this many bytes of gaps stay in memory with the bodies. With more, the bodies are copied.
 const GAPS_KEPT_BYTES: u64 = 24 * 1024;
 
+/// One read of neighboring bodies.
+#[derive(Debug)]
+struct Read {
+    place: Place,
+    length: u32,
+    /// `None` until the read completes, and if it has failed.
+    bytes: Option<Bytes>,
+}
+
+impl Read {
+    fn contains(&self, entry: &Entry) -> bool {
+        let (from, to) = span(entry);
+        let start = u64::from(self.place.offset);
+        entry.place.segment == self.place.segment
+            && from >= start
+            && to <= start + u64::from(self.length)
+    }
+
+    /// Returns the offset and bytes of an entry's body in this read, if it matches its checksum.
+    fn verified_body(&self, entry: &Entry) -> Option<(usize, &[u8])> {
+        let at = (entry.place.offset - self.place.offset) as usize;
+        let body = self.bytes.as_ref()?.get(at..at + entry.length as usize)?;
+        if crc(0, body) != entry.crc {
+            return None;
+        }
+        Some((at, body))
+    }
+}
+
 /// A load whose reads are not all complete.
 #[derive(Debug)]
 pub(crate) struct LoadJob {
     pub(crate) shard: u16,
     load: Load,
     entries: Vec<Entry>,
-    /// For each read: its place, its length, and its bytes once they have arrived.
-    reads: Vec<(Place, u32, Option<Bytes>)>,
-    left: usize,
+    reads: Vec<Read>,
+    pending_reads: usize,
 }
 
 impl LoadJob {
     /// Plans the reads of `entries`. The caller runs the returned operations, and reports each by its position.
     pub(crate) fn new(shard: u16, load: Load, entries: Vec<Entry>) -> (LoadJob, Vec<DiskOp>) {
-        let mut reads: Vec<(Place, u32, Option<Bytes>)> = Vec::new();
-        for entry in entries.iter().filter(|e| e.length > 0) {
+        let mut reads: Vec<Read> = Vec::new();
+        for entry in entries.iter().filter(|entry| entry.length > 0) {
             let (from, to) = span(entry);
-            if let Some((place, length, _)) = reads.last_mut() {
+            if let Some(Read { place, length, .. }) = reads.last_mut() {
                 let end = u64::from(place.offset) + u64::from(*length);
                 let total = to.saturating_sub(u64::from(place.offset));
                 if place.segment == entry.place.segment
@@ -45,48 +73,57 @@ impl LoadJob {
                     continue;
                 }
             }
-            reads.push((entry.place, entry.length, None));
+            reads.push(Read {
+                place: entry.place,
+                length: entry.length,
+                bytes: None,
+            });
         }
+
         let ops = reads
             .iter()
-            .map(|(place, length, _)| DiskOp::read_at(*place, *length))
+            .map(|read| DiskOp::read_at(read.place, read.length))
             .collect();
-        (
-            LoadJob {
-                shard,
-                load,
-                entries,
-                left: reads.len(),
-                reads,
-            },
-            ops,
-        )
+        let job = LoadJob {
+            shard,
+            load,
+            entries,
+            pending_reads: reads.len(),
+            reads,
+        };
+        (job, ops)
     }
 
     /// Takes the bytes of a read, or `None` if it failed. Returns whether all reads are complete.
     pub(crate) fn on_read(&mut self, read: usize, bytes: Option<Bytes>) -> bool {
-        self.reads[read].2 = bytes;
-        self.left -= 1;
-        self.left == 0
+        self.reads[read].bytes = bytes;
+        self.pending_reads -= 1;
+        self.pending_reads == 0
     }
 
     /// Returns whether the load reads from this segment.
     pub(crate) fn reads_from(&self, segment: u32) -> bool {
-        self.reads
-            .iter()
-            .any(|(place, ..)| place.segment == segment)
+        self.reads.iter().any(|read| read.place.segment == segment)
     }
 
     /// Returns whether all reads are complete.
     pub(crate) fn done(&self) -> bool {
-        self.left == 0
+        self.pending_reads == 0
     }
 
     /// Builds the answer. A single read with small gaps is passed on without a copy. Otherwise only the bodies are
     /// copied.
     pub(crate) fn finish(self) -> Event {
-        let wanted: u64 = self.entries.iter().map(|e| u64::from(e.length)).sum();
-        let is_zero_copy = matches!(self.reads[..], [(_, length, _)] if u64::from(length) <= wanted + GAPS_KEPT_BYTES);
+        let wanted: u64 = self
+            .entries
+            .iter()
+            .map(|entry| u64::from(entry.length))
+            .sum();
+        let is_zero_copy = match &self.reads[..] {
+            [read] => u64::from(read.length) <= wanted + GAPS_KEPT_BYTES,
+            _ => false,
+        };
+
         let mut copies = Vec::with_capacity(if is_zero_copy { 0 } else { wanted as usize });
         let mut bodies = Vec::with_capacity(self.entries.len());
         let mut reads = self.reads.iter().peekable();
@@ -98,35 +135,30 @@ impl LoadJob {
                 });
                 continue;
             }
+
             // Entries lie in the reads in the order in which they were planned.
-            while reads
-                .next_if(|(place, length, _)| !within(entry, *place, *length))
-                .is_some()
-            {}
-            let found = reads.peek().and_then(|(place, _, bytes)| {
-                let at = (entry.place.offset - place.offset) as usize;
-                let body = bytes.as_ref()?.get(at..at + entry.length as usize)?;
-                (crc(0, body) == entry.crc).then_some((at, body))
-            });
-            let range = found.map(|(at, body)| {
-                if is_zero_copy {
-                    return (at as u32, entry.length);
+            while reads.peek().is_some_and(|read| !read.contains(entry)) {
+                reads.next();
+            }
+            let range = match reads.peek().and_then(|read| read.verified_body(entry)) {
+                None => None,
+                Some((at, _)) if is_zero_copy => Some((at as u32, entry.length)),
+                Some((_, body)) => {
+                    let at = copies.len() as u32;
+                    copies.extend_from_slice(body);
+                    Some((at, entry.length))
                 }
-                let at = copies.len() as u32;
-                copies.extend_from_slice(body);
-                (at, entry.length)
-            });
+            };
             bodies.push(LoadedBody {
                 sequence: entry.sequence,
                 range,
             });
         }
-        let mut reads = self
-            .reads
-            .into_iter()
-            .map(|(_, _, bytes)| bytes.unwrap_or_default());
-        let one = reads.next().filter(|_| is_zero_copy);
-        let buffer = one.unwrap_or_else(|| Bytes::from(copies));
+
+        let buffer = match self.reads.into_iter().next() {
+            Some(read) if is_zero_copy => read.bytes.unwrap_or_default(),
+            _ => Bytes::from(copies),
+        };
         Event::Loaded(Box::new(Loaded {
             load: self.load,
             buffer,
@@ -138,13 +170,6 @@ impl LoadJob {
 fn span(entry: &Entry) -> (u64, u64) {
     let from = u64::from(entry.place.offset);
     (from, from + u64::from(entry.length))
-}
-
-fn within(entry: &Entry, place: Place, length: u32) -> bool {
-    let (from, to) = span(entry);
-    entry.place.segment == place.segment
-        && from >= u64::from(place.offset)
-        && to <= u64::from(place.offset) + u64::from(length)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The running journal: [`Log`] takes batches, hands out disk operations and releases events.
 //!
-//! This file routes calls and I/O results between the owners in `log/`, and decides whose turn it is on each lane.
+//! This file routes calls and I/O results between the components in `log/`, and decides which of them runs next on each I/O lane.
 //!
 //! Must not know: file handles, clocks, the rules of queues.
 
@@ -24,7 +24,7 @@ use crate::io::{
     DiskOp, FileName, IoDone, IoError, IoErrorKind, IoId, IoResult, Lane, Subject, Volume,
 };
 use crate::large::{self, LargeFiles};
-use crate::page::{Extent, Outline};
+use crate::page::{Extent, Outline, PageKey};
 use crate::record::Encoded;
 use crate::scrub::{ScrubCursor, ScrubDamage, ScrubStep};
 use crate::snapshot::Snapshot;
@@ -51,7 +51,7 @@ use space::{Allocation, DiskSpace};
 /// From this many unflushed bytes a shard may be throttling its producers, unless the capacity is smaller.
 const BACKLOG_BYTES: u64 = 8 << 20;
 
-/// Who gets the result of a disk operation.
+/// The purpose of a disk operation, which decides the component that gets its result.
 #[derive(Debug)]
 enum Work {
     Block {
@@ -184,17 +184,20 @@ impl Log {
     /// If the batch refers to a large message that is still being written, because a confirmed message could be lost.
     pub fn submit(&mut self, shard: ShardId, batch: Encoded, now: Now) -> Ticket {
         let ticket = self.shards.issue_ticket(shard);
-        if self.failed.is_none() {
-            for id in &batch.large {
-                assert!(
-                    !self.large.is_incomplete(*id),
-                    "an Enqueue refers to large message {:x} before it is synced",
-                    id.0
-                );
-            }
-            let bytes = self.writer.submit(shard.0, ticket, batch, now.mono_us);
-            self.side_due |= self.space.consume(bytes, &mut self.shards);
+        if self.failed.is_some() {
+            return ticket;
         }
+
+        for id in &batch.large {
+            assert!(
+                !self.large.is_incomplete(*id),
+                "an Enqueue refers to large message {:x} before it is synced",
+                id.0
+            );
+        }
+
+        let bytes = self.writer.submit(shard.0, ticket, batch, now.mono_us);
+        self.side_due |= self.space.consume(bytes, &mut self.shards);
         ticket
     }
 
@@ -284,6 +287,7 @@ impl Log {
         if self.failed.is_some() {
             return None;
         }
+
         let (work, op) = match lane {
             Lane::Flush => self.next_block_io(now)?,
             Lane::Side => {
@@ -297,6 +301,7 @@ impl Log {
                 (Work::Read(read), op)
             }
         };
+
         self.last_io += 1;
         let id = IoId(self.last_io);
         self.running.push(Running {
@@ -322,23 +327,24 @@ impl Log {
         if self.failed.is_some() {
             return;
         }
+
         self.side_due |= !matches!(work, Work::Block { .. } | Work::Read(_));
         if is_no_space(&result) {
             self.space.measure_soon();
         }
+
         let now_us = now.mono_us;
         let outcome = match work {
             Work::Block { number } => result.map(|_| self.on_flushed(number, now_us)),
             Work::Supply(part) => self.on_supply_io(part, result, now_us),
             Work::Checkpoint => self.on_checkpoint_io(result, now_us),
-            Work::Compaction => self
-                .with_compactor(|compactor, cx| compactor.on_io(result, cx, now_us))
-                .map(|progress| drop(self.on_compaction(progress, now_us))),
+            Work::Compaction => self.on_compaction_io(result, now_us),
             Work::Large { id, is_unlink } => self.on_large_io(id, is_unlink, result, now_us),
             Work::Remove => result.map(drop),
             Work::Measure => result.map(|done| self.on_measured(done.volume(), now_us)),
             Work::Read(read) => self.on_read(read, result, now_us),
         };
+
         if let Err(error) = outcome {
             self.fail(Failure {
                 what: format!("the disk failed to {verb} {subject}: {}", error.text),
@@ -360,6 +366,7 @@ impl Log {
         {
             return false;
         }
+
         self.writer.is_due(now.mono_us, self.space.lazy_us(), || {
             self.pages_due()
                 || self.is_roll_due(UNIT)
@@ -384,14 +391,19 @@ impl Log {
         if self.failed.is_some() {
             return None;
         }
+
         match lane {
             Lane::Side => {
+                // No checkpoint begins while pages are due.
+                let checkpoint = if self.pages_due() {
+                    None
+                } else {
+                    self.checkpoints.next_deadline()
+                };
                 let deadlines = [
                     self.supply.next_deadline(),
                     self.large.next_deadline(),
-                    self.checkpoints
-                        .next_deadline()
-                        .filter(|_| !self.pages_due()),
+                    checkpoint,
                     self.refresher.next_deadline(),
                     self.next_review_us(),
                     self.compactor.next_deadline(),
@@ -402,12 +414,11 @@ impl Log {
             Lane::Read => None,
             Lane::Flush if self.segments.is_blocked() || self.reads.is_blocking() => None,
             Lane::Flush => {
-                let mark_expiry = self.mark_expiry_us().filter(|_| self.writer.is_drained());
-                self.writer
-                    .next_deadline(self.space.lazy_us())
-                    .into_iter()
-                    .chain(mark_expiry)
-                    .min()
+                let next_block = self.writer.next_deadline(self.space.lazy_us());
+                if !self.writer.is_drained() {
+                    return next_block;
+                }
+                next_block.into_iter().chain(self.mark_expiry_us()).min()
             }
         }
     }
@@ -423,17 +434,20 @@ impl Log {
         if !self.is_behind() {
             return;
         }
+
         let mut unlinks = Vec::new();
         self.index
             .catch_up(self.index.slice(), &mut unlinks)
             .expect("what was just encoded can be read");
         self.remove_when_durable(unlinks);
+
         if !self.index.is_behind() {
             self.side_due = true;
             self.with_loads(Loads::unpark);
         }
     }
 
+    /// Ends the log for good: drops all waiting work, and tells every shard.
     fn fail(&mut self, failure: Failure) {
         self.index.watch(false);
         self.writer.discard_waiting();
@@ -447,21 +461,31 @@ impl Log {
 /// The flush lane.
 impl Log {
     /// Builds the next block if one is due, and applies it to the index.
+    ///
+    /// The index changes before the block is written, so it runs ahead of the disk. Confirms, reads of bodies and deletions of files therefore wait for [`Log::on_flushed`].
     fn next_block_io(&mut self, now: Now) -> Option<(Work, DiskOp)> {
         if !self.flush_due(now) {
             return None;
         }
+
         // Use the rest of the active segment: on a small volume, skipping it could waste half of the space.
-        let rest = self
-            .space
-            .is_monitored()
-            .then(|| self.segments.active().free_bytes());
-        let plan = self.writer.plan(self.supply.max_block_bytes(), rest);
-        if !self.reads.resolve_sources(&plan.relocated, &mut self.index)
-            || !self.roll_if_due(block::padded(plan.length), now.mono_us)
-        {
+        let preferred_bytes = if self.space.is_monitored() {
+            Some(self.segments.active().free_bytes())
+        } else {
+            None
+        };
+        let plan = self
+            .writer
+            .plan(self.supply.max_block_bytes(), preferred_bytes);
+
+        // The block may have to wait for index pages to be read, or for a new segment.
+        if !self.reads.resolve_sources(&plan.relocated, &mut self.index) {
             return None;
         }
+        if !self.roll_if_due(block::padded(plan.length), now.mono_us) {
+            return None;
+        }
+
         let pages = if self.may_write_pages() {
             PageBatch::draft(
                 &mut self.index,
@@ -478,7 +502,7 @@ impl Log {
         let offset = self.segments.append(block.header.padded());
 
         self.index.place_pages(pages.drafts, block.pages);
-        // Some of the entries may have been paged just now.
+        // Resolve again, because the new pages may hold entries that this block relocates.
         self.reads.resolve_sources(&plan.relocated, &mut self.index);
         let mut unlinks = Vec::new();
         self.index
@@ -495,6 +519,7 @@ impl Log {
             self.reclaimer.on_batch(now.mono_us);
             self.review_soon(now.mono_us);
         }
+
         let active = self.segments.active();
         self.side_due |= (active.is_half_full() && self.supply.is_idle())
             || self.checkpoints.is_due(now.mono_us, false);
@@ -504,12 +529,8 @@ impl Log {
             pieces: block.pieces,
             sync: true,
         };
-        Some((
-            Work::Block {
-                number: block.header.number,
-            },
-            write,
-        ))
+        let number = block.header.number;
+        Some((Work::Block { number }, write))
     }
 
     fn on_flushed(&mut self, number: u64, now_us: u64) {
@@ -517,6 +538,7 @@ impl Log {
         if self.writer.unflushed_bytes() >= BACKLOG_BYTES.min(self.capacity().unflushed_bytes / 2) {
             self.shards.wake_all();
         }
+
         let unlinks = self.writer.on_flushed(number, now_us, &mut self.shards);
         self.side_due |= self.retention.remove(unlinks)
             || self.checkpoints.is_running()
@@ -541,6 +563,7 @@ impl Log {
         if bytes <= self.segments.active().free_bytes() && !self.is_roll_due(bytes) {
             return true;
         }
+
         let was_requested = self.segments.wants_roll();
         if !self
             .segments
@@ -549,19 +572,25 @@ impl Log {
             self.side_due = true;
             return false;
         }
+
         if was_requested {
             self.space.measure_soon();
             self.side_due = true;
         }
+
         self.review_soon(now_us);
         true
     }
 
-    /// When an idle log writes a block only to record the time, in monotonic µs. Recovery takes the time of a crash from
-    /// the last block, and does not blame a suspect for a crash that comes this long after its exact mark.
+    /// Returns when an idle log writes a block only to record the time, in monotonic µs.
+    ///
+    /// Recovery takes the time of a crash from the last block. Once that time is past the expiry of an exact mark, the marked message is no longer blamed for a crash.
     fn mark_expiry_us(&self) -> Option<u64> {
-        Some(self.writer.clock().mono_us(self.index.mark_expiry_ms()?))
-            .filter(|at_us| *at_us < u64::MAX)
+        let expiry_ms = self.index.mark_expiry_ms()?;
+        match self.writer.clock().mono_us(expiry_ms) {
+            u64::MAX => None,
+            at_us => Some(at_us),
+        }
     }
 
     fn may_write_pages(&self) -> bool {
@@ -593,11 +622,13 @@ impl Log {
         if let Purpose::Page { .. } = read.purpose {
             self.review_soon(now_us);
         }
+
         // An I/O error may be transient, so the read is repeated once. A wrong checksum would only repeat.
         if result.is_err() && !read.is_retry {
             self.reads.retry(read);
             return Ok(());
         }
+
         let bytes = |result: IoResult| result.ok()?.into_bytes();
         match read.purpose {
             Purpose::Bodies { job, read } => {
@@ -617,10 +648,11 @@ impl Log {
                 );
             }
         }
+
         Ok(())
     }
 
-    /// Continues what waited for a page. An error ends the log, which cannot tell what the page's entries were.
+    /// Resumes the waiters of a page. If the page is unreadable and still has entries, this returns an error that ends the log, because the entries are recorded nowhere else.
     fn on_page_read(
         &mut self,
         queue: QueueId,
@@ -641,37 +673,50 @@ impl Log {
                 Bytes::new()
             }
         };
+
         for waiter in self.reads.take_waiters(extent.place) {
             match waiter {
                 Waiter::Lookup(shard, mut lookup) => {
                     lookup.pages.push((extent.place, bytes.clone()));
                     self.with_loads(|loads, cx| loads.search(shard, lookup, cx));
                 }
-                Waiter::Relocation(keys) => _ = self.reads.resolve_sources(&keys, &mut self.index),
-                Waiter::Refresh(key) => {
-                    self.side_due = true;
-                    if !self.writer.is_closing()
-                        && self.refresher.on_read(queue, key, extent, &self.index)
-                    {
-                        // Only a checkpoint frees the segments that the page releases.
-                        self.checkpoints.on_block(0, true);
-                        let refreshed = self.index.refresh_page(queue, key, &bytes);
-                        refreshed.or_else(|_| {
-                            check_unneeded(&self.index, queue, extent, "wrong content")
-                        })?;
-                    }
+                Waiter::Relocation(keys) => {
+                    self.reads.resolve_sources(&keys, &mut self.index);
                 }
+                Waiter::Refresh(key) => self.refresh_page(queue, key, extent, &bytes)?,
             }
         }
+
         self.index.pager.trim_cache(self.writer.durable_end());
+        Ok(())
+    }
+
+    /// Refreshes a stale page that was just read, if the index still allows it.
+    fn refresh_page(
+        &mut self,
+        queue: QueueId,
+        key: PageKey,
+        extent: Extent,
+        bytes: &Bytes,
+    ) -> Result<(), IoError> {
+        self.side_due = true;
+        if self.writer.is_closing() || !self.refresher.on_read(queue, key, extent, &self.index) {
+            return Ok(());
+        }
+
+        // Only a checkpoint frees the segments that the page releases.
+        self.checkpoints.mark_changed();
+        if self.index.refresh_page(queue, key, bytes).is_err() {
+            check_unneeded(&self.index, queue, extent, "wrong content")?;
+        }
         Ok(())
     }
 }
 
 /// The side lane: everything that is neither a block nor a read for a shard.
 impl Log {
-    fn next_side_io(&mut self, now: Now) -> Option<(Work, DiskOp)> {
-        let now_us = now.mono_us;
+    /// Starts the page refresh and the review of segments, if they are due.
+    fn run_maintenance(&mut self, now_us: u64) {
         self.refresher.begin_round_if_due(&mut self.index, now_us);
         if !self.writer.is_closing()
             && self
@@ -680,20 +725,29 @@ impl Log {
         {
             self.maintain_pages(now_us);
         }
+
         if self.reclaimer.begin_review(now_us) && !self.writer.is_closing() {
             self.review_segments(now_us);
         }
+    }
+
+    /// Returns the side lane's next operation. The order of the checks is their priority.
+    fn next_side_io(&mut self, now: Now) -> Option<(Work, DiskOp)> {
+        let now_us = now.mono_us;
+        self.run_maintenance(now_us);
+
         if self.space.begin_measurement(now_us) {
             return Some((Work::Measure, DiskOp::Measure));
         }
-        if let Some(bytes) = self
-            .segments
-            .wanted_bytes(self.compactor.wants_segment() || self.supply.is_full())
+
+        let is_wanted_early = self.compactor.wants_segment() || self.supply.is_full();
+        if let Some(bytes) = self.segments.wanted_bytes(is_wanted_early)
             && !self.must_reclaim_first(now_us)
         {
             self.supply
                 .prepare(bytes, self.writer.last_block() + 1, now_us);
         }
+
         // A segment that flushes wait for goes first. Otherwise checkpoints alternate with all other work.
         if !self.segments.is_blocked()
             && std::mem::take(&mut self.is_checkpoint_turn)
@@ -702,36 +756,33 @@ impl Log {
             return Some((Work::Checkpoint, op));
         }
         self.is_checkpoint_turn = true;
+
         // A stream of large messages must not keep the reserve from being refilled.
         if self.space.is_monitored()
             && let Some((part, op)) = self.supply.next_urgent_io(now_us)
         {
             return Some((Work::Supply(part), op));
         }
+
         if let Some((id, op)) = self.large.next_io(&self.writer.store(), now_us) {
-            return Some((
-                Work::Large {
-                    id,
-                    is_unlink: matches!(op, DiskOp::Unlink { .. }),
-                },
-                op,
-            ));
+            let is_unlink = matches!(op, DiskOp::Unlink { .. });
+            return Some((Work::Large { id, is_unlink }, op));
         }
+
         if let Some(id) = self.retention.next_removal(self.space.stops_producers()) {
-            return Some((
-                Work::Remove,
-                DiskOp::Unlink {
-                    name: FileName::Large(id.0),
-                },
-            ));
+            let name = FileName::Large(id.0);
+            return Some((Work::Remove, DiskOp::Unlink { name }));
         }
+
         if let Some((part, op)) = self.supply.next_io(now_us) {
             return Some((Work::Supply(part), op));
         }
+
         let progress = self.with_compactor(|compactor, cx| compactor.advance(cx, now_us));
         if let Some(op) = self.on_compaction(progress, now_us) {
             return Some((Work::Compaction, op));
         }
+
         self.next_checkpoint_io(now)
             .map(|op| (Work::Checkpoint, op))
     }
@@ -741,10 +792,12 @@ impl Log {
         if part == Part::Recycling {
             self.review_soon(now_us);
         }
+
         if self.supply.is_ready() {
             self.segments.unblock();
         }
-        // An attempt that is still running says nothing about the disk.
+
+        // Whether the disk is full is known only once the supply has failed or succeeded.
         if self.supply.is_full() || self.supply.is_ready() {
             // A segment that only compaction wants is no reason to stop producers.
             let is_needed = self.segments.is_blocked() || self.segments.active().is_half_full();
@@ -754,6 +807,7 @@ impl Log {
                 &mut self.shards,
             );
         }
+
         outcome
     }
 
@@ -766,11 +820,12 @@ impl Log {
     ) -> Result<(), IoError> {
         let no_space = is_no_space(&result);
         let event = self.large.on_io(file, result, now_us)?;
+
         if no_space {
             self.supply.release_for_large_files(now_us);
         }
-        // With a monitor, a waiting file means low space, because the log itself can continue. Otherwise only a
-        // successful write or an abort ends the shortage.
+
+        // On a monitored disk, the next measurement reports a waiting file as low space, because the log itself can continue. Without a monitor, the disk counts as full until a write succeeds or the file is deleted.
         let ends_wait = is_unlink || matches!(event, Some((_, Event::LargeWritten { .. })));
         if !self.space.is_monitored() && (self.large.is_waiting_for_space() || ends_wait) {
             self.space.set_full(
@@ -779,6 +834,7 @@ impl Log {
                 &mut self.shards,
             );
         }
+
         if let Some((shard, event)) = event {
             self.shards.send(shard, event);
         }
@@ -794,11 +850,13 @@ impl Log {
                 && self
                     .checkpoints
                     .is_due_for_space(now.mono_us, self.segments.all()));
-        // A checkpoint covers whole blocks, and would have to copy the entries that are about to be paged.
+
+        // Wait for the index, because a checkpoint covers whole blocks. Wait for due pages too, or the checkpoint would copy the entries that are about to be paged.
         if is_due && !self.index.is_behind() && !self.pages_due() && !self.supply.is_reclaiming() {
             let moment = self.writer.moment(self.segments.active().end(), now);
             self.checkpoints.begin(moment, &mut self.index, now.mono_us);
         }
+
         let next_block = self.writer.last_block() + 1;
         let durable = self.writer.durable_block();
         self.checkpoints
@@ -812,9 +870,11 @@ impl Log {
             self.free_segments();
             self.request_early_checkpoint(now_us);
         }
+
         if no_space && self.supply.release_spare(now_us) {
             self.checkpoints.retry();
         }
+
         if !self.checkpoints.is_running() {
             self.space.measure_soon();
             self.review_soon(now_us);
@@ -847,13 +907,19 @@ impl Log {
         )
     }
 
+    fn on_compaction_io(&mut self, result: IoResult, now_us: u64) -> Result<(), IoError> {
+        let progress = self.with_compactor(|compactor, cx| compactor.on_io(result, cx, now_us))?;
+        self.on_compaction(progress, now_us);
+        Ok(())
+    }
+
     /// Reacts to the compactor's progress. Returns the operation that it asks for, if any.
     fn on_compaction(&mut self, progress: Progress, now_us: u64) -> Option<DiskOp> {
         match progress {
             Progress::None => {}
             Progress::Io(op) => return Some(op),
             Progress::Moved => {
-                self.checkpoints.on_block(0, true);
+                self.checkpoints.mark_changed();
                 self.compactor
                     .pause(&self.reclaimer, self.space.is_tight(), now_us);
             }
@@ -867,25 +933,34 @@ impl Log {
         if !self.space.is_monitored() {
             return;
         }
-        let available = volume.map(|volume| {
+
+        let mut available = None;
+        if let Some(volume) = volume {
             self.supply.set_free_bytes(volume.free_bytes);
-            let free = self.supply.bytes_beyond_reserve() + self.segments.active().free_bytes();
-            let unwritten = self.writer.waiting_bytes() + self.large.unwritten_bytes();
-            // A quota can refuse writes while the volume shows free space.
-            if self.large.is_waiting_for_space() {
-                0
-            } else {
-                free.saturating_sub(unwritten)
-            }
-        });
+            available = Some(self.available_bytes());
+        }
+
         self.space
             .on_measured(available, now_us, &mut self.supply, &mut self.shards);
-        // With less than the empty segments hold, producers could reach the watermark before two checkpoints free them.
+
+        // Freeing a segment takes two checkpoints. Begin once the empty segments hold more than is available, or producers could reach the watermark first.
         let is_scarce =
             |available| available < self.empty_segments().iter().map(|(_, size)| size).sum();
         if self.space.is_tight() || available.is_some_and(is_scarce) {
             self.reclaim_segments(now_us);
         }
+    }
+
+    /// Returns the space beyond the reserve that is left once everything submitted is written.
+    fn available_bytes(&self) -> u64 {
+        // A quota can refuse writes while the volume shows free space.
+        if self.large.is_waiting_for_space() {
+            return 0;
+        }
+
+        let free = self.supply.bytes_beyond_reserve() + self.segments.active().free_bytes();
+        let unwritten = self.writer.waiting_bytes() + self.large.unwritten_bytes();
+        free.saturating_sub(unwritten)
     }
 
     pub(crate) fn next_review_us(&self) -> Option<u64> {
@@ -897,31 +972,41 @@ impl Log {
         self.side_due |= self.reclaimer.schedule(now_us + self.reclaimer.review_us());
     }
 
+    /// Frees empty segments, and starts compaction or a checkpoint if that would free more.
     fn review_segments(&mut self, now_us: u64) {
         let is_idle = now_us >= self.reclaimer.idle_from_us();
         if is_idle || self.space.is_tight() {
             self.compactor.close_empty_cold_segment(&self.index);
         }
         self.free_segments();
+
         if is_idle {
-            let active = self.segments.active();
-            // After a half-full segment the next one is ready. Moving on to it frees one of the two.
-            let has_next = active.is_half_full()
-                || (self.supply.is_ready() && !self.compactor.wants_segment());
-            // The smallest segment is half full with the block that began it.
-            let is_used = active.offset > 2 * UNIT;
-            if has_next && is_used && self.index.live_in(active.id) == 0 {
-                self.segments.request_roll();
-            }
+            self.roll_past_empty_segment();
             self.supply.release_surplus();
         } else {
             self.side_due |= self.reclaimer.schedule(self.reclaimer.idle_from_us());
         }
+
         let slice_entries = self.checkpoints.slice_entries() / 4;
         if self.with_compactor(|compactor, cx| compactor.plan(cx, slice_entries, now_us)) {
             self.review_soon(now_us);
         }
+
         self.request_early_checkpoint(now_us);
+    }
+
+    /// Requests a roll if the active segment is used but holds nothing live, so that it can be freed.
+    fn roll_past_empty_segment(&mut self) {
+        let active = self.segments.active();
+        // The supply prepares the next segment once the active one is half full.
+        let has_next =
+            active.is_half_full() || (self.supply.is_ready() && !self.compactor.wants_segment());
+        // The header and one block already fill half of the smallest segment.
+        let is_used = active.offset > 2 * UNIT;
+
+        if has_next && is_used && self.index.live_in(active.id) == 0 {
+            self.segments.request_roll();
+        }
     }
 
     /// The id and size of each segment before the active one that the index does not refer to and never will.
@@ -930,7 +1015,7 @@ impl Log {
             .segments
             .all()
             .range(..self.segments.active().id)
-            .map(|(id, kept)| (*id, kept.size));
+            .map(|(id, info)| (*id, info.size));
         full.filter(|(id, _)| self.index.live_in(*id) == 0 && !self.compactor.pins(*id))
             .collect()
     }
@@ -940,19 +1025,20 @@ impl Log {
         let Some(covered) = self.reclaimer.covered_block(&self.checkpoints) else {
             return;
         };
-        let free = self
-            .empty_segments()
-            .into_iter()
-            .map(|(id, _)| id)
-            .filter(|&id| {
-                !self.reclaimer.is_checkpointed(id, &self.checkpoints)
-                    && !self.loads.reads_from(id)
-                    && !self
-                        .retention
-                        .must_keep(FileName::Segment(id), self.space.stops_producers())
-            });
-        self.segments
-            .free(&free.collect::<Vec<_>>(), covered, &mut self.supply);
+
+        let needs_space = self.space.stops_producers();
+        let mut unneeded = Vec::new();
+        for (id, _) in self.empty_segments() {
+            if self.reclaimer.is_checkpointed(id, &self.checkpoints) || self.loads.reads_from(id) {
+                continue;
+            }
+            // Check the snapshot last, because this revokes it if space is needed.
+            if !self.retention.must_keep(FileName::Segment(id), needs_space) {
+                unneeded.push(id);
+            }
+        }
+
+        self.segments.free(&unneeded, covered, &mut self.supply);
     }
 
     fn request_early_checkpoint(&mut self, now_us: u64) {
@@ -1010,7 +1096,7 @@ impl Log {
     pub fn end_snapshot(&mut self) {
         self.retention.end_snapshot();
         // Only a checkpoint frees the segments that were kept.
-        self.checkpoints.on_block(0, true);
+        self.checkpoints.mark_changed();
         self.side_due = true;
     }
 
@@ -1021,6 +1107,7 @@ impl Log {
         let work = work.and_then(|(id, subject)| {
             Some((id, self.index.queue(id)?.facts.name.clone(), subject))
         });
+
         Some(ScrubStep {
             store: self.store(),
             durable_end,
@@ -1028,11 +1115,12 @@ impl Log {
         })
     }
 
-    /// Returns whether the log still needs what failed its check.
+    /// Returns whether the message or page that the scrub found damaged is still live.
     pub fn is_still_stored(&mut self, damage: &ScrubDamage) -> bool {
         if matches!(damage.file, FileName::Segment(id) if !self.segments.all().contains_key(&id)) {
             return false;
         }
+
         match (damage.page, damage.branch) {
             (Some(extent), _) => self.index.describe_damage(damage.id, extent).is_some(),
             (None, Some(txn)) => self.index.has_part(txn, damage.id),
@@ -1090,11 +1178,9 @@ impl Log {
 
     /// Returns statistics for operators.
     pub fn status(&self) -> StoreStatus {
-        let segments = self.segments.all().len() as u64;
-        let segment_bytes = self.segments.total_bytes();
         StoreStatus {
-            segments,
-            segment_bytes,
+            segments: self.segments.all().len() as u64,
+            segment_bytes: self.segments.total_bytes(),
             ..self.writer.status()
         }
     }
@@ -1151,6 +1237,7 @@ impl Log {
             || self.index.is_behind()
             || !self.large.is_idle()
             || self.retention.has_removals();
+
         !(is_reading || is_writing || self.running.iter().any(is_request)) || self.failed.is_some()
     }
 }

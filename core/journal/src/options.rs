@@ -26,17 +26,14 @@ pub struct Options {
 impl Options {
     /// Returns the defaults for this many shards.
     pub fn new(shards: u16, seed: u64) -> Options {
-        let checkpoints = Checkpoints::default();
-        let remember = Remember::default();
-        let slice_operations = SLICE_OPERATIONS;
         Options {
             shards,
             segment_bytes: 64 << 20,
             spare_segments: 2,
             seed,
-            checkpoints,
-            remember,
-            slice_operations,
+            checkpoints: Checkpoints::default(),
+            remember: Remember::default(),
+            slice_operations: SLICE_OPERATIONS,
         }
     }
 }

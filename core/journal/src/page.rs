@@ -102,11 +102,19 @@ pub(crate) struct Usage {
     pub(crate) bytes: u64,
 }
 
+/// An inclusive range of sequences that recovery found marked as dispatched.
+#[derive(Clone, Copy, Debug)]
+struct Mark {
+    first: Sequence,
+    last: Sequence,
+    /// The number of startups that found the range marked.
+    times: u32,
+}
+
 /// Changes to the counts that the page's bytes state.
 #[derive(Clone, Debug, Default)]
 struct Changes {
-    /// Inclusive ranges that recovery found marked as dispatched, each with the number of startups that found it.
-    marks: Vec<(Sequence, Sequence, u32)>,
+    marks: Vec<Mark>,
     /// Returns since the last start. They override the marks.
     returns: SortedMap<Sequence, Redelivery>,
 }
@@ -142,7 +150,10 @@ impl Page {
             levels |= 1 << entry.head.level();
             summaries[usize::from(entry.head.level())].add(entry.sequence, &entry.head, bytes);
             match usage.iter_mut().rfind(|used| used.segment == segment) {
-                Some(used) => (used.bodies, used.bytes) = (used.bodies + 1, used.bytes + bytes),
+                Some(used) => {
+                    used.bodies += 1;
+                    used.bytes += bytes;
+                }
                 None => usage.push(Usage {
                     segment,
                     bodies: 1,
@@ -150,6 +161,7 @@ impl Page {
                 }),
             }
         }
+
         Page {
             extent,
             members: Members::new(entries.iter().map(|entry| entry.sequence)),
@@ -183,6 +195,7 @@ impl Page {
         if !self.extent.matches(bytes) {
             return Err(Malformed);
         }
+
         let entries = self.select(bytes, |_| true)?;
         if entries.len() == self.members.len() {
             Ok(entries)
@@ -204,8 +217,8 @@ impl Page {
     pub(crate) fn replace_bytes(&mut self, extent: Extent, entries: &[Paged]) {
         let live: Vec<Entry> = entries
             .iter()
-            .map(|p| p.entry)
-            .filter(|e| self.members.contains(e.sequence))
+            .map(|paged| paged.entry)
+            .filter(|entry| self.members.contains(entry.sequence))
             .collect();
         assert_eq!(live.len(), self.members.len(), "a page only loses entries");
         self.extent = extent;
@@ -221,6 +234,7 @@ impl Page {
         let mut entries = decode(bytes, |entry| {
             wanted(entry) && self.members.contains(entry.sequence)
         })?;
+
         for paged in &mut entries {
             if self.volatile {
                 paged.entry.set_volatile();
@@ -234,23 +248,30 @@ impl Page {
 
     /// Counts a delivery for the entries in this inclusive range. The page must not be stale.
     pub(crate) fn count_delivery(&mut self, first: Sequence, last: Sequence) {
-        let range = (
-            first.max(self.members.first()),
-            last.min(self.members.last()),
-        );
+        let first = first.max(self.members.first());
+        let last = last.min(self.members.last());
+
         let marks = &mut self.changes.get_or_insert_default().marks;
-        match marks.iter_mut().find(|mark| (mark.0, mark.1) == range) {
-            Some(mark) => mark.2 = mark.2.saturating_add(1),
-            None => marks.push((range.0, range.1, 1)),
+        match marks
+            .iter_mut()
+            .find(|mark| mark.first == first && mark.last == last)
+        {
+            Some(mark) => mark.times = mark.times.saturating_add(1),
+            None => marks.push(Mark {
+                first,
+                last,
+                times: 1,
+            }),
         }
     }
 
-    fn redeliver(&mut self, sequence: Sequence, mut back: Redelivery) {
+    fn redeliver(&mut self, sequence: Sequence, mut redelivery: Redelivery) {
         let returns = &mut self.changes.get_or_insert_default().returns;
-        back.overlay = back
-            .overlay
-            .or(returns.remove(&sequence).and_then(|before| before.overlay));
-        returns.insert(sequence, back);
+        let earlier_overlay = returns
+            .remove(&sequence)
+            .and_then(|earlier| earlier.overlay);
+        redelivery.overlay = redelivery.overlay.or(earlier_overlay);
+        returns.insert(sequence, redelivery);
     }
 
     /// Recomputes the page's statistics. Returns the refreshed page unless it is empty, and the entries that move from
@@ -271,19 +292,18 @@ impl Page {
                 kept.push(paged.entry);
             }
         }
-        let changes = (!marks.is_empty()).then(|| {
-            Box::new(Changes {
+        if kept.is_empty() {
+            return Ok((None, extracted));
+        }
+
+        let mut page = Page::new(self.extent, &kept);
+        if !marks.is_empty() {
+            page.changes = Some(Box::new(Changes {
                 marks,
                 ..Changes::default()
-            })
-        });
-        Ok((
-            (!kept.is_empty()).then(|| Page {
-                changes,
-                ..Page::new(self.extent, &kept)
-            }),
-            extracted,
-        ))
+            }));
+        }
+        Ok((Some(page), extracted))
     }
 
     /// Returns what recovery reports to the queue. The page must not be stale.
@@ -335,13 +355,16 @@ impl Changes {
         if self
             .marks
             .iter()
-            .any(|mark| (mark.0..=mark.1).contains(&sequence))
+            .any(|mark| (mark.first..=mark.last).contains(&sequence))
         {
             let note = paged.note.get_or_insert_default();
             note.deliveries = packhorse_store::after_interruption(note.deliveries, note.attempts);
         }
-        if let Some(back) = self.returns.get(&sequence) {
-            paged.note.get_or_insert_default().redeliver(back.clone());
+        if let Some(redelivery) = self.returns.get(&sequence) {
+            paged
+                .note
+                .get_or_insert_default()
+                .redeliver(redelivery.clone());
         }
     }
 }

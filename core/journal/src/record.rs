@@ -61,6 +61,7 @@ mod meta {
     pub(super) const STOP: u8 = 6;
 }
 
+// Flags of the records that carry a message or its delivery state.
 const VOLATILE: u8 = 1;
 const LARGE: u8 = 2;
 const OVERLAY: u8 = 4;
@@ -99,9 +100,10 @@ impl Encoded {
     pub fn new(batch: Batch) -> Encoded {
         let urgent = batch.urgent();
         let (mut ops, pieces) = batch.into_parts();
-        if planted_at(&ops) {
+        if is_last_record_dropped(&ops) {
             ops.pop();
         }
+
         let mut starts = Vec::with_capacity(pieces.len());
         let mut content = 0usize;
         for piece in &pieces {
@@ -112,6 +114,7 @@ impl Encoded {
             content < 1 << 31,
             "a batch of {content} bytes; the limit is 2 GiB"
         );
+
         let mut out = begin_batch(content as u32, ops.len() * ENQUEUE_BYTES);
         let large = ops.iter().filter_map(|op| match op {
             Op::Enqueue {
@@ -121,6 +124,7 @@ impl Encoded {
             _ => None,
         });
         let mut large: Vec<LargeId> = large.collect();
+
         let bodies = Content {
             pieces: &pieces,
             starts: &starts,
@@ -131,17 +135,16 @@ impl Encoded {
         while let Some(op) = ops.next() {
             match op {
                 Op::Acknowledge { queue, first, last } => {
+                    // Consecutive acknowledgements of one queue share a record.
+                    let is_same_queue = |op: &&Op| matches!(op, Op::Acknowledge { queue: next, .. } if next == queue);
+                    let following = std::iter::from_fn(|| match ops.next_if(is_same_queue) {
+                        Some(Op::Acknowledge { first, last, .. }) => Some((*first, *last)),
+                        _ => None,
+                    });
+
                     let start = open(&mut out, code::ACKNOWLEDGE, 0);
                     put_u64(&mut out, queue.0);
-                    let more = std::iter::from_fn(|| {
-                        match ops.next_if(
-                            |op| matches!(op, Op::Acknowledge { queue: q, .. } if q == queue),
-                        ) {
-                            Some(Op::Acknowledge { first, last, .. }) => Some((*first, *last)),
-                            _ => None,
-                        }
-                    });
-                    put_ranges(&mut out, std::iter::once((*first, *last)).chain(more));
+                    put_ranges(&mut out, std::iter::once((*first, *last)).chain(following));
                     close(&mut out, start);
                 }
                 op => {
@@ -152,6 +155,7 @@ impl Encoded {
                 }
             }
         }
+
         Encoded {
             meta: out,
             pieces,
@@ -216,28 +220,23 @@ pub(crate) fn copies_meta(entries: &[(QueueId, Entry)], pages: &[(QueueId, Exten
         content,
         entries.len() * ENQUEUE_BYTES + pages.len() * PAGE_BYTES,
     );
+
     let mut offset = 0;
     for (queue, entry) in entries {
-        let start = open(
-            &mut out,
-            code::ENQUEUE,
-            if entry.volatile() { VOLATILE } else { 0 },
-        );
-        put_key(
-            &mut out,
-            EntryKey {
-                queue: *queue,
-                sequence: entry.sequence,
-            },
-        );
+        let key = EntryKey {
+            queue: *queue,
+            sequence: entry.sequence,
+        };
+        let length = entry.without_flags().length;
+
+        let start = open(&mut out, code::ENQUEUE, flag_if(entry.volatile(), VOLATILE));
+        put_key(&mut out, key);
         put_head(&mut out, &entry.head);
-        put_u32s(
-            &mut out,
-            &[offset, entry.without_flags().length, entry.crc, 0],
-        );
+        put_u32s(&mut out, &[offset, length, entry.crc, 0]);
         close(&mut out, start);
-        offset += entry.without_flags().length;
+        offset += length;
     }
+
     for (queue, extent) in pages {
         let start = open(&mut out, code::PAGE, 0);
         put_u64(&mut out, queue.0);
@@ -267,18 +266,26 @@ fn put_record(out: &mut Vec<u8>, code: u8, flags: u8, put_fields: impl FnOnce(&m
     close(out, start);
 }
 
+#[inline(always)]
+pub(crate) fn flag_if(condition: bool, flag: u8) -> u8 {
+    if condition { flag } else { 0 }
+}
+
+/// Begins a record with a blank length. Returns its start, to be passed to [`close`].
 pub(crate) fn open(out: &mut Vec<u8>, code: u8, flags: u8) -> usize {
     let start = out.len();
     out.extend_from_slice(&[code, flags, 0, 0, 0, 0, 0, 0]);
     start
 }
 
+/// Pads the record that begins at `start`, and fills in its length.
 pub(crate) fn close(out: &mut Vec<u8>, start: usize) {
     pad_to(out, 8);
     let length = (out.len() - start) as u32;
     out[start + 4..start + 8].copy_from_slice(&length.to_le_bytes());
 }
 
+/// Interleaves negative and positive values, so that small ones of either sign make short varints.
 pub(crate) fn zigzag(value: i64) -> u64 {
     ((value << 1) ^ (value >> 63)) as u64
 }
@@ -289,7 +296,7 @@ pub(crate) fn unzigzag(value: u64) -> i64 {
 
 /// Returns whether the planted fault drops the last operation. It applies only to a message operation in a batch of
 /// several.
-fn planted_at(ops: &[Op]) -> bool {
+fn is_last_record_dropped(ops: &[Op]) -> bool {
     let message = |op: &Op| {
         matches!(
             op,
@@ -312,15 +319,8 @@ fn put_op(out: &mut Vec<u8>, op: &Op, bodies: &Content<'_>, large: &mut Vec<Larg
                 queue: *queue,
                 sequence: *sequence,
             };
-            put_message(
-                out,
-                code::ENQUEUE,
-                if *volatile { VOLATILE } else { 0 },
-                key,
-                head,
-                content,
-                bodies,
-            );
+            let flags = flag_if(*volatile, VOLATILE);
+            put_message(out, code::ENQUEUE, flags, key, head, content, bodies);
         }
         Op::Reinsert {
             entry,
@@ -341,8 +341,7 @@ fn put_op(out: &mut Vec<u8>, op: &Op, bodies: &Content<'_>, large: &mut Vec<Larg
             attempts,
             overlay,
         } => {
-            let flags = if overlay.is_some() { OVERLAY } else { 0 };
-            let start = open(out, code::REDELIVER, flags);
+            let start = open(out, code::REDELIVER, flag_if(overlay.is_some(), OVERLAY));
             put_key(out, *entry);
             put_u32(out, *deliveries);
             put_u32(out, *attempts);
@@ -420,7 +419,7 @@ fn put_op(out: &mut Vec<u8>, op: &Op, bodies: &Content<'_>, large: &mut Vec<Larg
         } => put_record(
             out,
             code::PRODUCER,
-            if stored.is_some() { STORED } else { 0 },
+            flag_if(stored.is_some(), STORED),
             |out| {
                 put_u64(out, queue.0);
                 out.extend_from_slice(&producer.0);
@@ -458,7 +457,7 @@ fn put_message(
     bodies: &Content<'_>,
 ) {
     let in_file = matches!(content, Stored::Large { .. });
-    let start = open(out, code, flags | if in_file { LARGE } else { 0 });
+    let start = open(out, code, flags | flag_if(in_file, LARGE));
     put_u64(out, key.queue.0);
     put_u64(out, key.sequence);
     put_head(out, head);
@@ -500,16 +499,12 @@ const NO_LIMIT: u64 = u64::MAX;
 pub(crate) fn put_settings(out: &mut Vec<u8>, settings: &QueueSettings) {
     let limits = settings.limits;
     let limited = limits != QueueLimits::default();
-    out.push(u8::from(settings.default_durable) | if limited { LIMITED } else { 0 });
+    let dead_letter = settings.dead_letter.as_ref().map_or("", QueueName::as_str);
+
+    out.push(flag_if(settings.default_durable, DURABLE) | flag_if(limited, LIMITED));
     put_u32(out, settings.delivery_limit);
-    put_bytes(
-        out,
-        settings
-            .dead_letter
-            .as_ref()
-            .map_or("", QueueName::as_str)
-            .as_bytes(),
-    );
+    put_bytes(out, dead_letter.as_bytes());
+
     if limited {
         put_u64(out, limits.max_messages.unwrap_or(NO_LIMIT));
         put_u64(out, limits.max_bytes.unwrap_or(NO_LIMIT));
@@ -524,7 +519,7 @@ pub(crate) fn put_overlay(out: &mut Vec<u8>, overlay: &Overlay) {
     put_bytes(out, &overlay.annotations);
     match &overlay.dead_letter {
         Some(letter) => {
-            out.push(letter.reason as u8 | if letter.leaving { LEAVING } else { 0 });
+            out.push(letter.reason as u8 | flag_if(letter.leaving, LEAVING));
             put_bytes(out, letter.detail.as_bytes());
             put_bytes(out, letter.address.as_str().as_bytes());
             put_u64(out, letter.sequence);
@@ -632,14 +627,16 @@ pub(crate) enum Record<'a> {
 pub(crate) fn put_ranges(out: &mut Vec<u8>, ranges: impl Iterator<Item = (Sequence, Sequence)>) {
     let start = out.len();
     put_u32(out, 0);
-    let mut before = 0u64;
+
+    let mut previous_last = 0u64;
     let mut count = 0u32;
     for (first, last) in ranges {
-        put_varint(out, zigzag(first.wrapping_sub(before) as i64));
+        put_varint(out, zigzag(first.wrapping_sub(previous_last) as i64));
         put_varint(out, last.wrapping_sub(first));
-        before = last;
+        previous_last = last;
         count += 1;
     }
+
     out[start..start + 4].copy_from_slice(&count.to_le_bytes());
 }
 
@@ -647,18 +644,18 @@ pub(crate) fn put_ranges(out: &mut Vec<u8>, ranges: impl Iterator<Item = (Sequen
 #[derive(Clone, Debug)]
 pub(crate) struct Ranges<'a> {
     reader: Reader<'a>,
-    left: u32,
-    before: u64,
+    remaining: u32,
+    previous_last: u64,
 }
 
 impl<'a> Ranges<'a> {
     /// Starts reading the ranges that [`put_ranges`] wrote.
     pub(crate) fn new(mut reader: Reader<'a>) -> Result<Ranges<'a>, Malformed> {
-        let left = reader.u32()?;
+        let remaining = reader.u32()?;
         Ok(Ranges {
             reader,
-            left,
-            before: 0,
+            remaining,
+            previous_last: 0,
         })
     }
 }
@@ -668,12 +665,12 @@ impl Iterator for Ranges<'_> {
 
     #[inline(always)]
     fn next(&mut self) -> Option<(Sequence, Sequence)> {
-        self.left = self.left.checked_sub(1)?;
+        self.remaining = self.remaining.checked_sub(1)?;
         let first = self
-            .before
+            .previous_last
             .wrapping_add(unzigzag(self.reader.varint().ok()?) as u64);
         let last = first.wrapping_add(self.reader.varint().ok()?);
-        self.before = last;
+        self.previous_last = last;
         Some((first, last))
     }
 }
@@ -702,14 +699,16 @@ impl<'a> Records<'a> {
         if self.rest.is_empty() {
             return Ok(None);
         }
+
         let mut header = Reader::new(self.rest);
         let code = header.u8()?;
         let flags = header.u8()?;
-        let _ = header.u16()?;
+        let _reserved = header.u16()?;
         let length = header.u32()? as usize;
         if length < 8 || !length.is_multiple_of(8) {
             return Err(Malformed);
         }
+
         let (record, rest) = self.rest.split_at_checked(length).ok_or(Malformed)?;
         self.rest = rest;
         decode(code, flags, &record[8..]).map(Some)
@@ -776,49 +775,7 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
             last: r.u64()?,
             at_ms: r.u64()?,
         },
-        code::META => match flags {
-            meta::QUEUE_CREATE => {
-                let id = QueueId(r.u64()?);
-                let reserved = r.u64()?;
-                Record::QueueCreate {
-                    id,
-                    reserved,
-                    name: name(r.text()?)?,
-                    settings: settings(&mut r)?,
-                }
-            }
-            meta::QUEUE_CHANGE => Record::QueueChange {
-                id: QueueId(r.u64()?),
-                settings: settings(&mut r)?,
-            },
-            meta::QUEUE_DELETE => Record::QueueDelete {
-                id: QueueId(r.u64()?),
-            },
-            meta::RESERVE => Record::Reserve {
-                queue: QueueId(r.u64()?),
-                up_to: r.u64()?,
-            },
-            meta::START => {
-                let _run = r.u64()?;
-                let jump = r.u64()?;
-                // Version 1 did not record how the previous run ended.
-                let (crashed, at_ms) = if r.is_empty() {
-                    (1, 0)
-                } else {
-                    (r.u64()?, r.u64()?)
-                };
-                Record::Start {
-                    jump,
-                    before: if crashed == 0 {
-                        End::Stop
-                    } else {
-                        End::Crash(at_ms)
-                    },
-                }
-            }
-            meta::STOP => Record::Stop,
-            _ => return Err(Malformed),
-        },
+        code::META => decode_meta(flags, r)?,
         code::PRODUCER => {
             let key = (QueueId(r.u64()?), ProducerId(transactions::id(&mut r)?));
             let floor = r.u64()?;
@@ -857,6 +814,52 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
     })
 }
 
+/// Decodes a Meta record, whose flags byte holds its `kind`.
+fn decode_meta(kind: u8, mut r: Reader<'_>) -> Result<Record<'_>, Malformed> {
+    Ok(match kind {
+        meta::QUEUE_CREATE => Record::QueueCreate {
+            id: QueueId(r.u64()?),
+            reserved: r.u64()?,
+            name: name(r.text()?)?,
+            settings: settings(&mut r)?,
+        },
+        meta::QUEUE_CHANGE => Record::QueueChange {
+            id: QueueId(r.u64()?),
+            settings: settings(&mut r)?,
+        },
+        meta::QUEUE_DELETE => Record::QueueDelete {
+            id: QueueId(r.u64()?),
+        },
+        meta::RESERVE => Record::Reserve {
+            queue: QueueId(r.u64()?),
+            up_to: r.u64()?,
+        },
+        meta::START => {
+            let _run = r.u64()?;
+            let jump = r.u64()?;
+            let before = read_run_end(&mut r)?;
+            Record::Start { jump, before }
+        }
+        meta::STOP => Record::Stop,
+        _ => return Err(Malformed),
+    })
+}
+
+fn read_run_end(r: &mut Reader<'_>) -> Result<End, Malformed> {
+    // Version 1 did not record how the previous run ended.
+    if r.is_empty() {
+        return Ok(End::Crash(0));
+    }
+
+    let crashed = r.u64()? != 0;
+    let at_ms = r.u64()?;
+    Ok(if crashed {
+        End::Crash(at_ms)
+    } else {
+        End::Stop
+    })
+}
+
 pub(crate) fn name(text: &str) -> Result<QueueName, Malformed> {
     QueueName::new(text).map_err(|_| Malformed)
 }
@@ -875,7 +878,8 @@ pub(crate) fn head(r: &mut Reader<'_>) -> Result<Head, Malformed> {
     let priority = r.u8()?;
     let flags = r.u8()?;
     let format = r.u8()?;
-    r.take(5)?;
+    let _padding = r.take(5)?;
+
     let format = ContentFormat::from_code(format).ok_or(Malformed)?;
     Ok(Head {
         arrived_ms,
@@ -892,6 +896,7 @@ pub(crate) fn settings(r: &mut Reader<'_>) -> Result<QueueSettings, Malformed> {
     if bits & !(DURABLE | LIMITED) != 0 {
         return Err(Malformed);
     }
+
     let delivery_limit = r.u32()?;
     let dead_letter = match r.text()? {
         "" => None,
@@ -912,6 +917,7 @@ pub(crate) fn settings(r: &mut Reader<'_>) -> Result<QueueSettings, Malformed> {
             },
         }
     };
+
     Ok(QueueSettings {
         default_durable: bits & DURABLE != 0,
         delivery_limit,

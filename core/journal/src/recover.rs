@@ -32,7 +32,8 @@ use crate::page::{Extent, Paging};
 use crate::record::{End, start_meta};
 use crate::segment::{SegmentHeader, decode_store, encode_store};
 use crate::space::{SpaceMonitor, check_segment_bytes, fit_to_volume};
-use crate::supply::Supply;
+use crate::supply::{Segment, Supply};
+use crate::transactions::Refused;
 use bytes::Bytes;
 use files::Files;
 use packhorse_model::{LargeId, Now, SortedMap, sort_by_key};
@@ -152,19 +153,22 @@ pub fn recover_after(
     if let Err(rule) = check_segment_bytes(options.segment_bytes) {
         panic!("the segment size {rule}, got {}", options.segment_bytes);
     }
+
     let mut disk = Disk {
         inner: disk,
         misnamed: SortedMap::new(),
     };
     let mut draw = Draw::new(options.seed);
     let store = find_store(&mut disk, &mut draw, predecessor)?;
+
     // An earlier process may have died between creating a file and syncing its name. Recovery relies only on durable
     // names.
     for dir in [Dir::Root, Dir::Journal] {
         disk.run(DiskOp::SyncDir { dir })?;
     }
+
     let Replay {
-        kept,
+        checkpoint_files,
         summary,
         mut found,
         held,
@@ -185,31 +189,25 @@ pub fn recover_after(
         ends,
     } = end;
 
+    // Apply this run's Start record in memory first, because that can still reveal damage.
     let inherited_runs = predecessor.map_or(0, |store| store.run as u32);
-    let run = found
-        .run
-        .max(covered.map_or(0, |h| h.moment.run))
-        .max(inherited_runs)
-        + 1;
+    let checkpoint_run = covered.map_or(0, |header| header.moment.run);
+    let run = found.run.max(checkpoint_run).max(inherited_runs) + 1;
     let started_at_ms = match time {
-        Some((broker_ms, wall_ms)) => broker_ms
-            .saturating_add(u64::try_from(now.wall_ms.saturating_sub(wall_ms)).unwrap_or(0)),
+        Some((broker_ms, wall_ms)) => {
+            // Broker time advances by the downtime, and stands still if the wall clock went back.
+            let downtime_ms = u64::try_from(now.wall_ms.saturating_sub(wall_ms)).unwrap_or(0);
+            broker_ms.saturating_add(downtime_ms)
+        }
         None => predecessor.map_or(0, |store| store.broker_ms),
     };
-    let before = match (stopped || exit == UncleanExit::Kill, time) {
-        (true, _) => End::Stop,
-        (false, time) => End::Crash(time.map_or(0, |(broker_ms, _)| broker_ms)),
+    let previous_end = if stopped || exit == UncleanExit::Kill {
+        End::Stop
+    } else {
+        End::Crash(time.map_or(0, |(broker_ms, _)| broker_ms))
     };
-    let meta = start_meta(run, RESERVE, before);
-    let read = &mut |extent| disk.read_page(extent);
-    fold.apply_with(&meta, Place::default(), read)
-        .and_then(|()| {
-            if safeguards.paged {
-                Ok(())
-            } else {
-                fold.list_pages(read)
-            }
-        })
+    let meta = start_meta(run, RESERVE, previous_end);
+    apply_start(&mut disk, &mut fold, &meta, safeguards.paged)
         .map_err(|refused| apply_error(refused, found.next_id, 0, number, &fold))?;
     verify::check_large_files(&mut disk, &fold, store, safeguards.verify_large_files)?;
 
@@ -219,15 +217,16 @@ pub fn recover_after(
     let options = &volume.map_or_else(|| options.clone(), |volume| fit_to_volume(options, volume));
     let monitor =
         volume.map(|volume| SpaceMonitor::new(options, volume, safeguards.min_free_bytes));
-    let next = (found.next_id, found.next_pool);
     let mut supply = Supply::new(
         store,
         run,
         draw.next(),
         options.segment_bytes,
         options.spare_segments,
-        next,
+        found.next_id,
+        found.next_pool,
     );
+
     supply.set_covered_block(found.covers());
     if let Some(volume) = volume {
         if run == inherited_runs + 1 {
@@ -235,10 +234,11 @@ pub fn recover_after(
         }
         supply.set_free_bytes(volume.free_bytes);
     }
-    found
-        .spares
-        .iter()
-        .for_each(|(name, size)| supply.adopt_spare(*name, *size));
+
+    for (name, size) in found.spares.iter() {
+        supply.adopt_spare(*name, *size);
+    }
+
     let is_used = |segment: &Found| {
         let id = segment.header.id;
         segment.blocks
@@ -251,12 +251,13 @@ pub fn recover_after(
     let is_recycled_early =
         |segment: &Found| volume.is_some() && !is_used(segment) && !segment.header.cut;
     if let Some(monitor) = &monitor {
-        found
-            .segments
-            .iter()
-            .filter(|s| is_recycled_early(s))
-            .for_each(|s| supply.recycle(s.header.id, s.size));
+        for segment in &found.segments {
+            if is_recycled_early(segment) {
+                supply.recycle(segment.header.id, segment.size);
+            }
+        }
         found.recycle_unused(&mut supply);
+
         let is_end_certain = log_head.is_some() && torn.is_none();
         let tail = found.segments[tail_at..].iter_mut().zip(
             ends.iter()
@@ -266,44 +267,20 @@ pub fn recover_after(
     }
 
     // Write the cut. It voids this block number and all later ones in the older segments.
-    let length = (HEADER + meta.len()) as u64;
-    let (mut active, steps) = supply.plan(block::padded(length), number, true, Some(FIRST_BYTES));
-    for step in steps {
-        disk.run(step)?;
-    }
-    let mut head = vec![0; HEADER];
-    head.extend_from_slice(&meta);
     let header = BlockHeader {
         run,
         number,
         durable: number - 1,
         broker_ms: started_at_ms,
         wall_ms: now.wall_ms,
-        length: length as u32,
+        length: (HEADER + meta.len()) as u32,
         meta: meta.len() as u32,
         count: 1,
         previous: chain,
     };
-    let chain = block::finish(&mut head, &header, active.salt);
-    let mut pieces = vec![Bytes::from(head)];
-    pieces.extend(block::padding(length));
-    let name = FileName::Segment(active.id);
-    disk.run(DiskOp::Write {
-        name,
-        offset: active.offset,
-        pieces,
-        sync: true,
-    })?;
-    active.offset += header.padded();
-    space::write_head(
-        &mut disk,
-        LogHead {
-            store,
-            block: number,
-            segment: active.id,
-        },
-    )?;
+    let (active, chain) = write_cut(&mut disk, &mut supply, store, &header, &meta)?;
 
+    // Keep the segments that are in use. With the cut durable, all others can be recycled.
     let mut segments = SortedMap::new();
     segments.insert(
         active.id,
@@ -329,13 +306,14 @@ pub fn recover_after(
             supply.recycle(id, size);
         }
     }
-    let bytes = segments.values().map(|kept| kept.size).sum();
+    let bytes = segments.values().map(|info| info.size).sum();
     // Untrimmed sizes, so that many short runs also bring on the checkpoint that frees their files.
     let tail_bytes = found.segments[tail_at..]
         .iter()
-        .filter(|s| is_used(s))
-        .map(|s| s.header.size)
+        .filter(|segment| is_used(segment))
+        .map(|segment| segment.header.size)
         .sum();
+
     found.recycle_unused(&mut supply);
     supply.end_recycling();
     let orphans = set_aside_orphans(&mut disk, &fold)?;
@@ -344,28 +322,35 @@ pub fn recover_after(
         .into_iter()
         .map(|(name, _)| name)
         .collect();
-    let (preallocated, volume) = match volume {
-        Some(_) => (
-            space::preallocate(&mut disk, options.segment_bytes, kept.exist)?,
-            disk.measure()?,
-        ),
-        None => ([false; 2], None),
-    };
 
+    let mut preallocated = [false; 2];
+    let mut volume = volume;
+    if volume.is_some() {
+        preallocated =
+            space::preallocate(&mut disk, options.segment_bytes, checkpoint_files.exist)?;
+        volume = disk.measure()?;
+    }
+
+    // Turn the replayed state into the live index and the lists that the shards load.
     let mut index = Index::new(options.seed);
     index.set_slice(options.slice_operations);
     index.pager.rules = safeguards
         .paging
         .unwrap_or(Paging::for_segments(options.segment_bytes));
     fold.summarize = safeguards.paged;
-    let pages = safeguards.paged.then(|| {
-        fold.pages()
-            .map(|(queue, page)| page.outline(queue))
-            .collect()
-    });
+    let pages = if safeguards.paged {
+        Some(
+            fold.pages()
+                .map(|(queue, page)| page.outline(queue))
+                .collect(),
+        )
+    } else {
+        None
+    };
     let queues = fold.names().len() as u64;
     let suspects = fold.suspects();
     let (recovered, messages) = fold.finish(&mut index, options.shards, started_at_ms);
+
     let corrected = corrected
         .iter()
         .map(|(id, at)| (FileName::Segment(*id).to_string(), *at))
@@ -380,16 +365,18 @@ pub fn recover_after(
         mended: corrected,
         orphans,
     };
+
     let seed = draw.next();
     let checkpoints = Checkpointer::new(
         options.checkpoints,
         seed,
         summary,
-        kept.exist,
+        checkpoint_files.exist,
         preallocated,
         tail_bytes,
         now.mono_us,
     );
+
     let mut log = Log::new(Beginning {
         store,
         run,
@@ -412,12 +399,71 @@ pub fn recover_after(
     Ok(Recovery { log, report })
 }
 
+/// Applies the Start record in `meta`. Unless the caller accepts pages, also reads all their entries.
+fn apply_start(
+    disk: &mut Disk<'_>,
+    fold: &mut Fold,
+    meta: &[u8],
+    accepts_pages: bool,
+) -> Result<(), Refused> {
+    let read = &mut |extent| disk.read_page(extent);
+    fold.apply_with(meta, Place::default(), read)?;
+    if !accepts_pages {
+        fold.list_pages(read)?;
+    }
+    Ok(())
+}
+
+/// Creates this run's first segment and writes the Start block to it. Returns the segment and the block's header checksum.
+///
+/// Each step is durable before the next begins, so a crash between them is harmless:
+///
+/// 1. The segment's header declares the cut. Leftovers of a torn tail stay void from then on.
+/// 2. The Start block continues the chain from the last valid block.
+/// 3. `HEAD` comes last, because it must never name a block that is not on the disk.
+fn write_cut(
+    disk: &mut Disk<'_>,
+    supply: &mut Supply,
+    store: [u8; 16],
+    header: &BlockHeader,
+    meta: &[u8],
+) -> Result<(Segment, u32), JournalError> {
+    let (mut active, steps) = supply.plan(header.padded(), header.number, true, Some(FIRST_BYTES));
+    for step in steps {
+        disk.run(step)?;
+    }
+
+    let mut head = vec![0; HEADER];
+    head.extend_from_slice(meta);
+    let chain = block::finish(&mut head, header, active.salt);
+    let mut pieces = vec![Bytes::from(head)];
+    pieces.extend(block::padding(header.length.into()));
+    let name = FileName::Segment(active.id);
+    disk.run(DiskOp::Write {
+        name,
+        offset: active.offset,
+        pieces,
+        sync: true,
+    })?;
+    active.offset += header.padded();
+
+    let log_head = LogHead {
+        store,
+        block: header.number,
+        segment: active.id,
+    };
+    space::write_head(disk, log_head)?;
+    Ok((active, chain))
+}
+
 /// What the checkpoint and the log hold.
 struct Replay {
-    kept: Checkpoint,
+    checkpoint_files: CheckpointFiles,
     summary: Option<Summary>,
     found: Files,
+    /// The segments that the checkpoint refers to.
     held: Vec<Held>,
+    /// The header of the checkpoint that the replay began with.
     covered: Option<Header>,
     /// The position in `found.segments` of the first segment that was replayed.
     tail_at: usize,
@@ -434,29 +480,31 @@ fn replay(
     remember: Remember,
     checked_bytes: u64,
 ) -> Result<Replay, JournalError> {
-    let mut kept = Checkpoint::find(disk, store, remember)?;
-    let newest = kept.newest.take();
+    let mut checkpoint_files = CheckpointFiles::find(disk, store, remember)?;
+    let newest = checkpoint_files.newest.take();
     let summary = newest.as_ref().map(|newest| newest.summary.clone());
     let found = Files::find(disk, store, summary.as_ref())?;
-    kept.check_coverage(&found, summary.as_ref())?;
+    checkpoint_files.check_coverage(&found, summary.as_ref())?;
+
     let (mut fold, held, covered) = match newest {
         Some(Newest {
             fold, held, header, ..
         }) => (fold, held, Some(header)),
         None => (Fold::new(remember), Vec::new(), None),
     };
+
     let is_held = |segment: &&Found| {
         summary
             .as_ref()
             .is_some_and(|summary| summary.held.contains(&segment.header.id))
     };
-    let is_small = found
+    let held_bytes: u64 = found
         .segments
         .iter()
         .filter(is_held)
         .map(|segment| segment.size)
-        .sum::<u64>()
-        <= checked_bytes;
+        .sum();
+    let is_small = held_bytes <= checked_bytes;
     for segment in &held {
         let has_covered_blocks =
             covered.is_some_and(|header| segment.id <= header.moment.place.segment);
@@ -469,23 +517,25 @@ fn replay(
             &mut fold,
         )?;
     }
+
     // Segments before the checkpoint's place are needed only for their bodies.
-    let tail_at = covered.map_or(0, |h| {
+    let tail_at = covered.map_or(0, |header| {
         found
             .segments
-            .partition_point(|s| s.header.id < h.moment.place.segment)
+            .partition_point(|segment| segment.header.id < header.moment.place.segment)
     });
     if let Some(Moment { place, .. }) = covered.map(|header| header.moment)
         && found
             .segments
             .get(tail_at)
-            .is_none_or(|s| s.header.id != place.segment)
+            .is_none_or(|segment| segment.header.id != place.segment)
     {
         let what =
             "the segment is missing or blank, but the checkpoint says that the log continues in it"
                 .into();
         return Err(damaged(FileName::Segment(place.segment), 0, what, &fold));
     }
+
     let log_head = verify::read_head(disk, store)?;
     let mut scan = Scan::new(
         disk,
@@ -496,6 +546,7 @@ fn replay(
     );
     scan.run()?;
     let Scan { fold, end, .. } = scan;
+
     if let Some(Moment { place, block, .. }) = covered.map(|header| header.moment)
         && end.ends[0].offset > u64::from(place.offset)
         && held.iter().all(|held| held.id != place.segment)
@@ -518,8 +569,9 @@ fn replay(
             &mut Fold::default(),
         )?;
     }
+
     Ok(Replay {
-        kept,
+        checkpoint_files,
         summary,
         found,
         held,
@@ -605,6 +657,7 @@ fn find_store(
     for dir in Dir::ALL {
         disk.run(DiskOp::CreateDir { dir })?;
     }
+
     let root = disk.list(Dir::Root)?;
     if root.iter().any(|(name, _)| *name == FileName::Store) {
         let bytes = disk.read(FileName::Store, 0, UNIT as u32)?;
@@ -614,6 +667,7 @@ fn find_store(
         return decode_store(&bytes)
             .map_err(|found| JournalError::other_format(FileName::Store, found));
     }
+
     let remains = [disk.list(Dir::Journal)?, disk.list(Dir::Large)?, root].concat();
     if let Some((name, _)) = remains
         .iter()
@@ -624,10 +678,13 @@ fn find_store(
             "data without its STORE file".into(),
         ));
     }
+
     let mut store = [0; 16];
     store[..8].copy_from_slice(&draw.next().to_le_bytes());
     store[8..].copy_from_slice(&draw.next().to_le_bytes());
     let store = predecessor.map_or(store, |store| store.broker.0);
+
+    // Write under a temporary name, so that a crash never leaves a partial STORE file.
     let name = FileName::StoreTemp;
     disk.run(DiskOp::Unlink { name })?;
     disk.run(DiskOp::Create { name, length: 0 })?;
@@ -655,33 +712,34 @@ struct Newest {
 }
 
 /// The state of the two checkpoint files.
-struct Checkpoint {
+struct CheckpointFiles {
     newest: Option<Newest>,
     /// Which of the files exist.
     exist: [bool; 2],
 }
 
-impl Checkpoint {
+impl CheckpointFiles {
     /// Finds and loads the newest intact checkpoint.
     fn find(
         disk: &mut Disk<'_>,
         store: [u8; 16],
         remember: Remember,
-    ) -> Result<Checkpoint, JournalError> {
-        let mut found = Checkpoint {
+    ) -> Result<CheckpointFiles, JournalError> {
+        let mut found = CheckpointFiles {
             newest: None,
             exist: [false; 2],
         };
         let mut headers = Vec::new();
         // A read error counts like a damaged checkpoint, provided that the other one is usable.
-        let mut unread = None;
+        let mut read_error = None;
         let mut if_readable = |result: Result<Bytes, JournalError>| match result {
             Err(fault @ JournalError::Fault { .. }) => {
-                unread = Some(fault);
+                read_error = Some(fault);
                 Ok(None)
             }
             other => other.map(Some),
         };
+
         for (name, size) in disk.list(Dir::Root)? {
             let FileName::Checkpoint(slot) = name else {
                 continue;
@@ -700,6 +758,7 @@ impl Checkpoint {
                 Some(Ok(header)) => headers.push((header, slot, size)),
             }
         }
+
         sort_by_key(&mut headers, |(header, ..)| {
             std::cmp::Reverse(header.number)
         });
@@ -715,6 +774,7 @@ impl Checkpoint {
             let Some(sections) = checkpoint::sections(&header, &bytes) else {
                 continue;
             };
+
             let mut fold = Fold::new(remember);
             if let Ok(held) = fold.load(header.next_queue, &sections) {
                 let summary =
@@ -728,7 +788,8 @@ impl Checkpoint {
                 break;
             }
         }
-        match (&found.newest, unread) {
+
+        match (&found.newest, read_error) {
             (None, Some(fault)) => Err(fault),
             _ => Ok(found),
         }
@@ -737,16 +798,18 @@ impl Checkpoint {
     /// Fails if freed segments require a checkpoint that is missing.
     fn check_coverage(&self, files: &Files, newest: Option<&Summary>) -> Result<(), JournalError> {
         let covers = files.covers();
-        let first = files.segments.first().map(|s| &s.header);
+        let first = files.segments.first().map(|segment| &segment.header);
         let lost = match newest {
             Some(newest) => newest.block < covers,
             // The first segment is gone, and a checkpoint file exists that may have replaced it.
             None => {
-                covers > 1 || (self.exist.contains(&true) && first.is_some_and(|h| h.first > 1))
+                covers > 1
+                    || (self.exist.contains(&true) && first.is_some_and(|header| header.first > 1))
             }
         };
+
         if lost {
-            let covers = covers.max(first.map_or(1, |h| h.first));
+            let covers = covers.max(first.map_or(1, |header| header.first));
             return Err(JournalError::CheckpointLost { covers });
         }
         Ok(())
@@ -792,17 +855,19 @@ fn find_listed(
 ) -> Result<(), JournalError> {
     let name = FileName::Segment(held.id);
     let damage = |offset, what: &str, fold: &Fold| Err(damaged(name, offset, what.into(), fold));
-    let Some(segment) = segments.iter().find(|s| s.header.id == held.id) else {
+    let Some(segment) = segments.iter().find(|segment| segment.header.id == held.id) else {
         return damage(
             0,
             "the segment is missing or blank, but the checkpoint references messages in it",
             fold,
         );
     };
+
     let SegmentHeader { salt, run, .. } = segment.header;
     if salt != held.salt {
         return damage(0, "the segment does not match the checkpoint", fold);
     }
+
     // Nothing depends on the metadata of a cold segment, and its bodies are verified when they are read.
     if held.end == COLD_END {
         let what = "the segment is truncated, but the checkpoint references messages in it";
@@ -812,12 +877,14 @@ fn find_listed(
             Ok(())
         };
     }
+
     let mut offset = UNIT;
     let mut found = 0;
     let mut next = None;
     let mut window = Window::default();
     let must_read =
         has_covered_blocks && (always_read || held.listed > 0 || segment.is_truncated());
+
     // Blocks follow one another without a gap.
     while must_read && next.is_none_or(|next| next < held.end) {
         let bytes = window.bytes(disk, name, offset, HEADER as u32)?;
@@ -838,6 +905,7 @@ fn find_listed(
                 fold,
             );
         }
+
         let meta = window.bytes(disk, name, offset + HEADER as u64, header.meta)?;
         if !BlockHeader::meta_holds(&bytes, &meta, salt)
             || offset + u64::from(header.length) > segment.size
@@ -848,6 +916,7 @@ fn find_listed(
                 fold,
             );
         }
+
         window.adapt_to(&header);
         let content = content_at(held.id, offset, &header);
         if held.listed > 0 {
@@ -858,6 +927,7 @@ fn find_listed(
         next = Some(header.number + 1);
         offset += header.padded();
     }
+
     if found != held.listed {
         return damage(
             offset,
@@ -903,6 +973,7 @@ fn set_aside_orphans(disk: &mut Disk<'_>, fold: &Fold) -> Result<u64, JournalErr
             orphans += 1;
         }
     }
+
     if orphans > 0 {
         disk.run(DiskOp::SyncDir { dir: Dir::Attic })?;
         disk.run(DiskOp::SyncDir { dir: Dir::Large })?;

@@ -68,6 +68,7 @@ impl<'a> Inspection<'a> {
         let mut source = Source::new(disk, progress);
         let mut findings = Findings::default();
         let layout = Layout::read(&mut source, &mut findings)?;
+
         let mut strict = match replay_as_start(&mut source) {
             Ok(replayed) => Some(replayed),
             Err(error) => {
@@ -75,12 +76,13 @@ impl<'a> Inspection<'a> {
                 None
             }
         };
-        strict.take_if(|replayed| {
-            !replayed
-                .fold
-                .take_damaged_pages(&mut |extent| layout.read_page(&mut source, extent))
-                .is_empty()
-        });
+        // A start does not read every page. A damaged one needs the tolerant replay, which rebuilds it.
+        if let Some(replayed) = &mut strict {
+            let read = &mut |extent| layout.read_page(&mut source, extent);
+            if !replayed.fold.take_damaged_pages(read).is_empty() {
+                strict = None;
+            }
+        }
         let Replayed {
             mut fold,
             time,
@@ -90,6 +92,7 @@ impl<'a> Inspection<'a> {
             Some(replayed) => replayed,
             None => replay::replay(&mut source, &layout, &mut findings)?,
         };
+
         if let Some((file, offset)) = torn {
             findings.warnings.push(format!(
                 "{file} ends with an incomplete write at byte {offset}, which recovery discards"
@@ -101,14 +104,17 @@ impl<'a> Inspection<'a> {
                 "{file} has one wrong bit in the block at byte {offset}, which is correctable"
             ));
         }
+
         replay::end_run(&mut fold, &mut source, &layout)?;
         findings.queues = fold.queue_ids().count() as u64;
         findings.branches = fold.branches_in_doubt();
         source.progress.total_messages = fold.message_count();
+
         let mut work: Map<QueueId, Vec<_>> = Map::default();
-        fold.branch_ops()
-            .into_iter()
-            .for_each(|op| work.entry(op.0.queue).or_default().push(op));
+        for (op, stored) in fold.branch_ops() {
+            work.entry(op.queue).or_default().push((op, stored));
+        }
+
         Ok(Inspection {
             source,
             layout,

@@ -15,7 +15,7 @@ use std::sync::Arc;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ScrubCursor(pub(crate) Stage);
 
-/// `last` is the queue's highest sequence when its turn began, so that producers cannot keep the pass there.
+/// What the scrub checks next. `last` is the queue's highest sequence when its turn began, so that producers cannot keep the pass there.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) enum Stage {
     #[default]
@@ -35,6 +35,7 @@ pub(crate) enum Stage {
     Branches(Option<(TxnId, QueueId)>),
 }
 
+/// The messages that one step checks.
 #[derive(Debug)]
 pub(crate) enum Subject {
     Entries(Vec<(Sequence, Stored)>),
@@ -81,6 +82,7 @@ impl ScrubStep {
         let Some((id, queue, subject)) = self.work else {
             return Vec::new();
         };
+
         let read =
             &mut |name, offset, length| content::read_around_errors(disk, name, offset, length).0;
         let (branch, mut messages) = match subject {
@@ -89,26 +91,20 @@ impl ScrubStep {
                 let file = FileName::Segment(page.extent.place.segment);
                 let Extent { place, length, .. } = page.extent;
                 let Ok(entries) = page.read(&read(file, place.offset.into(), length)) else {
-                    let sequences = (page.members.first(), page.members.last());
-                    let messages = page.members.len() as u64;
-                    let page = Some(page.extent);
                     return vec![ScrubDamage {
                         queue,
                         file,
-                        sequences,
-                        messages,
+                        sequences: (page.members.first(), page.members.last()),
+                        messages: page.members.len() as u64,
                         branch: None,
                         id,
-                        page,
+                        page: Some(page.extent),
                     }];
                 };
-                (
-                    None,
-                    entries
-                        .iter()
-                        .map(|paged| (paged.entry.sequence, paged.entry.stored(None)))
-                        .collect(),
-                )
+                let bodies = entries
+                    .iter()
+                    .map(|paged| (paged.entry.sequence, paged.entry.stored(None)));
+                (None, bodies.collect())
             }
             Subject::Branch(txn, lists) => {
                 let added =
@@ -122,12 +118,17 @@ impl ScrubStep {
                 (Some(txn), added.collect())
             }
         };
-        messages.retain(|message| !matches!(message.1, Stored::Body { place, .. } if !self.durable_end.covers(place)));
-        let contents: Vec<Stored> = messages.iter().map(|message| message.1).collect();
+        messages.retain(|(_, stored)| match stored {
+            Stored::Body { place, .. } => self.durable_end.covers(*place),
+            Stored::Large { .. } => true,
+        });
+
+        let contents: Vec<Stored> = messages.iter().map(|(_, stored)| *stored).collect();
         let mut is_intact = vec![true; contents.len()];
         content::read_bodies(read, &contents, |position, body| {
             is_intact[position] = body.is_some()
         });
+
         let mut damage = Vec::new();
         for ((sequence, stored), is_intact) in messages.into_iter().zip(is_intact) {
             let (file, is_intact) = match stored {
@@ -140,12 +141,10 @@ impl ScrubStep {
                 }
             };
             if !is_intact {
-                let queue = queue.clone();
-                let sequences = (sequence, sequence);
                 damage.push(ScrubDamage {
-                    queue,
+                    queue: queue.clone(),
                     file,
-                    sequences,
+                    sequences: (sequence, sequence),
                     messages: 1,
                     branch,
                     id,

@@ -18,7 +18,7 @@ const SEGMENT_MAGIC: &[u8; 8] = b"phSEGMNT";
 const STORE_MAGIC: &[u8; 8] = b"phSTORE\n";
 
 /// The number of header bytes that the CRC covers. The CRC follows them.
-const SUMMED: usize = 72;
+const CHECKSUMMED_BYTES: usize = 72;
 
 /// A segment's header, in its first 4 KiB. The fields fit in one sector, which a disk writes atomically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,15 +65,16 @@ impl SegmentHeader {
         put_u64(&mut out, self.first);
         put_u64(&mut out, self.size);
         put_u64(&mut out, self.covers);
-        debug_assert_eq!(out.len(), SUMMED);
-        let sum = crc(0, &out);
-        put_u32(&mut out, sum);
+        debug_assert_eq!(out.len(), CHECKSUMMED_BYTES);
+
+        let checksum = crc(0, &out);
+        put_u32(&mut out, checksum);
         pad_to(&mut out, UNIT as usize);
         out
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> HeaderState {
-        let bytes = &bytes[..bytes.len().min(SUMMED + 4)];
+        let bytes = &bytes[..bytes.len().min(CHECKSUMMED_BYTES + 4)];
         if bytes.iter().all(|b| *b == 0) {
             return HeaderState::Blank;
         }
@@ -93,13 +94,15 @@ impl SegmentHeader {
         let first = r.u64().ok()?;
         let size = r.u64().ok()?;
         let covers = r.u64().ok()?;
-        let sum = r.u32().ok()?;
-        if magic != SEGMENT_MAGIC || sum != crc(0, &bytes[..SUMMED]) {
+        let checksum = r.u32().ok()?;
+
+        if magic != SEGMENT_MAGIC || checksum != crc(0, &bytes[..CHECKSUMMED_BYTES]) {
             return None;
         }
         if !READS.contains(&version) || u64::from(unit) != UNIT {
             return Some(HeaderState::Version(version));
         }
+
         Some(HeaderState::Valid(SegmentHeader {
             store,
             id,
@@ -119,8 +122,8 @@ pub(crate) fn encode_store(uuid: [u8; 16]) -> Vec<u8> {
     out.extend_from_slice(STORE_MAGIC);
     put_u32(&mut out, VERSION);
     out.extend_from_slice(&uuid);
-    let sum = crc(0, &out);
-    put_u32(&mut out, sum);
+    let checksum = crc(0, &out);
+    put_u32(&mut out, checksum);
     out
 }
 
@@ -131,13 +134,15 @@ pub(crate) fn decode_store(bytes: &[u8]) -> Result<[u8; 16], String> {
     if magic != Ok(&STORE_MAGIC[..]) {
         return Err("no Packhorse store".into());
     }
+
     let version = r.u32().map_err(|_| "a truncated header")?;
     if !READS.contains(&version) {
         return Err(format!("format {version}"));
     }
+
     let uuid = r.take(16).map_err(|_| "a truncated header")?;
-    let sum = r.u32().map_err(|_| "a truncated header")?;
-    if sum != crc(0, &bytes[..28]) {
+    let checksum = r.u32().map_err(|_| "a truncated header")?;
+    if checksum != crc(0, &bytes[..28]) {
         return Err("a header with an invalid checksum".into());
     }
     Ok(uuid.try_into().expect("16 bytes were taken"))
@@ -166,7 +171,7 @@ mod tests {
         assert_eq!(bytes.len(), 4096);
         assert_eq!(SegmentHeader::decode(&bytes), HeaderState::Valid(sample()));
         assert_eq!(SegmentHeader::decode(&[0; 4096]), HeaderState::Blank);
-        for bit in 0..(SUMMED + 4) * 8 {
+        for bit in 0..(CHECKSUMMED_BYTES + 4) * 8 {
             let mut bad = bytes.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(
@@ -181,8 +186,8 @@ mod tests {
     fn an_unsupported_version_is_reported() {
         let mut bytes = sample().encode();
         bytes[8] = 9;
-        let sum = crc(0, &bytes[..SUMMED]);
-        bytes[SUMMED..SUMMED + 4].copy_from_slice(&sum.to_le_bytes());
+        let checksum = crc(0, &bytes[..CHECKSUMMED_BYTES]);
+        bytes[CHECKSUMMED_BYTES..CHECKSUMMED_BYTES + 4].copy_from_slice(&checksum.to_le_bytes());
         assert_eq!(SegmentHeader::decode(&bytes), HeaderState::Version(9));
         let mut store = encode_store([1; 16]);
         assert_eq!(decode_store(&store), Ok([1; 16]));

@@ -64,21 +64,17 @@ impl Snapshot {
             copied_bytes: 0,
             suffix,
         };
+
         let mut files: Vec<SnapshotFile> = disk.list(Dir::Large)?.into_iter().map(copied).collect();
         let sizes: Map<FileName, u64> = disk.list(Dir::Journal)?.into_iter().collect();
-        for name in self
-            .segments
-            .iter()
-            .filter(|id| **id != self.head.segment)
-            .map(|id| FileName::Segment(*id))
-        {
-            files.push(copied((
-                name,
-                *sizes
-                    .get(&name)
-                    .ok_or_else(|| error(format!("{name} is missing")))?,
-            )));
+        for &id in self.segments.iter().filter(|id| **id != self.head.segment) {
+            let name = FileName::Segment(id);
+            let Some(&size) = sizes.get(&name) else {
+                return Err(error(format!("{name} is missing")));
+            };
+            files.push(copied((name, size)));
         }
+
         // End the last segment as recovery would after trimming it.
         let name = FileName::Segment(self.head.segment);
         files.push(SnapshotFile {
@@ -86,6 +82,7 @@ impl Snapshot {
             copied_bytes: self.end,
             suffix: zeros(TRIM_MARGIN as usize),
         });
+
         if let Some(bytes) = checkpoint {
             // With both files, the backup survives damage to one of them.
             files.extend(Slot::ALL.map(|slot| given(FileName::Checkpoint(slot), bytes.clone())));
@@ -120,6 +117,7 @@ fn read_checkpoint(disk: &mut dyn BlockingDisk, slot: Slot, number: u64) -> Resu
             .ok()
             .filter(|header| header.number == number)
     };
+
     let header = decode(&read(UNIT)?).ok_or_else(unusable)?;
     let bytes = read(UNIT + header.length)?;
     let is_intact = decode(&bytes).is_some()

@@ -38,11 +38,11 @@ pub fn check_segment_bytes(bytes: u64) -> Result<(), String> {
 /// Returns the options with segment size, reserve and checkpoint interval fitted to the volume.
 pub(crate) fn fit_to_volume(options: &Options, volume: Volume) -> Options {
     let mut fitted = options.clone();
-    let largest = 1
-        << (volume.total_bytes / SEGMENTS_PER_VOLUME)
-            .max(MIN_SCALED_SEGMENT_BYTES)
-            .ilog2();
+    let share = (volume.total_bytes / SEGMENTS_PER_VOLUME).max(MIN_SCALED_SEGMENT_BYTES);
+    // Round down to a power of two.
+    let largest = 1 << share.ilog2();
     fitted.segment_bytes = options.segment_bytes.min(largest);
+
     if options.spare_segments > 0 {
         fitted.spare_segments = options
             .spare_segments
@@ -139,6 +139,7 @@ impl SpaceMonitor {
         self.available = self.available.saturating_sub(bytes);
         self.consumed += bytes;
         self.low |= self.available < self.watermark;
+
         let due = self.consumed >= self.segment_bytes / 8;
         if due {
             self.measure_soon();
@@ -147,7 +148,9 @@ impl SpaceMonitor {
     }
 
     pub(crate) fn measure_soon(&mut self) {
-        self.measure_at_us = self.measure_at_us.map(|_| 0);
+        if let Some(at_us) = &mut self.measure_at_us {
+            *at_us = 0;
+        }
     }
 
     pub(crate) fn next_deadline(&self) -> Option<u64> {
@@ -165,16 +168,16 @@ impl SpaceMonitor {
     pub(crate) fn measured(&mut self, available: Option<u64>, now_us: u64) {
         self.available = available.unwrap_or(self.available);
         self.consumed = 0;
+
         let hysteresis = if self.low { self.segment_bytes } else { 0 };
         self.low = self.available < self.watermark.saturating_add(hysteresis);
-        self.measure_at_us = Some(
-            now_us
-                + if self.is_tight() {
-                    MEASURE_TIGHT_US
-                } else {
-                    MEASURE_US
-                },
-        );
+
+        let interval_us = if self.is_tight() {
+            MEASURE_TIGHT_US
+        } else {
+            MEASURE_US
+        };
+        self.measure_at_us = Some(now_us + interval_us);
     }
 }
 

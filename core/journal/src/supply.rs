@@ -65,6 +65,7 @@ struct Job {
     running: bool,
 }
 
+/// The state of the next segment.
 #[derive(Debug)]
 enum Next {
     /// No segment is being prepared.
@@ -83,6 +84,7 @@ enum Next {
     },
 }
 
+/// The state of pre-writing a spare file with zeros.
 #[derive(Debug)]
 enum Fill {
     Idle {
@@ -146,7 +148,8 @@ impl Supply {
         seed: u64,
         segment_bytes: u64,
         spares: u32,
-        next: (u32, u32),
+        next_id: u32,
+        next_pool: u32,
     ) -> Supply {
         Supply {
             store,
@@ -154,8 +157,8 @@ impl Supply {
             draw: Draw::new(seed),
             segment_bytes,
             spares,
-            next_id: next.0,
-            next_pool: next.1,
+            next_id,
+            next_pool,
             covers: 1,
             next: Next::Idle,
             pool: VecDeque::new(),
@@ -236,19 +239,21 @@ impl Supply {
     ) -> (Segment, VecDeque<DiskOp>) {
         let id = self.next_id;
         self.next_id += 1;
-        let least = UNIT + bytes;
+        let min_size = UNIT + bytes;
         let mut steps = VecDeque::new();
         let name = FileName::Segment(id);
-        let spare = if least <= self.segment_bytes {
+
+        let spare = if min_size <= self.segment_bytes {
             self.take_spare()
         } else {
             None
         };
         let size = match (spare, pre_write) {
             (Some(_), _) => self.segment_bytes,
-            (None, Some(size)) => size.min(self.affordable_bytes()).max(least),
-            (None, None) => self.affordable_bytes().max(least),
+            (None, Some(size)) => size.min(self.affordable_bytes()).max(min_size),
+            (None, None) => self.affordable_bytes().max(min_size),
         };
+
         match spare {
             Some(from) => steps.push_back(DiskOp::Rename { from, to: name }),
             None => steps.push_back(DiskOp::Create { name, length: size }),
@@ -264,6 +269,8 @@ impl Supply {
                 });
             }
         }
+
+        // The header and the file's name become durable before the segment takes a block. Otherwise a crash could lose the file, with confirmed blocks in it.
         let salt = self.draw.next() as u32;
         let header = SegmentHeader {
             store: self.store,
@@ -285,15 +292,14 @@ impl Supply {
         if spare.is_some() {
             steps.push_back(DiskOp::SyncDir { dir: Dir::Pool });
         }
-        (
-            Segment {
-                id,
-                salt,
-                size,
-                offset: UNIT,
-            },
-            steps,
-        )
+
+        let segment = Segment {
+            id,
+            salt,
+            size,
+            offset: UNIT,
+        };
+        (segment, steps)
     }
 
     /// Takes the ready segment if a block of `bytes` fits in it. One that is too small is recycled, so that a larger
@@ -341,6 +347,7 @@ impl Supply {
             }
             Next::Making { .. } | Next::Ready(_) => false,
         };
+
         if due {
             let (segment, steps) = self.plan(bytes, first, false, None);
             let source = match steps.front() {
@@ -350,10 +357,7 @@ impl Supply {
             self.next = Next::Making {
                 segment,
                 source,
-                job: Job {
-                    steps,
-                    running: false,
-                },
+                job: Job::new(steps),
             };
         }
     }
@@ -420,6 +424,7 @@ impl Supply {
                 });
             }
         }
+
         match &mut self.fill {
             Fill::Filling {
                 number,
@@ -471,9 +476,9 @@ impl Supply {
         now_us: u64,
     ) -> Result<(), IoError> {
         match part {
-            Part::Next => self.next_done(result, now_us),
-            Part::Fill => self.fill_done(result, now_us),
-            Part::Reserve => self.allocate_done(result, now_us),
+            Part::Next => self.on_next_segment_io(result, now_us),
+            Part::Fill => self.on_fill_io(result, now_us),
+            Part::Reserve => self.on_reserve_io(result, now_us),
             Part::Recycling => {
                 self.recycling.running = false;
                 result?;
@@ -485,7 +490,7 @@ impl Supply {
         }
     }
 
-    fn next_done(&mut self, result: IoResult, now_us: u64) -> Result<(), IoError> {
+    fn on_next_segment_io(&mut self, result: IoResult, now_us: u64) -> Result<(), IoError> {
         match &mut self.next {
             Next::Making {
                 segment,
@@ -504,28 +509,7 @@ impl Supply {
                     Err(error) if error.kind == IoErrorKind::NoSpace && job.steps.len() >= 2 => {
                         let segment = *segment;
                         let source = *source;
-                        let released = self
-                            .spares_can_make_space(segment.size)
-                            .then(|| self.take_spare())
-                            .flatten();
-                        let names = [Some(FileName::Segment(segment.id)), source, released];
-                        let steps = names
-                            .into_iter()
-                            .flatten()
-                            .map(|name| DiskOp::Unlink { name })
-                            .collect();
-                        let retry_at_us = if released.is_some() {
-                            now_us
-                        } else {
-                            now_us + RETRY_US
-                        };
-                        self.next = Next::Full {
-                            job: Job {
-                                steps,
-                                running: false,
-                            },
-                            retry_at_us,
-                        };
+                        self.abandon_next_segment(segment, source, now_us);
                     }
                     Err(error) => return Err(error),
                 }
@@ -539,7 +523,32 @@ impl Supply {
         Ok(())
     }
 
-    fn fill_done(&mut self, result: IoResult, now_us: u64) -> Result<(), IoError> {
+    /// Deletes a segment that found the disk full, and schedules the next attempt. That comes at once if deleting a spare makes space for it.
+    fn abandon_next_segment(&mut self, segment: Segment, source: Option<FileName>, now_us: u64) {
+        let released = if self.spares_can_make_space(segment.size) {
+            self.take_spare()
+        } else {
+            None
+        };
+        let names = [Some(FileName::Segment(segment.id)), source, released];
+        let steps = names
+            .into_iter()
+            .flatten()
+            .map(|name| DiskOp::Unlink { name })
+            .collect();
+
+        let retry_at_us = if released.is_some() {
+            now_us
+        } else {
+            now_us + RETRY_US
+        };
+        self.next = Next::Full {
+            job: Job::new(steps),
+            retry_at_us,
+        };
+    }
+
+    fn on_fill_io(&mut self, result: IoResult, now_us: u64) -> Result<(), IoError> {
         if result
             .as_ref()
             .is_err_and(|error| error.kind == IoErrorKind::NotFound)
@@ -550,6 +559,7 @@ impl Supply {
             };
             return Ok(());
         }
+
         match &mut self.fill {
             Fill::Filling {
                 number,
@@ -559,9 +569,10 @@ impl Supply {
             } => {
                 *running = false;
                 if *written > 0 {
-                    *next_at_us +=
-                        FILL_PACE_US.max(FILL_DUTY_FACTOR * now_us.saturating_sub(*next_at_us));
+                    let write_us = now_us.saturating_sub(*next_at_us);
+                    *next_at_us += FILL_PACE_US.max(FILL_DUTY_FACTOR * write_us);
                 }
+
                 let number = *number;
                 match result {
                     Err(error) if error.kind == IoErrorKind::NoSpace => {
@@ -569,10 +580,7 @@ impl Supply {
                             name: FileName::PoolTemp(number),
                         }]);
                         self.fill = Fill::Discarding {
-                            job: Job {
-                                steps,
-                                running: false,
-                            },
+                            job: Job::new(steps),
                         };
                     }
                     Err(error) => return Err(error),
@@ -586,10 +594,7 @@ impl Supply {
                         ]);
                         self.fill = Fill::Renaming {
                             number,
-                            job: Job {
-                                steps,
-                                running: false,
-                            },
+                            job: Job::new(steps),
                         };
                     }
                     Ok(_) => {}
@@ -619,10 +624,22 @@ impl Supply {
 }
 
 impl Job {
+    fn new(steps: VecDeque<DiskOp>) -> Job {
+        Job {
+            steps,
+            running: false,
+        }
+    }
+
+    /// Returns the next step, unless one is still running.
     fn start(&mut self) -> Option<DiskOp> {
-        self.steps
-            .pop_front_if(|_| !self.running)
-            .inspect(|_| self.running = true)
+        if self.running {
+            return None;
+        }
+
+        let step = self.steps.pop_front()?;
+        self.running = true;
+        Some(step)
     }
 }
 
@@ -640,7 +657,7 @@ mod tests {
     use crate::io::{IoDone, IoError};
 
     fn supply(segment_bytes: u64, spares: u32) -> Supply {
-        Supply::new([0; 16], 1, 1, segment_bytes, spares, (1, 1))
+        Supply::new([0; 16], 1, 1, segment_bytes, spares, 1, 1)
     }
 
     /// Runs all operations up to `until_us`, completing each at once. Returns them with their times.

@@ -2,12 +2,17 @@
 
 use std::collections::VecDeque;
 
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct Count {
+    bodies: u64,
+    bytes: u64,
+}
+
 /// A count for each segment from `first` on. Segment ids are dense and only increase, so the counts are a deque.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tally {
     first: u32,
-    /// The number of bodies and their bytes.
-    counts: VecDeque<(u64, u64)>,
+    counts: VecDeque<Count>,
     is_disabled: bool,
 }
 
@@ -20,41 +25,47 @@ impl Tally {
         }
     }
 
-    pub(crate) fn add(&mut self, segment: u32, n: u64) {
-        self.add_sized(segment, n, 0);
+    pub(crate) fn add(&mut self, segment: u32, bodies: u64) {
+        self.add_sized(segment, bodies, 0);
     }
 
     #[inline]
-    pub(crate) fn add_sized(&mut self, segment: u32, n: u64, bytes: u64) {
-        if n == 0 || self.is_disabled {
+    pub(crate) fn add_sized(&mut self, segment: u32, bodies: u64, bytes: u64) {
+        if bodies == 0 || self.is_disabled {
             return;
         }
+
         if self.counts.is_empty() {
             self.first = segment;
         }
         while segment < self.first {
-            self.counts.push_front((0, 0));
+            self.counts.push_front(Count::default());
             self.first -= 1;
         }
         let at = (segment - self.first) as usize;
         if at >= self.counts.len() {
-            self.counts.resize(at + 1, (0, 0));
+            self.counts.resize(at + 1, Count::default());
         }
+
         let count = &mut self.counts[at];
-        *count = (count.0 + n, count.1 + bytes);
+        count.bodies += bodies;
+        count.bytes += bytes;
     }
 
     /// Subtracts what was added before.
-    pub(crate) fn take(&mut self, segment: u32, n: u64, bytes: u64) {
+    pub(crate) fn take(&mut self, segment: u32, bodies: u64, bytes: u64) {
         if self.is_disabled {
             return;
         }
+
         let count = segment
             .checked_sub(self.first)
             .and_then(|at| self.counts.get_mut(at as usize));
         let count = count.unwrap_or_else(|| panic!("segment {segment} was never counted"));
-        *count = (count.0 - n, count.1 - bytes);
-        while self.counts.front() == Some(&(0, 0)) {
+        count.bodies -= bodies;
+        count.bytes -= bytes;
+
+        while self.counts.front() == Some(&Count::default()) {
             self.counts.pop_front();
             self.first += 1;
         }
@@ -64,13 +75,12 @@ impl Tally {
         self.sized(segment).0
     }
 
-    /// The count and its bytes.
+    /// Returns the number of bodies in a segment, and their bytes.
     pub(crate) fn sized(&self, segment: u32) -> (u64, u64) {
         segment
             .checked_sub(self.first)
             .and_then(|at| self.counts.get(at as usize))
-            .copied()
-            .unwrap_or_default()
+            .map_or((0, 0), |count| (count.bodies, count.bytes))
     }
 
     /// Segments whose count is not 0.
@@ -78,8 +88,8 @@ impl Tally {
         self.counts
             .iter()
             .enumerate()
-            .filter(|(_, n)| n.0 > 0)
-            .map(|(at, n)| (self.first + at as u32, n.0))
+            .filter(|(_, count)| count.bodies > 0)
+            .map(|(at, count)| (self.first + at as u32, count.bodies))
     }
 }
 

@@ -130,23 +130,25 @@ pub(crate) struct Part {
 
 impl Part {
     pub(crate) fn push(&mut self, works: Vec<StoredWork>) {
-        if !works.is_empty() {
-            for work in &works {
-                match work {
-                    Work::Number { .. } | Work::DuplicateId(_) => self.numbered = true,
-                    Work::Remove {
-                        sequence,
-                        redelivery: Some(_),
-                        ..
-                    } => {
-                        let (first, last) = self.returned.unwrap_or((*sequence, *sequence));
-                        self.returned = Some((first.min(*sequence), last.max(*sequence)));
-                    }
-                    Work::Add { .. } | Work::Remove { .. } => {}
-                }
-            }
-            self.lists.push(Arc::new(works));
+        if works.is_empty() {
+            return;
         }
+
+        for work in &works {
+            match work {
+                Work::Number { .. } | Work::DuplicateId(_) => self.numbered = true,
+                Work::Remove {
+                    sequence,
+                    redelivery: Some(_),
+                    ..
+                } => {
+                    let (first, last) = self.returned.unwrap_or((*sequence, *sequence));
+                    self.returned = Some((first.min(*sequence), last.max(*sequence)));
+                }
+                Work::Add { .. } | Work::Remove { .. } => {}
+            }
+        }
+        self.lists.push(Arc::new(works));
     }
 
     /// All operations, in order.
@@ -238,7 +240,7 @@ pub(crate) struct Transactions {
     remember: Remember,
     pub(crate) open: Watched<(TxnId, QueueId), Open>,
     pub(crate) branches: Watched<TxnId, Branch>,
-    names: SortedMap<Xid, TxnId>,
+    by_xid: SortedMap<Xid, TxnId>,
     pub(crate) completed: Completed,
     pub(crate) sessions: Sessions,
     pub(crate) producers: Producers,
@@ -277,7 +279,7 @@ impl Transactions {
 
     /// Adds a branch, as from a checkpoint.
     pub(crate) fn restore(&mut self, txn: TxnId, branch: Branch) {
-        self.names.insert(branch.facts.xid.clone(), txn);
+        self.by_xid.insert(branch.facts.xid.clone(), txn);
         self.branches.insert(txn, branch);
     }
 
@@ -294,13 +296,14 @@ impl Transactions {
             xid,
             at_ms,
         } = commit;
+
         let mut committed = Vec::with_capacity(parts.len());
         for recorded in parts {
-            committed.push((
-                self.close(txn, &recorded, "commit", exists(recorded.queue))?,
-                recorded,
-            ));
+            let ahead =
+                self.take_written_ahead(txn, &recorded, "commit", exists(recorded.queue))?;
+            committed.push((ahead, recorded));
         }
+
         if let Some(xid) = xid {
             self.complete(xid, true, at_ms);
         }
@@ -328,24 +331,29 @@ impl Transactions {
             wall_ms,
             at_ms,
         } = prepare;
-        if let Some(before) = self.names.get(&xid) {
+        if let Some(before) = self.by_xid.get(&xid) {
             return Err(Refused::Missing(format!(
                 "branch {xid} is already prepared as transaction {before}"
             )));
         }
+
         let mut volatile = 0;
         let mut kept = SortedMap::new();
         for mut recorded in parts {
             let queue_exists = exists(recorded.queue);
-            let mut part = self.close(txn, &recorded, "prepare", queue_exists)?;
-            let all = recorded.figures.adds + recorded.figures.removes;
-            let here = recorded.works.iter().filter(|work| work.counts()).count() as u64;
-            volatile += all.saturating_sub(recorded.ahead.ops + here);
+            let mut part = self.take_written_ahead(txn, &recorded, "prepare", queue_exists)?;
+
+            // The totals include operations on non-persistent messages, which are not stored.
+            let total = recorded.figures.adds + recorded.figures.removes;
+            let inline = recorded.works.iter().filter(|work| work.counts()).count() as u64;
+            volatile += total.saturating_sub(recorded.ahead.ops + inline);
+
             part.push(placed(std::mem::take(&mut recorded.works), batch)?);
             if queue_exists && !part.is_empty() {
                 kept.insert(recorded.queue, part);
             }
         }
+
         let facts = Arc::new(Facts {
             xid,
             client,
@@ -366,7 +374,7 @@ impl Transactions {
     }
 
     /// Removes and returns the operations written ahead of `part`. They must be those that `part` expects.
-    fn close(
+    fn take_written_ahead(
         &mut self,
         txn: TxnId,
         part: &Recorded,
@@ -387,6 +395,7 @@ impl Transactions {
                 expected.0, expected.1, part.queue, found.0, found.1
             )));
         }
+
         Ok(self
             .open
             .remove(&key)
@@ -396,13 +405,13 @@ impl Transactions {
 
     /// Removes the parts written ahead that the transaction's commit or prepare did not refer to.
     fn take_unreferenced(&mut self, txn: TxnId) -> Vec<EndedPart> {
-        let left = self
+        let keys = self
             .open
             .keys_from((txn, QueueId(0)))
-            .take_while(|(t, _)| *t == txn)
+            .take_while(|(owner, _)| *owner == txn)
             .copied();
-        let left: Vec<(TxnId, QueueId)> = left.collect();
-        left.into_iter()
+        let keys: Vec<(TxnId, QueueId)> = keys.collect();
+        keys.into_iter()
             .filter_map(|key| self.drop_open(&key))
             .collect()
     }
@@ -420,26 +429,29 @@ impl Transactions {
     /// that no longer exist.
     pub(crate) fn start(&mut self, exists: impl Fn(QueueId, Sequence) -> bool) {
         let open: Vec<(TxnId, QueueId)> = self.open.iter().map(|(key, _)| *key).collect();
-        open.iter().for_each(|key| drop(self.open.remove(key)));
+        for key in &open {
+            self.open.remove(key);
+        }
+
         let branches: Vec<TxnId> = self.branches.iter().map(|(txn, _)| *txn).collect();
         for txn in branches {
             let Some(branch) = self.branches.get_mut(&txn) else {
                 continue;
             };
-            let mut lost = 0;
-            for (queue, list) in branch
-                .parts
-                .iter_mut()
-                .flat_map(|(id, part)| part.lists.iter_mut().map(|l| (*id, l)))
-            {
-                let gone = |work: &StoredWork| matches!(work, Work::Remove { sequence, .. } if !exists(queue, *sequence));
-                if list.iter().any(gone) {
-                    let before = list.len();
-                    Arc::make_mut(list).retain(|work| !gone(work));
-                    lost += (before - list.len()) as u64;
+
+            for (&queue, part) in branch.parts.iter_mut() {
+                let is_obsolete = |work: &StoredWork| match work {
+                    Work::Remove { sequence, .. } => !exists(queue, *sequence),
+                    _ => false,
+                };
+                for list in &mut part.lists {
+                    if list.iter().any(is_obsolete) {
+                        let before = list.len();
+                        Arc::make_mut(list).retain(|work| !is_obsolete(work));
+                        branch.volatile += (before - list.len()) as u64;
+                    }
                 }
             }
-            branch.volatile += lost;
         }
     }
 
@@ -452,7 +464,8 @@ impl Transactions {
             at_ms,
         } = decide;
         let txn = self.in_doubt(&xid, "decision")?;
-        self.names.remove(&xid);
+
+        self.by_xid.remove(&xid);
         let parts = self.branches.remove(&txn).map(|branch| branch.parts);
         self.complete(xid, commit, at_ms);
         Ok(ended_parts(
@@ -469,6 +482,7 @@ impl Transactions {
         let Some(branch) = self.branches.get_mut(&txn) else {
             return Ok(Vec::new());
         };
+
         Ok(match heuristic.outcome {
             HeuristicOutcome::PartRolledBack(queue) => {
                 let Heuristic {
@@ -492,10 +506,10 @@ impl Transactions {
             }
             _ => {
                 let parts = std::mem::take(&mut branch.parts);
-                let left =
+                let ended =
                     ended_parts(parts, heuristic.commit, &heuristic.numbers, heuristic.at_ms);
                 branch.decided = Some(Box::new(heuristic));
-                left
+                ended
             }
         })
     }
@@ -503,7 +517,7 @@ impl Transactions {
     /// Drops all state of a branch that is decided.
     pub(crate) fn forget(&mut self, xid: &Xid) -> Result<(), Refused> {
         self.completed.remove(xid);
-        let Some(txn) = self.names.get(xid) else {
+        let Some(txn) = self.by_xid.get(xid) else {
             return Ok(());
         };
         if self
@@ -515,8 +529,9 @@ impl Transactions {
                 "a record forgets branch {xid}, which has no recorded decision"
             )));
         }
+
         self.branches.remove(txn);
-        self.names.remove(xid);
+        self.by_xid.remove(xid);
         Ok(())
     }
 
@@ -527,46 +542,46 @@ impl Transactions {
             (queue, DuplicateId([0; 16])),
             (queue, DuplicateId([u8::MAX; 16])),
         );
+
         let open: Vec<(TxnId, QueueId)> = self
             .open
             .iter()
             .map(|(key, _)| *key)
             .filter(|key| key.1 == queue)
             .collect();
-        let mut gone: Vec<EndedPart> = open.iter().filter_map(|key| self.drop_open(key)).collect();
-        let with = self
+        let mut ended: Vec<EndedPart> = open.iter().filter_map(|key| self.drop_open(key)).collect();
+
+        let affected = self
             .branches
             .iter()
             .filter(|(_, branch)| branch.parts.contains_key(&queue));
-        let with: Vec<TxnId> = with.map(|(txn, _)| *txn).collect();
-        for txn in with {
-            let part = self
-                .branches
-                .get_mut(&txn)
-                .and_then(|branch| branch.parts.remove(&queue));
-            gone.extend(part.map(|part| EndedPart {
-                queue,
-                part,
-                resolution: Resolution::Drop,
-            }));
+        let affected: Vec<TxnId> = affected.map(|(txn, _)| *txn).collect();
+        for txn in affected {
+            if let Some(branch) = self.branches.get_mut(&txn)
+                && let Some(part) = branch.parts.remove(&queue)
+            {
+                ended.push(EndedPart {
+                    queue,
+                    part,
+                    resolution: Resolution::Drop,
+                });
+            }
         }
-        gone
+        ended
     }
 
     /// Finds the undecided branch with this XID. `what` names the record in the error.
     fn in_doubt(&self, xid: &Xid, what: &str) -> Result<TxnId, Refused> {
-        let txn = self.names.get(xid);
-        let txn = txn.filter(|txn| {
-            self.branches
-                .get(txn)
-                .is_some_and(|branch| branch.decided.is_none())
-        });
-        let missing = || {
-            Refused::Missing(format!(
-                "a {what} refers to branch {xid}, which is not in doubt"
-            ))
-        };
-        txn.copied().ok_or_else(missing)
+        if let Some(txn) = self.by_xid.get(xid)
+            && let Some(branch) = self.branches.get(txn)
+            && branch.decided.is_none()
+        {
+            return Ok(*txn);
+        }
+
+        Err(Refused::Missing(format!(
+            "a {what} refers to branch {xid}, which is not in doubt"
+        )))
     }
 
     fn complete(&mut self, xid: Xid, committed: bool, at_ms: u64) {
@@ -668,22 +683,23 @@ fn ended_parts(
     numbers: &[(QueueId, Numbers)],
     at_ms: u64,
 ) -> Vec<EndedPart> {
-    let of = |queue| {
+    let numbers_of = |queue| {
         numbers
             .iter()
-            .find(|(q, _)| *q == queue)
+            .find(|(id, _)| *id == queue)
             .map(|(_, numbers)| *numbers)
     };
     let resolve = |queue| {
         if commit {
             Resolution::Commit {
-                numbers: of(queue),
+                numbers: numbers_of(queue),
                 at_ms,
             }
         } else {
             Resolution::Rollback
         }
     };
+
     parts
         .into_iter()
         .map(|(queue, part)| EndedPart {
@@ -697,8 +713,8 @@ fn ended_parts(
 /// The sequence of the message that a commit adds at this index.
 pub(crate) fn number(queue: QueueId, numbers: Option<Numbers>, index: u32) -> Result<u64, Refused> {
     let number = numbers
-        .filter(|n| index < n.count)
-        .and_then(|n| n.first.checked_add(u64::from(index)));
+        .filter(|numbers| index < numbers.count)
+        .and_then(|numbers| numbers.first.checked_add(u64::from(index)));
     number.ok_or_else(|| {
         Refused::Missing(format!(
             "a commit has no sequence number for its message {index} in queue {queue}: {numbers:?}"

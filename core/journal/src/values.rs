@@ -22,11 +22,7 @@ impl Values {
 
     /// The values that follow `after`, or all values.
     pub(crate) fn iter_after(&self, after: Option<ValueKey>) -> impl Iterator<Item = &Meta> {
-        self.0
-            .range((
-                after.map_or(Bound::Unbounded, Bound::Excluded),
-                Bound::Unbounded,
-            ))
-            .map(|(_, meta)| meta)
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        self.0.range((from, Bound::Unbounded)).map(|(_, meta)| meta)
     }
 }

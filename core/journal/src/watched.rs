@@ -78,6 +78,7 @@ impl<K: Ord + Clone, V: Clone> Watched<K, V> {
         self.entries.remove(key).map(|(_, value)| value)
     }
 
+    /// Saves a value that is about to change, if the snapshot contains it and has not returned it yet.
     fn save_for_snapshot(&mut self, key: &K) {
         let Some(watch) = &mut self.watch else { return };
         if watch.after.as_ref().is_none_or(|after| after < key)
@@ -90,11 +91,15 @@ impl<K: Ord + Clone, V: Clone> Watched<K, V> {
 
     /// Begins a snapshot for [`Watched::next_in_snapshot`], or ends it.
     pub(crate) fn watch(&mut self, watch: bool) {
-        self.generation += u64::from(watch);
-        self.watch = watch.then_some(Watch {
-            after: None,
-            saved: Vec::new(),
-        });
+        if watch {
+            self.generation += 1;
+            self.watch = Some(Watch {
+                after: None,
+                saved: Vec::new(),
+            });
+        } else {
+            self.watch = None;
+        }
     }
 
     /// Returns the snapshot's next entry. Each entry that is visited decrements `budget`. `None` means that the snapshot
@@ -106,6 +111,7 @@ impl<K: Ord + Clone, V: Clone> Watched<K, V> {
             if let Some(saved) = watch.saved.pop() {
                 return Some(saved);
             }
+
             let from = watch
                 .after
                 .as_ref()
@@ -117,6 +123,7 @@ impl<K: Ord + Clone, V: Clone> Watched<K, V> {
                 *budget += 1;
                 return None;
             };
+
             watch.after = Some(key.clone());
             if *changed < self.generation {
                 return Some((key.clone(), value.clone()));
@@ -143,12 +150,18 @@ mod tests {
                 match draw.next() % 4 {
                     0 | 1 => map.insert(key, value),
                     2 => drop(map.remove(&key)),
-                    _ => map.get_mut(&key).into_iter().for_each(|v| *v = value),
+                    _ => {
+                        if let Some(v) = map.get_mut(&key) {
+                            *v = value;
+                        }
+                    }
                 }
             };
             // Take two snapshots, because the second must return the same entries again. The first may end early.
             for ended in [draw.next().is_multiple_of(4), false] {
-                (0..draw.next() % 30).for_each(|_| change(&mut map, &mut draw));
+                for _ in 0..draw.next() % 30 {
+                    change(&mut map, &mut draw);
+                }
                 map.watch(true);
                 let expected: SortedMap<u64, u64> = map.iter().map(|(k, v)| (*k, *v)).collect();
                 let mut returned = SortedMap::new();
@@ -166,7 +179,9 @@ mod tests {
                     if all || ended {
                         break;
                     }
-                    (0..draw.next() % 4).for_each(|_| change(&mut map, &mut draw));
+                    for _ in 0..draw.next() % 4 {
+                        change(&mut map, &mut draw);
+                    }
                     saved += map.watch.as_ref().map_or(0, |watch| watch.saved.len());
                 }
                 if ended {

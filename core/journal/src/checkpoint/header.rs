@@ -70,6 +70,7 @@ impl Header {
         put_u64(&mut out, if self.moment.stopped { STOPPED } else { 0 });
         put_u64(&mut out, 0);
         put_u64(&mut out, 0);
+
         debug_assert_eq!(out.len(), SUMMED);
         let sum = crc(0, &out);
         put_u32(&mut out, sum);
@@ -82,7 +83,7 @@ impl Header {
         let mut r = Reader::new(bytes);
         let magic = r.take(8).ok()?;
         let version = r.u32().ok()?;
-        let _ = r.u32().ok()?;
+        let _reserved = r.u32().ok()?;
         let store = r.take(16).ok()?.try_into().ok()?;
         let number = r.u64().ok()?;
         let salt = r.u32().ok()?;
@@ -100,13 +101,15 @@ impl Header {
         let chain = r.u32().ok()?;
         let sum = r.u32().ok()?;
         let stopped = r.u64().ok()? & STOPPED != 0;
-        r.take(16).ok()?;
+        let _reserved = r.take(16).ok()?;
+
         if magic != MAGIC || r.u32().ok()? != crc(0, bytes.get(..SUMMED)?) {
             return None;
         }
         if !READS.contains(&version) {
             return Some(Err(version));
         }
+
         let moment = Moment {
             store,
             run,

@@ -4,7 +4,7 @@ use super::transactions;
 use crate::bytes_io::{Malformed, Reader, put_u32, put_u32s, put_u64, put_u64s};
 use crate::index::{Facts, Marks, Note, Place, Stored, Suspect};
 use crate::page::{self, Page, Paged};
-use crate::record::{self, Ranges, Records, close, open, put_overlay};
+use crate::record::{self, Ranges, Records, close, flag_if, open, put_overlay};
 use crate::transactions::{Branch, IdKey, Outcome, ProducerKey, Session, StoredWork};
 use packhorse_model::{ClientSession, EntryKey, Head, LaneId, LargeId, QueueId, TxnId, Xid};
 use packhorse_store::{Blame, LaneOp, Meta, OriginRun};
@@ -168,7 +168,7 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Item<'_>, Malformed> {
                 key,
                 head,
                 stored,
-                note: numbers(&mut r, flags)?,
+                note: read_note(&mut r, flags)?,
             }
         }
         code::PAGE => Item::Page {
@@ -181,7 +181,7 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Item<'_>, Malformed> {
         },
         code::NUMBERS => Item::Numbers {
             key: record::key(&mut r)?,
-            note: numbers(&mut r, flags)?,
+            note: read_note(&mut r, flags)?,
         },
         code::MOVED => Item::Moved {
             key: record::key(&mut r)?,
@@ -231,7 +231,7 @@ pub(super) fn stored(r: &mut Reader<'_>, large: bool) -> Result<Stored, Malforme
     })
 }
 
-fn numbers(r: &mut Reader<'_>, flags: u8) -> Result<Note, Malformed> {
+fn read_note(r: &mut Reader<'_>, flags: u8) -> Result<Note, Malformed> {
     let deliveries = r.u32()?;
     let attempts = r.u32()?;
     let suspect = if flags & SUSPECT != 0 {
@@ -240,7 +240,7 @@ fn numbers(r: &mut Reader<'_>, flags: u8) -> Result<Note, Malformed> {
         let at_ms = r.u64()?;
         Some(Box::new(Suspect {
             blame: Blame(crashes),
-            marked_ms: (marked != 0).then_some(at_ms),
+            marked_ms: if marked != 0 { Some(at_ms) } else { None },
         }))
     } else {
         None
@@ -250,6 +250,7 @@ fn numbers(r: &mut Reader<'_>, flags: u8) -> Result<Note, Malformed> {
     } else {
         None
     };
+
     Ok(Note {
         deliveries,
         attempts,
@@ -268,7 +269,7 @@ pub(super) fn put_stored(out: &mut Vec<u8>, stored: &Stored) {
     }
 }
 
-pub(super) fn put_numbers(out: &mut Vec<u8>, note: &Note) {
+pub(super) fn put_note(out: &mut Vec<u8>, note: &Note) {
     put_u32(out, note.deliveries);
     put_u32(out, note.attempts);
     if let Some(suspect) = &note.suspect {
@@ -285,8 +286,7 @@ pub(super) fn flags(stored: Option<&Stored>, note: Option<&Note>) -> u8 {
     let large = matches!(stored, Some(Stored::Large { .. }));
     let overlay = note.is_some_and(|note| note.overlay.is_some());
     let suspect = note.is_some_and(|note| note.suspect.is_some());
-    let flag = |set, flag| if set { flag } else { 0 };
-    flag(large, LARGE) | flag(overlay, OVERLAY) | flag(suspect, SUSPECT)
+    flag_if(large, LARGE) | flag_if(overlay, OVERLAY) | flag_if(suspect, SUSPECT)
 }
 
 /// Writes the table of segments, which ends a checkpoint.

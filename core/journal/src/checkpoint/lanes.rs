@@ -16,6 +16,7 @@ pub(super) fn put_lane_items(out: &mut Vec<u8>, lane: RecoveredLane) {
         mut open,
     } = lane;
     let is_closed = open.iter().all(|open| open.epoch != current);
+
     // The epoch that is opened last becomes the current one.
     sort_by_key(&mut open, |open| open.epoch == current);
     for RecoveredEpoch {
@@ -42,6 +43,7 @@ pub(super) fn put_lane_items(out: &mut Vec<u8>, lane: RecoveredLane) {
             },
         );
     }
+
     if is_closed {
         put_lane(
             out,

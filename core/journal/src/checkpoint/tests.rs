@@ -303,8 +303,9 @@ fn fold(next_queue: u64, items: &[u8], file: &PageFile, tail: &[Block]) -> Fold 
         file.read(extent)
             .filter(|_| held.iter().any(|h| h.id == extent.place.segment))
     };
-    tail.iter()
-        .for_each(|(meta, content)| fold.apply_with(meta, *content, read).unwrap());
+    for (meta, content) in tail.iter() {
+        fold.apply_with(meta, *content, read).unwrap();
+    }
     fold.list_pages(read).unwrap();
     fold
 }
@@ -377,9 +378,9 @@ fn a_checkpoint_plus_later_blocks_equals_the_whole_log() {
         let covered = FIRST + 1 + history.below(39 - FIRST as u64) as usize;
         let most = 1 + history.below(4) as usize;
         let mut before = Fold::new(REMEMBER);
-        all[..=FIRST]
-            .iter()
-            .for_each(|(meta, content)| before.apply(meta, *content).unwrap());
+        for (meta, content) in all[..=FIRST].iter() {
+            before.apply(meta, *content).unwrap();
+        }
         // The index applies transactions in slices, some of which fall between the checkpoint's slices.
         let mut slices = Draw::new(seed + 1);
         let mut index = Index::new(2);
@@ -400,7 +401,9 @@ fn a_checkpoint_plus_later_blocks_equals_the_whole_log() {
                 *applied += 1;
             }
         };
-        (FIRST + 1..covered).for_each(|_| apply(&mut index, &mut file, &mut applied));
+        for _ in FIRST + 1..covered {
+            apply(&mut index, &mut file, &mut applied);
+        }
         take_in(&mut index);
         if seed % 3 == 0 {
             compacted +=
@@ -437,8 +440,9 @@ fn a_checkpoint_plus_later_blocks_equals_the_whole_log() {
         // A queue that is created after the covered block is accounted for again when its block is replayed.
         let next_queue = index.next_queue();
         let mut whole = Fold::new(REMEMBER);
-        all.iter()
-            .for_each(|(meta, content)| whole.apply(meta, *content).unwrap());
+        for (meta, content) in all.iter() {
+            whole.apply(meta, *content).unwrap();
+        }
         let (expected, places, _) = facts(whole, &file, history.queues);
         for thing in expected.iter().flatten() {
             match thing {
@@ -531,7 +535,9 @@ fn a_long_queue_costs_a_few_bytes() {
     assert!(items.len() < 1000, "{} bytes", items.len());
     // Acknowledge every other entry, which is the worst case for encoding ranges.
     let mut batch = Batch::default();
-    (0..50_000).for_each(|n| batch.acknowledge(queue, 2 * n));
+    for n in 0..50_000 {
+        batch.acknowledge(queue, 2 * n);
+    }
     index
         .apply(&Encoded::new(batch).meta, place(4), &mut Vec::new())
         .unwrap();

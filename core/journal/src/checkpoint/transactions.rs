@@ -46,7 +46,9 @@ pub(super) fn decode<'a>(code: u8, flags: u8, mut r: Reader<'a>) -> Result<Item<
             let volatile = r.u64()?;
             let xid = transactions::xid(r)?;
             let client = r.text()?.into();
-            let lost: Result<Vec<LostPart>, Malformed> = (0..r.u32()?).map(|_| lost(r)).collect();
+            let lost = (0..r.u32()?)
+                .map(|_| read_lost_part(r))
+                .collect::<Result<Vec<_>, _>>()?;
             let decided = if flags & DECIDED == 0 {
                 None
             } else {
@@ -55,6 +57,7 @@ pub(super) fn decode<'a>(code: u8, flags: u8, mut r: Reader<'a>) -> Result<Item<
                     flags & COMMITTED != 0,
                 )?))
             };
+
             let facts = Arc::new(Facts {
                 xid,
                 client,
@@ -66,7 +69,7 @@ pub(super) fn decode<'a>(code: u8, flags: u8, mut r: Reader<'a>) -> Result<Item<
                 branch: Branch {
                     facts,
                     parts: SortedMap::new(),
-                    lost: lost?,
+                    lost,
                     volatile,
                     decided,
                 },
@@ -103,13 +106,13 @@ pub(super) fn decode<'a>(code: u8, flags: u8, mut r: Reader<'a>) -> Result<Item<
         }
         code::SESSION => Item::Session {
             id: ClientSession(transactions::id(r)?),
-            session: session(r)?,
+            session: read_session(r)?,
         },
         code::PRODUCER => {
             let key = (QueueId(r.u64()?), ProducerId(transactions::id(r)?));
             Item::Producer {
                 key,
-                producer: session(r)?,
+                producer: read_session(r)?,
             }
         }
         code::DUPLICATE_ID => {
@@ -124,7 +127,7 @@ pub(super) fn decode<'a>(code: u8, flags: u8, mut r: Reader<'a>) -> Result<Item<
 }
 
 /// Reads the numbers of a session or a producer, which end its item.
-fn session(r: &mut Reader<'_>) -> Result<Session, Malformed> {
+fn read_session(r: &mut Reader<'_>) -> Result<Session, Malformed> {
     Ok(Session {
         floor: r.u64()?,
         used_ms: r.u64()?,
@@ -132,7 +135,7 @@ fn session(r: &mut Reader<'_>) -> Result<Session, Malformed> {
     })
 }
 
-fn lost(r: &mut Reader<'_>) -> Result<LostPart, Malformed> {
+fn read_lost_part(r: &mut Reader<'_>) -> Result<LostPart, Malformed> {
     let queue = QueueId(r.u64()?);
     let wall_ms = r.u64()? as i64;
     Ok(LostPart {
@@ -161,20 +164,20 @@ pub(super) struct TransactionWriter {
 
 impl TransactionWriter {
     /// Writes more items while `budget` (in entries) and the slice's size allow. Returns true once all are written.
-    /// Counts the referenced bodies per segment in `whole`.
+    /// Counts the referenced bodies per segment in `referenced`.
     pub(super) fn write_slice(
         &mut self,
         transactions: &mut Transactions,
         budget: &mut usize,
         out: &mut Vec<u8>,
-        whole: &mut Tally,
+        referenced: &mut Tally,
     ) -> bool {
         while *budget > 0 && out.len() < SLICE_BYTES {
             if let Some(list) = self.lists.front_mut() {
-                if list.write_slice(budget, out, whole) {
+                if list.write_slice(budget, out, referenced) {
                     self.lists.pop_front();
                 }
-            } else if !self.next(transactions, budget, out) {
+            } else if !self.write_next_item(transactions, budget, out) {
                 return *budget > 0;
             }
         }
@@ -183,7 +186,7 @@ impl TransactionWriter {
 
     /// Writes the next item, and queues its operations for later. Returns false if the budget is used up or no item is
     /// left.
-    fn next(
+    fn write_next_item(
         &mut self,
         transactions: &mut Transactions,
         budget: &mut usize,
@@ -193,7 +196,7 @@ impl TransactionWriter {
             *budget = budget.saturating_sub(BRANCH_COST);
             put_branch(out, txn, &branch);
             for (queue, part) in branch.parts {
-                self.add(txn, queue, true, part.lists);
+                self.defer_lists(txn, queue, true, part.lists);
             }
         } else if let Some(((txn, queue), ahead)) = transactions.open.next_in_snapshot(budget) {
             let start = open(out, code::AHEAD, 0);
@@ -201,7 +204,7 @@ impl TransactionWriter {
             put_u64(out, queue.0);
             put_u32(out, ahead.records);
             close(out, start);
-            self.add(txn, queue, false, ahead.part.lists);
+            self.defer_lists(txn, queue, false, ahead.part.lists);
         } else if let Some((xid, outcome)) =
             transactions.completed.outcomes.next_in_snapshot(budget)
         {
@@ -241,7 +244,7 @@ impl TransactionWriter {
         true
     }
 
-    fn add(
+    fn defer_lists(
         &mut self,
         txn: TxnId,
         queue: QueueId,
@@ -260,19 +263,23 @@ impl TransactionWriter {
 
 impl List {
     /// Writes as many operations as fit in the slice. Returns true if the list is complete.
-    fn write_slice(&mut self, budget: &mut usize, out: &mut Vec<u8>, whole: &mut Tally) -> bool {
+    fn write_slice(
+        &mut self,
+        budget: &mut usize,
+        out: &mut Vec<u8>,
+        referenced: &mut Tally,
+    ) -> bool {
         let mut free_bytes = SLICE_BYTES.saturating_sub(out.len());
-        let fits = |work: &&StoredWork| {
-            let fits = free_bytes > 0;
-            free_bytes = free_bytes.saturating_sub(bytes(work));
-            fits
-        };
-        let count = self.works[self.from..]
-            .iter()
-            .take(*budget)
-            .take_while(fits)
-            .count();
+        let mut count = 0;
+        for work in self.works[self.from..].iter().take(*budget) {
+            if free_bytes == 0 {
+                break;
+            }
+            free_bytes = free_bytes.saturating_sub(estimated_bytes(work));
+            count += 1;
+        }
         *budget -= count;
+
         let start = open(
             out,
             code::OPERATIONS,
@@ -291,7 +298,7 @@ impl List {
                     put_add(out, *index, head, matches!(content, Stored::Large { .. }));
                     put_stored(out, content);
                     if let Stored::Body { place, .. } = content {
-                        whole.add(place.segment, 1);
+                        referenced.add(place.segment, 1);
                     }
                 }
                 Work::Remove {
@@ -303,7 +310,8 @@ impl List {
                     put_remove(
                         out,
                         *sequence,
-                        (*deliveries, *attempts),
+                        *deliveries,
+                        *attempts,
                         redelivery.as_deref(),
                     );
                 }
@@ -316,18 +324,19 @@ impl List {
             }
         }
         close(out, start);
+
         self.from += count;
         self.from == self.works.len()
     }
 }
 
 /// Estimates the encoded size of an operation.
-fn bytes(work: &StoredWork) -> usize {
+fn estimated_bytes(work: &StoredWork) -> usize {
     let overlay = match work {
         Work::Remove {
-            redelivery: Some(back),
+            redelivery: Some(redelivery),
             ..
-        } => back.overlay.as_deref(),
+        } => redelivery.overlay.as_deref(),
         Work::Remove { .. } | Work::Add { .. } | Work::Number { .. } | Work::DuplicateId(_) => None,
     };
     let detail = |overlay: &Overlay| {
@@ -350,11 +359,13 @@ fn put_branch(out: &mut Vec<u8>, txn: TxnId, branch: &Branch) {
     let flags = decided.as_ref().map_or(0, |decided| {
         DECIDED | if decided.commit { COMMITTED } else { 0 }
     });
+
     let start = open(out, code::BRANCH, flags);
     put_txn(out, txn);
     put_u64s(out, &[facts.at_ms, facts.wall_ms as u64, *volatile]);
     put_xid(out, &facts.xid);
     put_bytes(out, facts.client.as_bytes());
+
     put_u32(out, lost.len() as u32);
     for LostPart {
         queue,
@@ -367,6 +378,7 @@ fn put_branch(out: &mut Vec<u8>, txn: TxnId, branch: &Branch) {
         put_bytes(out, who.as_bytes());
         put_bytes(out, reason.as_bytes());
     }
+
     if let Some(decided) = decided {
         put_heuristic(out, decided);
     }

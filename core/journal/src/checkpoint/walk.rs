@@ -1,6 +1,6 @@
 //! Walks the index and writes it as checkpoint sections, one slice at a time.
 
-use super::item::{code, flags, put_numbers, put_stored};
+use super::item::{code, flags, put_note, put_stored};
 use super::lanes::{put_lane_items, put_origins_item};
 use super::transactions::TransactionWriter;
 use crate::bytes_io::{put_bytes, put_u64, put_u64s};
@@ -23,11 +23,11 @@ pub(super) const SLICE_BYTES: usize = 128 * 1024;
 
 /// The position of a walk: what it writes next.
 #[derive(Clone, Debug)]
-enum At {
+enum Cursor {
     /// The transactions, as they were when the walk began.
     Transactions,
     /// The queue after this one.
-    After(Option<QueueId>),
+    QueueAfter(Option<QueueId>),
     /// The queue's page after this one.
     Pages {
         queue: QueueId,
@@ -55,9 +55,10 @@ enum At {
 pub(crate) struct Walk {
     /// The end of the covered block. Entries stored beyond it are left out, because replay restores them.
     boundary: Place,
-    at: At,
+    cursor: Cursor,
     writer: TransactionWriter,
-    whole: Tally,
+    /// The bodies and pages that the items so far refer to, by segment.
+    referenced: Tally,
 }
 
 impl Walk {
@@ -66,74 +67,81 @@ impl Walk {
         index.watch(true);
         Walk {
             boundary,
-            at: At::Transactions,
+            cursor: Cursor::Transactions,
             writer: TransactionWriter::default(),
-            whole: Tally::default(),
+            referenced: Tally::default(),
         }
     }
 
     /// Returns whether the whole index has been written.
     pub(crate) fn done(&self) -> bool {
-        matches!(self.at, At::Done)
+        matches!(self.cursor, Cursor::Done)
     }
 
     /// Returns the number of bodies and pages in `segment` that the items so far refer to.
     pub(crate) fn held(&self, segment: u32) -> u64 {
-        self.whole.get(segment)
+        self.referenced.get(segment)
     }
 
     /// Returns the ids of all segments that the items so far refer to.
     pub(crate) fn segments(&self) -> impl Iterator<Item = u32> + '_ {
-        self.whole.iter().map(|(id, _)| id)
+        self.referenced.iter().map(|(id, _)| id)
     }
 
-    /// Appends the next slice to a section. It visits up to `most` entries, or fewer if it reaches the limit on queues
+    /// Appends the next slice to a section. It visits up to `max_entries` entries, or fewer if it reaches the limit on queues
     /// or bytes.
-    pub(crate) fn slice(&mut self, index: &mut Index, out: &mut Vec<u8>, most: usize) {
-        let mut queues = SLICE_QUEUES;
-        let mut entries = most;
-        while queues > 0 && entries > 0 && out.len() < SLICE_BYTES {
-            queues -= 1;
-            match self.at.clone() {
-                At::Transactions => {
+    pub(crate) fn slice(&mut self, index: &mut Index, out: &mut Vec<u8>, max_entries: usize) {
+        let mut steps = SLICE_QUEUES;
+        let mut budget = max_entries;
+        while steps > 0 && budget > 0 && out.len() < SLICE_BYTES {
+            steps -= 1;
+            match self.cursor.clone() {
+                Cursor::Transactions => {
                     let transactions = &mut index.transactions;
                     if self
                         .writer
-                        .write_slice(transactions, &mut entries, out, &mut self.whole)
+                        .write_slice(transactions, &mut budget, out, &mut self.referenced)
                     {
-                        self.at = At::After(None);
+                        self.cursor = Cursor::QueueAfter(None);
                     }
                 }
-                At::After(before) => match index.queue_after(before) {
-                    Some(id) => self.queue(index, id, out),
-                    None => self.at = At::Lanes(None),
+                Cursor::QueueAfter(before) => match index.queue_after(before) {
+                    Some(id) => self.write_queue(index, id, out),
+                    None => self.cursor = Cursor::Lanes(None),
                 },
-                At::Pages { queue, after } => self.pages(index, queue, after, &mut entries, out),
-                At::Entries { queue, from } => self.entries(index, queue, from, &mut entries, out),
-                At::Origins { queue, from } => self.origins(index, queue, from, &mut entries, out),
-                At::Lanes(after) => match index.lanes.iter_after(after).next() {
+                Cursor::Pages { queue, after } => {
+                    self.write_pages(index, queue, after, &mut budget, out)
+                }
+                Cursor::Entries { queue, from } => {
+                    self.write_entries(index, queue, from, &mut budget, out)
+                }
+                Cursor::Origins { queue, from } => {
+                    self.write_origins(index, queue, from, &mut budget, out)
+                }
+                Cursor::Lanes(after) => match index.lanes.iter_after(after).next() {
                     Some(lane) => {
-                        self.at = At::Lanes(Some(lane.id));
-                        entries = entries.saturating_sub(NOTE_COST);
+                        self.cursor = Cursor::Lanes(Some(lane.id));
+                        budget = budget.saturating_sub(NOTE_COST);
                         put_lane_items(out, lane);
                     }
-                    None => self.at = At::Values(None),
+                    None => self.cursor = Cursor::Values(None),
                 },
-                At::Values(after) => match index.values.iter_after(after).next() {
+                Cursor::Values(after) => match index.values.iter_after(after).next() {
                     Some(meta) => {
-                        self.at = At::Values(Some((meta.kind, meta.key.clone())));
-                        entries = entries.saturating_sub(NOTE_COST);
+                        self.cursor = Cursor::Values(Some((meta.kind, meta.key.clone())));
+                        budget = budget.saturating_sub(NOTE_COST);
                         put_value(out, meta);
                     }
-                    None => self.at = At::Done,
+                    None => self.cursor = Cursor::Done,
                 },
-                At::Done => break,
+                Cursor::Done => break,
             }
         }
+
         self.moved(index, out);
     }
 
-    fn queue(&mut self, index: &mut Index, id: QueueId, out: &mut Vec<u8>) {
+    fn write_queue(&mut self, index: &mut Index, id: QueueId, out: &mut Vec<u8>) {
         let queue = index.queue(id).expect("ids are those of queues");
         queue.normalize_marks();
         let Facts {
@@ -143,41 +151,46 @@ impl Walk {
             reserved,
             marks,
         } = &queue.facts;
+
         let start = open(out, code::QUEUE, 0);
         put_u64s(out, &[id.0, *next, *reserved]);
         put_bytes(out, name.as_str().as_bytes());
         put_settings(out, settings);
         put_ranges(out, marks.ranges.iter().copied());
         close(out, start);
-        self.at = At::Pages {
+
+        self.cursor = Cursor::Pages {
             queue: id,
             after: None,
         };
     }
 
-    fn pages(
+    fn write_pages(
         &mut self,
         index: &mut Index,
         id: QueueId,
         after: Option<PageKey>,
-        entries: &mut usize,
+        budget: &mut usize,
         out: &mut Vec<u8>,
     ) {
-        self.at = At::Entries { queue: id, from: 0 };
+        self.cursor = Cursor::Entries { queue: id, from: 0 };
         // If the queue was deleted meanwhile, replaying the blocks after the covered one deletes it too.
         let Some(queue) = index.queue(id) else { return };
+
         for (key, page) in queue.pages.iter_after(after) {
             if !page.volatile {
-                page.pins()
-                    .for_each(|used| self.whole.add(used.segment, used.bodies.into()));
+                for used in page.pins() {
+                    self.referenced.add(used.segment, used.bodies.into());
+                }
                 let start = open(out, code::PAGE, 0);
                 put_u64(out, id.0);
                 page.put(out);
                 close(out, start);
             }
-            *entries = entries.saturating_sub(NOTE_COST);
-            if *entries == 0 || out.len() >= SLICE_BYTES {
-                self.at = At::Pages {
+
+            *budget = budget.saturating_sub(NOTE_COST);
+            if *budget == 0 || out.len() >= SLICE_BYTES {
+                self.cursor = Cursor::Pages {
                     queue: id,
                     after: Some(key),
                 };
@@ -186,34 +199,39 @@ impl Walk {
         }
     }
 
-    fn entries(
+    fn write_entries(
         &mut self,
         index: &mut Index,
         id: QueueId,
         from: Sequence,
-        entries: &mut usize,
+        budget: &mut usize,
         out: &mut Vec<u8>,
     ) {
-        self.at = At::Origins { queue: id, from: 0 };
+        self.cursor = Cursor::Origins { queue: id, from: 0 };
         let Some(queue) = index.queue(id) else { return };
+
         let mut encoder = Encoder::default();
         for entry in queue.entries_from(from, None) {
-            if *entries == 0 || out.len() + encoder.bytes.len() >= SLICE_BYTES {
-                self.at = At::Entries {
+            if *budget == 0 || out.len() + encoder.bytes.len() >= SLICE_BYTES {
+                self.cursor = Cursor::Entries {
                     queue: id,
                     from: entry.sequence,
                 };
                 break;
             }
+
             let note = queue.note(entry.sequence);
-            *entries = entries.saturating_sub(if note.is_some() { NOTE_COST } else { 1 });
+            *budget = budget.saturating_sub(if note.is_some() { NOTE_COST } else { 1 });
+            // Volatile entries do not survive a start, and the replay restores those stored beyond the boundary.
             if entry.volatile() || (!entry.large() && entry.place > self.boundary) {
                 continue;
             }
+
             if !entry.large() {
-                self.whole.add(entry.place.segment, 1);
+                self.referenced.add(entry.place.segment, 1);
             }
             match note {
+                // The encoding of pages cannot hold these entries, so each gets its own item.
                 Some(note) if entry.large() || note.suspect.is_some() => {
                     put_entries(out, id, &std::mem::take(&mut encoder));
                     put_entry(out, id, entry, note);
@@ -224,30 +242,32 @@ impl Walk {
         put_entries(out, id, &encoder);
     }
 
-    fn origins(
+    fn write_origins(
         &mut self,
         index: &mut Index,
         id: QueueId,
         from: Sequence,
-        entries: &mut usize,
+        budget: &mut usize,
         out: &mut Vec<u8>,
     ) {
-        self.at = At::After(Some(id));
+        self.cursor = Cursor::QueueAfter(Some(id));
         let Some(queue) = index.queue(id) else { return };
+
         let mut rest = queue.origins.iter_from(from);
         let runs: Vec<_> = rest
             .by_ref()
-            .take(ORIGIN_RUNS.min(*entries))
+            .take(ORIGIN_RUNS.min(*budget))
             .cloned()
             .collect();
         if let Some(next) = rest.next() {
-            self.at = At::Origins {
+            self.cursor = Cursor::Origins {
                 queue: id,
                 from: next.first,
             };
         }
+
         if !runs.is_empty() {
-            *entries -= runs.len();
+            *budget -= runs.len();
             put_origins_item(out, id, &runs);
         }
     }
@@ -257,7 +277,7 @@ impl Walk {
     pub(crate) fn moved(&mut self, index: &mut Index, out: &mut Vec<u8>) {
         for (key, stored) in index.moved() {
             if let Stored::Body { place, .. } = stored {
-                self.whole.add(place.segment, 1);
+                self.referenced.add(place.segment, 1);
             }
             let start = open(out, code::MOVED, flags(Some(&stored), None));
             put_key(out, key);
@@ -288,6 +308,6 @@ fn put_entry(out: &mut Vec<u8>, queue: QueueId, entry: &Entry, note: &Note) {
     );
     put_stored(out, &stored);
     put_head(out, &entry.head);
-    put_numbers(out, note);
+    put_note(out, note);
     close(out, start);
 }

@@ -70,6 +70,7 @@ impl ColdSegment {
             block::padded(length) <= self.free_bytes(),
             "a step is planned to fit its cold segment"
         );
+
         self.blocks += 1;
         let header = BlockHeader {
             run: COLD_RUN,
@@ -80,11 +81,15 @@ impl ColdSegment {
             previous: self.chain,
             ..BlockHeader::default()
         };
+
         let mut head = [&[0; HEADER], meta].concat();
         self.chain = block::finish(&mut head, &header, self.segment.salt);
         let mut pieces = vec![Bytes::from(head)];
-        pieces.extend((!content.is_empty()).then(|| Bytes::from(content)));
+        if !content.is_empty() {
+            pieces.push(Bytes::from(content));
+        }
         pieces.extend(block::padding(length));
+
         let offset = self.segment.offset;
         self.segment.offset += header.padded();
         DiskOp::Write {

@@ -29,6 +29,7 @@ fn body_id(entry: &Entry) -> BodyId {
     (entry.place, entry.without_flags().length)
 }
 
+/// Whether a step takes a body or a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Admission {
     Added,
@@ -48,6 +49,7 @@ struct PageCopy {
     entries: Vec<Paged>,
 }
 
+/// The bodies and pages of one cold block. A step is filled until it closes, and is then read, written and applied to the index.
 #[derive(Debug, Default)]
 pub(super) struct Step {
     is_closed: bool,
@@ -94,6 +96,7 @@ impl Step {
         } else {
             self.capacity.min(MAX_BYTES)
         };
+
         if needed > self.segment_capacity {
             Admission::TooLarge
         } else if self.bytes + bytes > limit {
@@ -138,8 +141,9 @@ impl Step {
             self.close();
             return None;
         }
-        let Extent { place, length, .. } = *self.page_read.insert(page.extent);
-        Some(DiskOp::read_at(place, length))
+
+        self.page_read = Some(page.extent);
+        Some(DiskOp::read_at(page.extent.place, page.extent.length))
     }
 
     pub(super) fn has_read(&self, page: &Page) -> bool {
@@ -150,7 +154,8 @@ impl Step {
     /// returned sequence on are left for a later step.
     pub(super) fn add_page(
         &mut self,
-        (queue, key): (QueueId, PageKey),
+        queue: QueueId,
+        key: PageKey,
         page: &Page,
         entries: Vec<Paged>,
         wanted: impl Fn(Sequence, u32) -> bool,
@@ -161,20 +166,26 @@ impl Step {
         let mut bodies = entries
             .iter()
             .map(|paged| paged.entry)
-            .filter(|e| wanted(e.sequence, e.place.segment));
+            .filter(|entry| wanted(entry.sequence, entry.place.segment));
+
         // The page is admitted together with its first body, so that every step makes progress.
         let mut next = bodies.next();
-        let mut unreserved = page_bytes;
+        let mut is_page_admitted = false;
         let outcome = loop {
             let cost = next.map_or(0, |entry| self.cost(&entry, copies));
+            let unreserved = if is_page_admitted { 0 } else { page_bytes };
             let admission = self.admit(unreserved + cost, page_bytes + cost);
             if admission != Admission::Added {
                 break (admission, next.map_or(0, |entry| entry.sequence));
             }
-            if std::mem::take(&mut unreserved) > 0 {
+
+            if !is_page_admitted {
+                is_page_admitted = true;
                 self.entries += entries.len();
             }
-            if let Some(entry) = next.filter(|_| cost > 0) {
+            if cost > 0
+                && let Some(entry) = next
+            {
                 self.unread.insert(body_id(&entry), (queue, entry));
             }
             next = bodies.next();
@@ -182,7 +193,8 @@ impl Step {
                 break (Admission::Added, 0);
             }
         };
-        if unreserved == 0 {
+
+        if is_page_admitted {
             self.pages.push(PageCopy {
                 queue,
                 key,
@@ -199,6 +211,7 @@ impl Step {
         let ((start, length), first) = self.unread.pop_first()?;
         let mut end = start.offset + length;
         self.reading.push_back(first);
+
         while let Some(&(place, length)) = self.unread.keys().next() {
             let is_near =
                 place.segment == start.segment && place.offset <= end.saturating_add(GAP_BYTES);
@@ -220,6 +233,7 @@ impl Step {
         let mut failed = Vec::new();
         self.content
             .reserve_exact(self.bytes.saturating_sub(self.content.len()));
+
         for (queue, entry) in self.reading.drain(..) {
             let (place, length) = body_id(&entry);
             let at = (place.offset - start) as usize;
@@ -239,11 +253,14 @@ impl Step {
 
     /// Returns the write of the step's block, once, and adds its bodies to `copies`.
     pub(super) fn write(&mut self, cold: &mut ColdSegment, copies: &mut Copies) -> Option<DiskOp> {
-        if std::mem::replace(&mut self.is_written, true)
-            || (self.verified.is_empty() && self.pages.is_empty())
-        {
+        if self.is_written {
             return None;
         }
+        self.is_written = true;
+        if self.verified.is_empty() && self.pages.is_empty() {
+            return None;
+        }
+
         let mut place = cold.content_place(
             BATCH_BYTES + self.verified.len() * ENQUEUE_BYTES + self.pages.len() * PAGE_BYTES,
         );
@@ -252,15 +269,18 @@ impl Step {
             copies.insert(body_id(entry), place);
             place.offset += entry.without_flags().length;
         }
+
+        // Pages name the places of their bodies, so they are encoded anew.
         let mut extents = Vec::with_capacity(self.pages.len());
         for page in &mut self.pages {
             for Paged { entry, .. } in &mut page.entries {
                 entry.place = copies.get(&body_id(entry)).copied().unwrap_or(entry.place);
             }
             let mut encoder = Encoder::default();
-            page.entries
-                .iter()
-                .for_each(|paged| encoder.push(&paged.entry, paged.note.as_deref()));
+            for paged in page.entries.iter() {
+                encoder.push(&paged.entry, paged.note.as_deref());
+            }
+
             let extent = Extent {
                 place,
                 length: encoder.bytes.len() as u32,
@@ -271,6 +291,7 @@ impl Step {
             page.new = Some(extent);
             extents.push((page.queue, extent));
         }
+
         let meta = copies_meta(&self.verified, &extents);
         assert_eq!(
             cold.content_place(meta.len()),

@@ -28,6 +28,7 @@ impl Occupancy {
     }
 }
 
+/// Picks the *victims*: the segments that a pass of compaction empties.
 #[derive(Debug, Default)]
 pub(crate) struct Selector {
     /// Compaction begins when more than this is wasted.
@@ -54,32 +55,38 @@ impl Selector {
         segment_bytes: u64,
     ) -> SortedSet<u32> {
         let mut sparse: Vec<Occupancy> = segments.filter(Occupancy::is_sparse).collect();
-        let previous = std::mem::replace(
-            &mut self.previous,
-            sparse.iter().map(|s| (s.id, s.weight())).collect(),
-        );
-        sparse.retain(|s| {
+        let weights = sparse
+            .iter()
+            .map(|segment| (segment.id, segment.weight()))
+            .collect();
+        let previous = std::mem::replace(&mut self.previous, weights);
+
+        // Skip segments that are new or have shrunk by more than an eighth: consumers may empty them without any copying.
+        sparse.retain(|segment| {
             previous
-                .get(&s.id)
-                .is_some_and(|before| s.weight() >= before - before / 8)
+                .get(&segment.id)
+                .is_some_and(|before| segment.weight() >= before - before / 8)
         });
         self.is_unsettled = sparse.len() < self.previous.len();
-        if sparse
+
+        let wasted: u64 = sparse
             .iter()
-            .map(|s| s.size.saturating_sub(2 * s.weight()))
-            .sum::<u64>()
-            <= self.allowance
-        {
+            .map(|segment| segment.size.saturating_sub(2 * segment.weight()))
+            .sum();
+        if wasted <= self.allowance {
             return SortedSet::new();
         }
+
         // Equally sparse segments keep their order, which is by id.
-        sort_by_key(&mut sparse, |s| s.weight() * 1024 / s.size);
+        sort_by_key(&mut sparse, |segment| {
+            segment.weight() * 1024 / segment.size
+        });
         let mut victims = SortedSet::new();
         let mut weight = 0;
         let mut bodies = 0;
         for segment in sparse {
-            weight = weight + segment.weight();
-            bodies = bodies + segment.bodies;
+            weight += segment.weight();
+            bodies += segment.bodies;
             if !victims.is_empty() && (weight > segment_bytes || bodies > PASS_BODIES) {
                 break;
             }

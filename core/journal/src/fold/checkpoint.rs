@@ -5,7 +5,7 @@ use crate::bytes_io::Malformed;
 use crate::checkpoint::{Held, Item, Items};
 use crate::index::{BatchSpan, Note, Place, Stored};
 use crate::page::Paged;
-use crate::record::transactions::{Transactional, Work};
+use crate::record::transactions::{Commit, Transactional, Work};
 use crate::record::{Record, Records, Where};
 use crate::transactions::Open;
 use packhorse_model::{EntryKey, Head, Map, QueueId, Sequence, SortedMap};
@@ -31,12 +31,12 @@ impl Listed {
 }
 
 fn with_note(sequence: Sequence, head: Head, stored: Stored, note: Note) -> Paged {
-    Paged::new(
-        sequence,
-        head,
-        stored,
-        (!note.is_empty()).then(|| Box::new(note)),
-    )
+    let note = if note.is_empty() {
+        None
+    } else {
+        Some(Box::new(note))
+    };
+    Paged::new(sequence, head, stored, note)
 }
 
 impl Fold {
@@ -55,11 +55,11 @@ impl Fold {
                 self.load_item(item, &mut held)?;
             }
         }
+
         // Each priority level lists its own ascending ranges.
-        self.listed
-            .ranges
-            .values_mut()
-            .for_each(|ranges| ranges.sort_unstable());
+        for ranges in self.listed.ranges.values_mut() {
+            ranges.sort_unstable();
+        }
         self.index.hold_prepared();
         Ok(held)
     }
@@ -67,6 +67,7 @@ impl Fold {
     fn load_item(&mut self, item: Item<'_>, held: &mut Vec<Held>) -> Result<(), Malformed> {
         let index = &mut self.index;
         match item {
+            // A queue's item must precede those of its contents.
             Item::Listed { queue, .. }
             | Item::Entry {
                 key: EntryKey { queue, .. },
@@ -92,11 +93,15 @@ impl Fold {
             } => {
                 index.restore(key.queue, with_note(key.sequence, head, stored, note));
             }
-            Item::Entries { queue, entries } => entries
-                .into_iter()
-                .for_each(|paged| index.restore(queue, paged)),
+            Item::Entries { queue, entries } => {
+                for paged in entries {
+                    index.restore(queue, paged);
+                }
+            }
             Item::Page { queue, page } => index.add_page(queue, page),
-            Item::Numbers { key, note } => drop(self.listed.notes.insert(key, note)),
+            Item::Numbers { key, note } => {
+                self.listed.notes.insert(key, note);
+            }
             Item::Moved { key, stored } => index.record_source(key, stored),
             Item::Origins { queue, runs } => {
                 index.queue(queue).ok_or(Malformed)?.origins.extend(runs)
@@ -122,12 +127,8 @@ impl Fold {
                 works,
                 in_doubt: false,
             } => {
-                index
-                    .transactions
-                    .open
-                    .get_mut(&(txn, queue))
-                    .ok_or(Malformed)?
-                    .push(works);
+                let open = index.transactions.open.get_mut(&(txn, queue));
+                open.ok_or(Malformed)?.push(works);
             }
             Item::Operations {
                 txn,
@@ -135,15 +136,8 @@ impl Fold {
                 works,
                 in_doubt: true,
             } => {
-                index
-                    .transactions
-                    .branches
-                    .get_mut(&txn)
-                    .ok_or(Malformed)?
-                    .parts
-                    .entry(queue)
-                    .or_default()
-                    .push(works);
+                let branch = index.transactions.branches.get_mut(&txn).ok_or(Malformed)?;
+                branch.parts.entry(queue).or_default().push(works);
             }
             Item::Completed { xid, outcome } => index.transactions.completed.restore(xid, outcome),
             Item::Session { id, session } => index.transactions.sessions.insert(id, session),
@@ -158,6 +152,7 @@ impl Fold {
         let mut records = Records::new(meta);
         let mut batch = BatchSpan::new(content);
         let mut found = 0;
+
         while let Some(record) = records.next()? {
             match record {
                 Record::Batch { content } => batch.advance(content)?,
@@ -168,40 +163,42 @@ impl Fold {
                     content,
                     volatile: false,
                 } => {
-                    found += u64::from(self.fill_entry(
-                        EntryKey { queue, sequence },
-                        head,
-                        content,
-                        batch.start,
-                    )?);
+                    let key = EntryKey { queue, sequence };
+                    found += u64::from(self.fill_entry(key, head, content, batch.start)?);
                 }
                 Record::Transaction(record) => {
-                    let Transactional::Commit(commit) = &*record else {
-                        continue;
-                    };
-                    for part in &commit.parts {
-                        let Some(numbers) = part.numbers else {
-                            continue;
-                        };
-                        for work in &part.works {
-                            let Work::Add {
-                                index,
-                                head,
-                                content,
-                            } = *work
-                            else {
-                                continue;
-                            };
-                            let sequence = numbers.first.saturating_add(u64::from(index));
-                            let key = EntryKey {
-                                queue: part.queue,
-                                sequence,
-                            };
-                            found += u64::from(self.fill_entry(key, head, content, batch.start)?);
-                        }
+                    if let Transactional::Commit(commit) = &*record {
+                        found += self.fill_commit(commit, batch)?;
                     }
                 }
                 _ => {}
+            }
+        }
+        Ok(found)
+    }
+
+    /// Adds the listed entries that a commit enqueues. Returns their number.
+    fn fill_commit(&mut self, commit: &Commit, batch: BatchSpan) -> Result<u64, Malformed> {
+        let mut found = 0;
+        for part in &commit.parts {
+            let Some(numbers) = part.numbers else {
+                continue;
+            };
+            for work in &part.works {
+                let Work::Add {
+                    index,
+                    head,
+                    content,
+                } = *work
+                else {
+                    continue;
+                };
+                let sequence = numbers.first.saturating_add(u64::from(index));
+                let key = EntryKey {
+                    queue: part.queue,
+                    sequence,
+                };
+                found += u64::from(self.fill_entry(key, head, content, batch.start)?);
             }
         }
         Ok(found)
@@ -218,6 +215,7 @@ impl Fold {
         if !self.listed.contains(key) || matches!(content, Where::Large { .. }) {
             return Ok(false);
         }
+
         let note = self.listed.notes.remove(&key).unwrap_or_default();
         self.index.restore(
             key.queue,

@@ -4,8 +4,8 @@ use super::Fold;
 use crate::index::{Facts, Index, QueueIndex};
 use crate::page::Paged;
 use crate::record::transactions::Work;
-use crate::transactions::{self, Branch};
-use packhorse_model::QueueId;
+use crate::transactions::{self, Branch, Session, StoredWork};
+use packhorse_model::{QueueId, TxnId};
 use packhorse_store::{
     Figures, Recovered, RecoveredBranch, RecoveredOp, RecoveredPage, RecoveredProducer,
     RecoveredSession, RecoveredWork,
@@ -42,6 +42,7 @@ impl Fold {
         self.prune_origins();
         let total = self.entry_count();
         let next_queue = self.index.next_queue();
+
         let queues = self
             .index
             .queues()
@@ -50,11 +51,13 @@ impl Fold {
             .chain([Recovered::NextQueueId(QueueId(next_queue))])
             .collect();
         let mut recovered = vec![directory; usize::from(shards)];
-        let (ops, rest) = self.recovered_transactions(shards);
+        let (ops, for_first_shard) = self.recovered_transactions(shards);
         let lanes = self.recovered_lanes(shards);
+
         live.restore_next_queue(next_queue);
         live.lanes = take(&mut self.index.lanes);
         live.values = take(&mut self.index.values);
+
         // A listed entry takes several times the memory of an indexed one.
         let rules = live.pager.rules;
         let resident = self
@@ -67,6 +70,7 @@ impl Fold {
         } else {
             rules.min_entries()
         };
+
         for id in self.index.queue_ids() {
             self.finish_queue(
                 id,
@@ -75,16 +79,15 @@ impl Fold {
                 &mut recovered[usize::from(id.owner(shards).0)],
             );
         }
+
         live.restore_transactions(self.index.transactions);
-        recovered
-            .iter_mut()
-            .zip(ops)
-            .for_each(|(out, ops)| out.extend(ops));
-        recovered[0].extend(rest);
-        recovered
-            .iter_mut()
-            .zip(lanes)
-            .for_each(|(out, lanes)| out.extend(lanes));
+        for (out, ops) in recovered.iter_mut().zip(ops) {
+            out.extend(ops);
+        }
+        recovered[0].extend(for_first_shard);
+        for (out, lanes) in recovered.iter_mut().zip(lanes) {
+            out.extend(lanes);
+        }
         (recovered, total)
     }
 
@@ -99,16 +102,17 @@ impl Fold {
         let mut queue = self.index.take_queue(id).expect("it was just listed");
         let (mut notes, origins) = queue
             .contents()
-            .map(|c| (take(&mut c.notes), take(&mut c.origins)))
+            .map(|contents| (take(&mut contents.notes), take(&mut contents.origins)))
             .unwrap_or_default();
+
         let rules = live.pager.rules;
         let moving = live.lanes.moving(id);
         let summarize = self.summarize && queue.resident() > max_listed;
         live.restore_queue(id, queue.facts.clone(), origins);
-        queue
-            .pages
-            .iter()
-            .for_each(|page| live.add_page(id, page.clone()));
+        for page in queue.pages.iter() {
+            live.add_page(id, page.clone());
+        }
+
         let paged = self.paged.remove(&id).unwrap_or_default();
         let mut listed: Vec<_> = paged
             .into_iter()
@@ -120,15 +124,15 @@ impl Fold {
                 entry,
                 note: notes.remove(&entry.sequence),
             };
+            let is_pageable = paged
+                .note
+                .as_ref()
+                .is_none_or(|note| note.is_pageable(usize::MAX));
+            // The shard must know held and moving entries individually.
             let is_special =
                 queue.held.contains(&entry.sequence) || moving.contains(&entry.sequence);
-            if summarize
-                && !is_special
-                && paged
-                    .note
-                    .as_ref()
-                    .is_none_or(|note| note.is_pageable(usize::MAX))
-            {
+
+            if summarize && is_pageable && !is_special {
                 let open = summaries.pop_if(|page| page.count() < rules.page_entries as u64);
                 let mut page = open.unwrap_or_else(|| RecoveredPage::new(id));
                 page.push(entry.sequence, &entry.head, entry.length.into());
@@ -138,6 +142,7 @@ impl Fold {
             }
             live.restore(id, paged);
         }
+
         listed.sort_by_cached_key(|entry| entry.key.sequence);
         out.extend(
             summaries
@@ -157,12 +162,14 @@ impl Fold {
             else {
                 continue;
             };
+
             let mut live: Vec<_> = queue
                 .entries_from(0, None)
                 .map(|entry| (entry.sequence, entry.sequence))
                 .collect();
             live.extend(queue.pages.iter().flat_map(|page| page.members.ranges()));
             live.sort_unstable();
+
             let mut gap_start = 0;
             for (first, last) in live {
                 if gap_start < first {
@@ -178,6 +185,7 @@ impl Fold {
     pub(super) fn recovered_lanes(&self, shards: u16) -> Vec<Vec<Recovered>> {
         let mut by_shard = vec![Vec::new(); usize::from(shards)];
         let owner = |queue: QueueId| usize::from(queue.owner(shards).0);
+
         for (queue, contents) in self.index.queues() {
             let runs = contents.origins.iter_from(0).cloned();
             by_shard[owner(queue)].extend(runs.map(|run| Recovered::Origins { queue, run }));
@@ -202,146 +210,133 @@ impl Fold {
         &self,
         shards: u16,
     ) -> (Vec<Vec<Recovered>>, Vec<Recovered>) {
-        let mut ops: Vec<Vec<Recovered>> = (0..shards).map(|_| Vec::new()).collect();
-        let mut rest = Vec::new();
-        for (
-            txn,
-            Branch {
-                facts,
-                parts,
-                lost,
-                volatile,
-                decided,
-            },
-        ) in self.index.transactions.branches.iter()
-        {
-            let mut figures = Vec::with_capacity(parts.len());
-            for (queue, part) in parts {
-                let out = &mut ops[usize::from(queue.owner(shards).0)];
+        let transactions = &self.index.transactions;
+        let owner = |queue: QueueId| usize::from(queue.owner(shards).0);
+        let mut by_shard = vec![Vec::new(); usize::from(shards)];
+        let mut for_first_shard = Vec::new();
+
+        for (&txn, branch) in transactions.branches.iter() {
+            let mut parts = Vec::with_capacity(branch.parts.len());
+            for (&queue, part) in &branch.parts {
+                let out = &mut by_shard[owner(queue)];
                 let mut survived = Figures::default();
                 for work in part.works() {
-                    let op = match work.clone() {
-                        Work::Add {
-                            index,
-                            head,
-                            content,
-                        } => {
-                            let content = content.content();
-                            survived.adds += 1;
-                            survived.bytes += content.length();
-                            RecoveredWork::Enqueue {
-                                index,
-                                head,
-                                content,
-                            }
-                        }
-                        Work::Remove {
-                            sequence,
-                            deliveries,
-                            attempts,
-                            redelivery,
-                        } => {
-                            survived.removes += 1;
-                            RecoveredWork::Acknowledge {
-                                sequence,
-                                deliveries,
-                                attempts,
-                                redelivery,
-                            }
-                        }
-                        Work::Number {
-                            producer,
-                            number,
-                            floor,
-                        } => RecoveredWork::Number {
-                            producer,
-                            number,
-                            floor,
-                        },
-                        Work::DuplicateId(id) => RecoveredWork::DuplicateId(id),
-                    };
+                    let op = recovered_work(work, &mut survived);
                     out.push(Recovered::BranchOp(Box::new(RecoveredOp {
-                        txn: *txn,
-                        queue: *queue,
+                        txn,
+                        queue,
                         op,
                     })));
                 }
                 if survived != Figures::default() {
-                    figures.push((*queue, survived));
+                    parts.push((queue, survived));
                 }
             }
-            let transactions::Facts {
-                xid,
-                client,
-                wall_ms,
-                at_ms,
-            } = &**facts;
-            rest.push(Recovered::Branch(Box::new(RecoveredBranch {
-                txn: *txn,
-                xid: xid.clone(),
-                client: client.clone(),
-                wall_ms: *wall_ms,
-                at_ms: *at_ms,
-                parts: figures,
-                lost: lost.clone(),
-                volatile: *volatile,
-                decided: decided.clone(),
-            })));
+            for_first_shard.push(recovered_branch(txn, branch, parts));
         }
-        for (&(queue, producer), known) in self.index.transactions.producers.entries.iter() {
-            let runs = known
-                .runs
-                .iter()
-                .map(|(first, last)| (*first, *last))
-                .collect();
-            let floor = known.floor;
-            let used_ms = known.used_ms;
+
+        for (&(queue, producer), known) in transactions.producers.entries.iter() {
             let recovered = RecoveredProducer {
                 queue,
                 producer,
-                floor,
-                runs,
-                used_ms,
+                floor: known.floor,
+                runs: runs_of(known),
+                used_ms: known.used_ms,
             };
-            ops[usize::from(queue.owner(shards).0)].push(Recovered::Producer(Box::new(recovered)));
+            by_shard[owner(queue)].push(Recovered::Producer(Box::new(recovered)));
         }
-        for (&(queue, id), &at_ms) in self.index.transactions.ids.entries.iter() {
-            ops[usize::from(queue.owner(shards).0)].push(Recovered::DuplicateId {
-                queue,
-                id,
-                at_ms,
+        for (&(queue, id), &at_ms) in transactions.ids.entries.iter() {
+            by_shard[owner(queue)].push(Recovered::DuplicateId { queue, id, at_ms });
+        }
+
+        for (xid, outcome) in transactions.completed.by_time() {
+            for_first_shard.push(Recovered::Completed {
+                xid: xid.clone(),
+                committed: outcome.committed,
+                at_ms: outcome.at_ms,
             });
         }
-        rest.extend(
-            self.index
-                .transactions
-                .completed
-                .by_time()
-                .map(|(xid, outcome)| Recovered::Completed {
-                    xid: xid.clone(),
-                    committed: outcome.committed,
-                    at_ms: outcome.at_ms,
-                }),
-        );
-        rest.extend(
-            self.index
-                .transactions
-                .sessions
-                .entries
-                .iter()
-                .map(|(id, session)| {
-                    Recovered::Session(Box::new(RecoveredSession {
-                        session: *id,
-                        floor: session.floor,
-                        runs: session
-                            .runs
-                            .iter()
-                            .map(|(first, last)| (*first, *last))
-                            .collect(),
-                        used_ms: session.used_ms,
-                    }))
-                }),
-        );
-        (ops, rest)
+        for (id, session) in transactions.sessions.entries.iter() {
+            for_first_shard.push(Recovered::Session(Box::new(RecoveredSession {
+                session: *id,
+                floor: session.floor,
+                runs: runs_of(session),
+                used_ms: session.used_ms,
+            })));
+        }
+
+        (by_shard, for_first_shard)
     }
+}
+
+/// Describes an operation of a branch for its shard, and counts it in `survived`.
+fn recovered_work(work: &StoredWork, survived: &mut Figures) -> RecoveredWork {
+    match work.clone() {
+        Work::Add {
+            index,
+            head,
+            content,
+        } => {
+            let content = content.content();
+            survived.adds += 1;
+            survived.bytes += content.length();
+            RecoveredWork::Enqueue {
+                index,
+                head,
+                content,
+            }
+        }
+        Work::Remove {
+            sequence,
+            deliveries,
+            attempts,
+            redelivery,
+        } => {
+            survived.removes += 1;
+            RecoveredWork::Acknowledge {
+                sequence,
+                deliveries,
+                attempts,
+                redelivery,
+            }
+        }
+        Work::Number {
+            producer,
+            number,
+            floor,
+        } => RecoveredWork::Number {
+            producer,
+            number,
+            floor,
+        },
+        Work::DuplicateId(id) => RecoveredWork::DuplicateId(id),
+    }
+}
+
+fn recovered_branch(txn: TxnId, branch: &Branch, parts: Vec<(QueueId, Figures)>) -> Recovered {
+    let transactions::Facts {
+        xid,
+        client,
+        wall_ms,
+        at_ms,
+    } = &*branch.facts;
+    Recovered::Branch(Box::new(RecoveredBranch {
+        txn,
+        xid: xid.clone(),
+        client: client.clone(),
+        wall_ms: *wall_ms,
+        at_ms: *at_ms,
+        parts,
+        lost: branch.lost.clone(),
+        volatile: branch.volatile,
+        decided: branch.decided.clone(),
+    }))
+}
+
+fn runs_of(session: &Session) -> Vec<(u64, u64)> {
+    session
+        .runs
+        .iter()
+        .map(|(first, last)| (*first, *last))
+        .collect()
 }

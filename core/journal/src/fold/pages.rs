@@ -49,6 +49,7 @@ impl PagedBodies {
         let Some(page) = queue.pages.find(key.sequence) else {
             return Ok(None);
         };
+
         if self.0.len() > MAX_DECODED {
             self.0.clear();
         }
@@ -61,9 +62,11 @@ impl PagedBodies {
                     .map(|paged| (paged.entry.sequence, paged.entry.stored(None))),
             );
         }
-        let at = bodies.binary_search_by_key(&key.sequence, |body| body.0);
-        at.map(|at| Some(bodies[at].1))
-            .map_err(|_| damage(page, &queue.facts.name))
+
+        match bodies.binary_search_by_key(&key.sequence, |(sequence, _)| *sequence) {
+            Ok(at) => Ok(Some(bodies[at].1)),
+            Err(_) => Err(damage(page, &queue.facts.name)),
+        }
     }
 }
 
@@ -78,11 +81,8 @@ impl Fold {
     pub(crate) fn list_pages(&mut self, read: ReadPage<'_>) -> Result<(), Refused> {
         for (id, queue) in self.index.queues() {
             for page in queue.pages.iter() {
-                self.paged.entry(id).or_default().extend(read_entries(
-                    page,
-                    &queue.facts.name,
-                    read,
-                )?);
+                let entries = read_entries(page, &queue.facts.name, read)?;
+                self.paged.entry(id).or_default().extend(entries);
             }
         }
         Ok(())

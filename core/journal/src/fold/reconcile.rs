@@ -5,7 +5,6 @@ use super::{Fold, ReadPage};
 use crate::index::{Place, Stored};
 use crate::page::{Page, PageKey, Paged};
 use crate::record::transactions::Work;
-use crate::transactions::StoredWork;
 use packhorse_model::{
     ContentFormat, Head, HeadFlags, Map, QueueId, QueueKind, Sequence, SortedSet, TxnId,
     sort_by_key,
@@ -59,13 +58,15 @@ impl Fold {
             let keys: Vec<PageKey> = queue
                 .pages
                 .iter_after(None)
-                .filter(|(_, p)| !is_intact(p))
+                .filter(|(_, page)| !is_intact(page))
                 .map(|(key, _)| key)
                 .collect();
-            damaged.extend(
-                keys.into_iter()
-                    .filter_map(|key| Some((id, queue.pages.take(key)?))),
-            );
+
+            for key in keys {
+                if let Some(page) = queue.pages.take(key) {
+                    damaged.push((id, page));
+                }
+            }
         }
         damaged
     }
@@ -75,6 +76,7 @@ impl Fold {
         if self.message_count() < MAX_HISTORY_ENTRIES {
             return;
         }
+
         for id in self.index.queue_ids() {
             let Some(queue) = self.index.queue(id) else {
                 continue;
@@ -84,11 +86,14 @@ impl Fold {
                 .filter(|(owner, _)| *owner == id)
                 .flat_map(|(_, page)| sequences(page));
             let kept: Vec<Paged> = wanted.filter_map(|sequence| queue.take(sequence)).collect();
+
             if let Some(contents) = queue.contents() {
-                (contents.levels, contents.notes) = Default::default();
+                contents.levels = Vec::new();
+                contents.notes = Default::default();
             }
-            kept.into_iter()
-                .for_each(|paged| self.index.restore(id, paged));
+            for paged in kept {
+                self.index.restore(id, paged);
+            }
         }
     }
 
@@ -122,19 +127,31 @@ impl Fold {
 
     /// Resolves the contradictions that gaps leave. Returns the new id of each queue that has one.
     pub(crate) fn reconcile(&mut self, tolerance: &mut Tolerance) -> Map<QueueId, QueueId> {
+        // The lost records may have used queue ids and sequences, which must not be used again.
         self.index
             .restore_next_queue(self.index.next_queue() + SKIPPED_QUEUE_IDS);
         for id in self.index.queue_ids() {
             let facts = &mut self.index.queue(id).expect("it was just listed").facts;
             facts.reserved = facts.reserved.saturating_add(RESERVE);
         }
+
         self.drop_repeated_removals();
+        self.substitute_conflicting_queues(tolerance)
+    }
+
+    /// Renames the queues that have lost their definition, or whose name a newer queue has. Returns their new ids.
+    fn substitute_conflicting_queues(
+        &mut self,
+        tolerance: &mut Tolerance,
+    ) -> Map<QueueId, QueueId> {
         let keys = self
             .index
             .values
             .iter_after(None)
             .filter_map(|value| value.key[..].try_into().ok());
         let keys: SortedSet<u64> = keys.map(u64::from_be_bytes).collect();
+
+        // Newest first, so that the newest queue keeps a contested name.
         let mut ids: Vec<QueueId> = self.queue_ids().collect();
         sort_by_key(&mut ids, |id| std::cmp::Reverse(id.serial()));
         let mut names = SortedSet::new();
@@ -153,6 +170,7 @@ impl Fold {
             } else {
                 continue;
             };
+
             if let Some(new) = self.substitute(id) {
                 tolerance.problems.push(format!(
                     "the messages of {what} are in queue {:?}",
@@ -168,23 +186,17 @@ impl Fold {
     fn substitute(&mut self, id: QueueId) -> Option<QueueId> {
         let mut queue = self.index.take_queue(id)?;
         let new = QueueId(id.serial());
-        let txns: Vec<TxnId> = self
-            .index
-            .transactions
-            .branches
-            .iter()
-            .map(|(txn, _)| *txn)
-            .collect();
+
+        // Take the branches' parts out first, because the deletion below would drop them.
         let mut parts = Vec::new();
-        for txn in txns {
-            parts.extend(
-                self.index
-                    .transactions
-                    .branches
-                    .get_mut(&txn)
-                    .and_then(|b| Some((txn, b.parts.remove(&id)?))),
-            );
+        for txn in self.branch_ids() {
+            if let Some(branch) = self.index.transactions.branches.get_mut(&txn)
+                && let Some(part) = branch.parts.remove(&id)
+            {
+                parts.push((txn, part));
+            }
         }
+
         self.index.transactions.on_queue_deleted(id);
         self.index.lanes.on_queue_deleted(id);
         let values = self
@@ -201,42 +213,35 @@ impl Fold {
         if parts.is_empty() && queue.resident() == 0 && queue.pages.is_empty() {
             return None;
         }
+
         for (txn, part) in parts {
-            self.index
-                .transactions
-                .branches
-                .get_mut(&txn)?
-                .parts
-                .insert(new, part);
+            let branch = self.index.transactions.branches.get_mut(&txn)?;
+            branch.parts.insert(new, part);
         }
         queue.facts.name = substitute_name(id);
         self.index.insert_queue(new, queue);
         Some(new)
     }
 
+    fn branch_ids(&self) -> Vec<TxnId> {
+        let branches = &self.index.transactions.branches;
+        branches.iter().map(|(txn, _)| *txn).collect()
+    }
+
     /// If two branches remove the same entry, the earlier one was rolled back in a gap. Only the later one keeps it.
     fn drop_repeated_removals(&mut self) {
-        let txns: Vec<TxnId> = self
-            .index
-            .transactions
-            .branches
-            .iter()
-            .map(|(txn, _)| *txn)
-            .collect();
         let mut held = SortedSet::new();
-        for txn in txns.iter().rev() {
-            for (queue, part) in self
-                .index
-                .transactions
-                .branches
-                .get_mut(txn)
-                .into_iter()
-                .flat_map(|b| b.parts.iter_mut())
-            {
-                let mut is_first = |work: &StoredWork| !matches!(work, Work::Remove { sequence, .. } if !held.insert((*queue, *sequence)));
-                part.lists
-                    .iter_mut()
-                    .for_each(|list| Arc::make_mut(list).retain(&mut is_first));
+        for txn in self.branch_ids().iter().rev() {
+            let Some(branch) = self.index.transactions.branches.get_mut(txn) else {
+                continue;
+            };
+            for (queue, part) in branch.parts.iter_mut() {
+                for list in &mut part.lists {
+                    Arc::make_mut(list).retain(|work| match work {
+                        Work::Remove { sequence, .. } => held.insert((*queue, *sequence)),
+                        _ => true,
+                    });
+                }
             }
         }
     }
@@ -257,9 +262,8 @@ impl Fold {
                     .rev()
                     .filter(|run| run.tag == Handover::Moving)
                 {
-                    for (number, sequence) in
-                        run.keys().map(|number| (number, run.value_of(number)))
-                    {
+                    for number in run.keys() {
+                        let sequence = run.value_of(number);
                         let is_free = self.index.get(lane.id.queue).is_some_and(|queue| {
                             queue.contains(sequence) && !queue.held.contains(&sequence)
                         });

@@ -13,8 +13,9 @@ use packhorse_model::{Sequence, SortedSet};
 type MarkedRanges = [(Sequence, Sequence)];
 
 fn overlapping(marks: &MarkedRanges, first: Sequence, last: Sequence) -> &MarkedRanges {
-    &marks
-        [marks.partition_point(|mark| mark.1 < first)..marks.partition_point(|mark| mark.0 <= last)]
+    let start = marks.partition_point(|&(_, mark_last)| mark_last < first);
+    let end = marks.partition_point(|&(mark_first, _)| mark_first <= last);
+    &marks[start..end]
 }
 
 impl Fold {
@@ -31,9 +32,11 @@ impl Fold {
             let queue = self.index.queue(id).expect("it was just listed");
             queue.facts.next = queue.facts.reserved;
             queue.facts.reserved = queue.facts.reserved.saturating_add(jump);
+
             // Marks take effect once. The next run uses higher sequences, and marks older entries again.
             let mut marks = std::mem::take(&mut queue.facts.marks);
             marks.normalize(0);
+
             for paged in restart_pages(queue, end, &marks.ranges, &moving, read)? {
                 self.index.restore(id, paged);
             }
@@ -59,26 +62,31 @@ fn restart_pages(
     let Some(Contents { pages, held, .. }) = queue.contents() else {
         return Ok(unpaged);
     };
+
     let suspected = if end == End::Stop { &[] } else { marks };
-    let is_special = |first, last| {
+    let must_leave_page = |first, last| {
         [&*held, moving]
             .iter()
             .any(|set| set.range(first..=last).next().is_some())
             || !overlapping(suspected, first, last).is_empty()
     };
-    let due = pages
-        .iter_after(None)
-        .filter(|(_, p)| p.stale || is_special(p.members.first(), p.members.last()));
+
+    let due = pages.iter_after(None).filter(|(_, page)| {
+        page.stale || must_leave_page(page.members.first(), page.members.last())
+    });
     for key in due.map(|(key, _)| key).collect::<Vec<PageKey>>() {
         let page = pages.take(key).expect("it was just found");
-        let refreshed =
-            read(page.extent).and_then(|bytes| page.refresh(&bytes, |n| is_special(n, n)).ok());
+        let refreshed = read(page.extent).and_then(|bytes| {
+            page.refresh(&bytes, |sequence| must_leave_page(sequence, sequence))
+                .ok()
+        });
         let (rest, extracted) = refreshed.ok_or_else(|| damage(&page, &name))?;
         unpaged.extend(extracted);
         if let Some(page) = rest {
             pages.insert(page);
         }
     }
+
     for page in pages.iter_mut() {
         for &(first, last) in overlapping(marks, page.members.first(), page.members.last()) {
             if page.members.intersects(first, last) {
@@ -102,6 +110,8 @@ fn restart_entries(
         held,
         ..
     } = contents;
+
+    // Give each marked entry a note, so that the pass over the notes visits it.
     for (_, line) in levels.iter() {
         for &(first, last) in marks {
             for entry in line.from(first).take_while(|entry| entry.sequence <= last) {
@@ -109,21 +119,19 @@ fn restart_entries(
             }
         }
     }
+
     notes.retain(|&sequence, note| {
+        let is_leaving = note
+            .overlay
+            .as_ref()
+            .is_some_and(|overlay| overlay.leaves());
         // No consumer gets an entry that is moving over a lane, held by a branch, or leaving for a dead-letter queue.
         // The consumer of a held entry has answered, so no crash is blamed on that entry.
         if moving.contains(&sequence) || held.contains(&sequence) {
             note.suspect = None;
-        } else if !note
-            .overlay
-            .as_ref()
-            .is_some_and(|overlay| overlay.leaves())
-        {
-            restart_entry(
-                note,
-                !overlapping(marks, sequence, sequence).is_empty(),
-                end,
-            );
+        } else if !is_leaving {
+            let is_marked = !overlapping(marks, sequence, sequence).is_empty();
+            restart_entry(note, is_marked, end);
         }
         !note.is_empty()
     });
@@ -131,13 +139,14 @@ fn restart_entries(
 
 fn restart_entry(note: &mut Note, is_marked: bool, end: End) {
     // A suspect is dispatched only under an exact mark, never under the mark of a range.
-    if note
-        .suspect
-        .as_ref()
-        .map_or(is_marked, |suspect| suspect.marked_ms.is_some())
-    {
+    let may_have_been_delivered = match &note.suspect {
+        Some(suspect) => suspect.marked_ms.is_some(),
+        None => is_marked,
+    };
+    if may_have_been_delivered {
         note.deliveries = packhorse_store::after_interruption(note.deliveries, note.attempts);
     }
+
     match (end, &mut note.suspect) {
         // No message can have caused a graceful shutdown.
         (End::Stop, suspect) => *suspect = None,

@@ -115,6 +115,7 @@ impl Fold {
             .map(|page| page.members.last())
             .min()
             .unwrap_or(Sequence::MAX);
+
         let resident = queue
             .entries_from(from, None)
             .take_while(|entry| entry.sequence <= last)
@@ -129,6 +130,7 @@ impl Fold {
                 }),
             });
         let mut entries: Vec<Paged> = resident.collect();
+
         for page in pages
             .into_iter()
             .filter(|page| page.members.intersects(from, last))
@@ -140,6 +142,7 @@ impl Fold {
                     .take(limit),
             );
         }
+
         entries.sort_by_cached_key(|paged| paged.entry.sequence);
         entries.truncate(limit);
         Ok(entries)
@@ -147,9 +150,8 @@ impl Fold {
 
     /// The operations of all branches in order, each with the content that it adds.
     pub(crate) fn branch_ops(&self) -> Vec<(RecoveredOp, Option<Stored>)> {
-        let ops = self
-            .recovered_transactions(1)
-            .0
+        let (by_shard, _) = self.recovered_transactions(1);
+        let ops = by_shard
             .into_iter()
             .flatten()
             .filter_map(|fact| match fact {

@@ -31,13 +31,11 @@ impl Tolerance {
     pub(crate) fn new(fold: &Fold) -> Tolerance {
         let checkpointed = fold.index.queues().filter_map(|(id, queue)| {
             let paged = queue.pages.iter().map(|page| page.members.last());
-            Some((
-                id,
-                paged
-                    .chain(queue.entries_from(0, None).map(|entry| entry.sequence))
-                    .max()?,
-            ))
+            let resident = queue.entries_from(0, None).map(|entry| entry.sequence);
+            let last = paged.chain(resident).max()?;
+            Some((id, last))
         });
+
         let latest = fold
             .index
             .queues()
@@ -52,13 +50,13 @@ impl Tolerance {
 
     /// Records a gap. Unless it follows all blocks that the checkpoint reflects, the checkpoint can hold later messages.
     pub(crate) fn on_gap(&mut self, follows_checkpoint: bool) {
-        for (id, last) in std::mem::take(&mut self.checkpointed)
-            .into_iter()
-            .filter(|_| follows_checkpoint)
-        {
-            self.latest
-                .entry(id)
-                .and_modify(|(next, _)| *next = last.saturating_add(1).max(*next));
+        let checkpointed = std::mem::take(&mut self.checkpointed);
+        if follows_checkpoint {
+            for (id, last) in checkpointed {
+                if let Some((next, _)) = self.latest.get_mut(&id) {
+                    *next = last.saturating_add(1).max(*next);
+                }
+            }
         }
         self.gaps += 1;
     }
@@ -71,7 +69,9 @@ impl Tolerance {
         let mut skipped = self.skipped.clone();
         for id in fold.queue_ids() {
             let (next, gaps) = self.latest.get(&id).copied().unwrap_or_default();
-            skipped.extend((gaps < self.gaps).then_some((id, next, None)));
+            if gaps < self.gaps {
+                skipped.push((id, next, None));
+            }
         }
         skipped.sort_unstable();
         skipped
@@ -79,9 +79,12 @@ impl Tolerance {
 
     fn on_added(&mut self, queue: QueueId, Numbers { first, count }: Numbers) {
         let (next, gaps) = self.latest.entry(queue).or_default();
-        if std::mem::replace(gaps, self.gaps) < self.gaps && *next < first {
+        let follows_gap = *gaps < self.gaps;
+        if follows_gap && *next < first {
             self.skipped.push((queue, *next, Some(first - 1)));
         }
+
+        *gaps = self.gaps;
         *next = first.saturating_add(count.into()).max(*next);
     }
 }
@@ -100,7 +103,7 @@ fn committed_sequences(record: &Record<'_>) -> Vec<(QueueId, Numbers)> {
         Transactional::Commit(commit) => commit
             .parts
             .iter()
-            .filter_map(|p| Some((p.queue, p.numbers?)))
+            .filter_map(|part| Some((part.queue, part.numbers?)))
             .collect(),
         Transactional::Decide(decide) => decide.numbers.clone(),
         Transactional::Heuristic(heuristic) => heuristic.numbers.clone(),
@@ -127,6 +130,7 @@ impl Fold {
             } else {
                 Vec::new()
             };
+
             match &mut record {
                 Record::Enqueue {
                     queue, sequence, ..
@@ -137,16 +141,21 @@ impl Fold {
                     tolerance.undefined.remove(id);
                     tolerance.latest.insert(*id, (0, tolerance.gaps));
                 }
-                Record::QueueDelete { id } => drop(tolerance.deleted.insert(*id)),
+                Record::QueueDelete { id } => {
+                    tolerance.deleted.insert(*id);
+                }
                 Record::Transaction(record) => self.admit_transaction(record, tolerance)?,
                 _ => {}
             }
+
             match self.replay(record, &mut batch, read) {
                 Err(Refused::Missing(what)) => tolerance
                     .problems
                     .push(format!("a record cannot be applied: {what}")),
                 result => result?,
             }
+
+            // A committed sequence without an entry belongs to a message that was in a gap.
             for (id, Numbers { first, count }) in committed {
                 let is_missing = |sequence| {
                     self.index
@@ -184,6 +193,7 @@ impl Fold {
             else {
                 continue;
             };
+
             self.define_if_missing(queue, tolerance)?;
             match self
                 .index
@@ -191,7 +201,9 @@ impl Fold {
                 .and_then(|queue| queue.take(sequence))
             {
                 Some(Paged { entry, mut note }) => {
-                    note.iter_mut().for_each(|note| note.large = None);
+                    if let Some(note) = &mut note {
+                        note.large = None;
+                    }
                     self.index.restore(
                         queue,
                         Paged::new(sequence, entry.head, body.at(content)?, note),
@@ -229,10 +241,11 @@ impl Fold {
         if tolerance.gaps > 0 {
             self.define_if_missing(id, tolerance)?;
         }
-        numbers
-            .into_iter()
-            .filter(|numbers| numbers.count > 0)
-            .for_each(|numbers| tolerance.on_added(id, numbers));
+        if let Some(numbers) = numbers
+            && numbers.count > 0
+        {
+            tolerance.on_added(id, numbers);
+        }
         Ok(())
     }
 
@@ -250,10 +263,9 @@ impl Fold {
                 return self.admit(ops.queue, None, tolerance);
             }
             Transactional::Decide(decide) => {
-                decide
-                    .numbers
-                    .iter()
-                    .for_each(|(queue, numbers)| tolerance.on_added(*queue, *numbers));
+                for (queue, numbers) in decide.numbers.iter() {
+                    tolerance.on_added(*queue, *numbers);
+                }
                 return Ok(());
             }
             Transactional::Commit(commit) => (
@@ -268,6 +280,7 @@ impl Fold {
             ),
             _ => return Ok(()),
         };
+
         for part in parts {
             self.admit(part.queue, part.numbers, tolerance)?;
             if self.has_queue(part.queue) && self.accept_what_is_left(txn, part) {
@@ -280,12 +293,13 @@ impl Fold {
         Ok(())
     }
 
-    /// Makes a part name the operations that were found ahead of it. Returns whether it named others.
+    /// Makes a part expect exactly the written-ahead operations that survive. Returns whether it expected others.
     fn accept_what_is_left(&mut self, txn: TxnId, part: &mut Part) -> bool {
         if part.ahead.records == 0 {
             // Whatever went ahead was discarded in a gap.
             self.index.transactions.drop_open(&(txn, part.queue));
         }
+
         let found = self
             .index
             .transactions

@@ -53,6 +53,7 @@ impl Index {
                 .reserved
                 .max(first.saturating_add(u64::from(count)));
         }
+
         if !part.is_empty() {
             let Part {
                 lists,
@@ -84,11 +85,12 @@ impl Index {
             let Some(list) = task.lists.front() else {
                 continue;
             };
+
             let end = list.len().min(task.done.saturating_add(limit));
             limit -= end - task.done;
-            let last = end == list.len();
+            let ends_list = end == list.len();
             let works = &list[task.done..end];
-            let done = self.apply_works(task.queue, works, task.resolution, unlinks);
+            let result = self.apply_works(task.queue, works, task.resolution, unlinks);
             if task.numbered
                 && let Resolution::Commit { at_ms, .. } = task.resolution
                 && self.queues.contains_key(&task.queue)
@@ -96,15 +98,20 @@ impl Index {
                 self.transactions
                     .record_deduplication(task.queue, works, at_ms);
             }
+
             task.done = end;
-            if last {
+            if ends_list {
                 task.lists.pop_front();
                 task.done = 0;
             }
             if !task.lists.is_empty() {
                 self.backlog.push_front(task);
             }
-            done.inspect_err(|_| self.backlog.clear())?;
+
+            if let Err(refused) = result {
+                self.backlog.clear();
+                return Err(refused);
+            }
         }
         Ok(limit)
     }
@@ -142,25 +149,26 @@ impl Index {
     fn is_pending_for(&self, id: QueueId, first: Sequence, last: Sequence) -> bool {
         let mut tasks = self.backlog.iter().filter(|task| task.queue == id);
         // The entries that a rollback returns are not in `held` yet if their `Hold` is also pending.
-        let holds = tasks
+        let is_hold_pending = tasks
             .clone()
             .any(|task| matches!(task.resolution, Resolution::Hold));
         let held =
             |queue: &QueueIndex| first <= last && queue.held.range(first..=last).next().is_some();
+
         tasks.any(|task| match task.resolution {
             Resolution::Commit { numbers, .. } => {
-                let added = numbers.map(|n| {
-                    (
-                        n.first,
-                        n.first.saturating_add(u64::from(n.count)).saturating_sub(1),
-                    )
+                let added = numbers.map(|numbers| {
+                    let end = numbers.first.saturating_add(u64::from(numbers.count));
+                    (numbers.first, end.saturating_sub(1))
                 });
                 added
                     .into_iter()
                     .chain(task.returned)
                     .any(|(from, to)| from <= last && first <= to)
             }
-            Resolution::Rollback => holds || self.queues.get(&id).is_some_and(|queue| held(queue)),
+            Resolution::Rollback => {
+                is_hold_pending || self.queues.get(&id).is_some_and(|queue| held(queue))
+            }
             _ => false,
         })
     }
@@ -175,16 +183,16 @@ impl Index {
         match resolution {
             Resolution::Commit { numbers, at_ms: _ } => {
                 self.release_held(id, works);
-                self.add(id, works, numbers, unlinks)?;
-                self.acknowledge(id, gone(works), unlinks);
+                self.add_committed(id, works, numbers, unlinks)?;
+                self.acknowledge(id, acknowledged_ranges(works), unlinks);
                 for work in works {
                     if let Work::Remove {
                         sequence,
-                        redelivery: Some(back),
+                        redelivery: Some(redelivery),
                         ..
                     } = work
                     {
-                        self.redeliver(id, *sequence, Redelivery::clone(back));
+                        self.redeliver(id, *sequence, Redelivery::clone(redelivery));
                     }
                 }
             }
@@ -223,12 +231,12 @@ impl Index {
 
     /// Stops holding the entries that these operations remove.
     fn release_held(&mut self, id: QueueId, works: &[StoredWork]) {
-        if let Some(queue) = self
-            .queues
-            .get_mut(&id)
-            .filter(|queue| !queue.held.is_empty())
+        if let Some(queue) = self.queues.get_mut(&id)
+            && !queue.held.is_empty()
         {
-            removed(works).for_each(|sequence| _ = queue.held.remove(&sequence));
+            for sequence in removed(works) {
+                queue.held.remove(&sequence);
+            }
         }
     }
 }
@@ -249,8 +257,8 @@ fn removed(works: &[StoredWork]) -> impl Iterator<Item = Sequence> {
 }
 
 /// The entries that a commit removes. Consecutive sequences form one range, because most are acknowledged in order.
-fn gone(works: &[StoredWork]) -> impl Iterator<Item = (Sequence, Sequence)> {
-    let gone = works.iter().filter_map(|work| match work {
+fn acknowledged_ranges(works: &[StoredWork]) -> impl Iterator<Item = (Sequence, Sequence)> {
+    let sequences = works.iter().filter_map(|work| match work {
         Work::Remove {
             sequence,
             redelivery: None,
@@ -258,11 +266,11 @@ fn gone(works: &[StoredWork]) -> impl Iterator<Item = (Sequence, Sequence)> {
         } => Some(*sequence),
         Work::Remove { .. } | Work::Add { .. } | Work::Number { .. } | Work::DuplicateId(_) => None,
     });
-    let mut gone = gone.peekable();
+    let mut sequences = sequences.peekable();
     std::iter::from_fn(move || {
-        let first = gone.next()?;
+        let first = sequences.next()?;
         let mut last = first;
-        while let Some(next) = gone.next_if(|next| last.checked_add(1) == Some(*next)) {
+        while let Some(next) = sequences.next_if(|next| last.checked_add(1) == Some(*next)) {
             last = next;
         }
         Some((first, last))

@@ -34,8 +34,13 @@ pub(crate) struct Reference {
     work: Option<(TxnId, Position)>,
 }
 
-/// An operation in a part: its list, and its place in that list.
-type Position = (usize, usize);
+/// The position of an operation in a transaction's part.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Position {
+    list: usize,
+    /// The index within that list.
+    at: usize,
+}
 
 /// Where a search continues.
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +68,7 @@ impl Default for Cursor {
         Cursor::Parts {
             in_doubt: false,
             from: None,
-            position: (0, 0),
+            position: Position::default(),
         }
     }
 }
@@ -77,7 +82,8 @@ impl Cursor {
 /// One slice of a search.
 struct Slice<'a> {
     segments: &'a SortedSet<u32>,
-    looks: usize,
+    /// How many more entries this slice may visit.
+    budget: usize,
     found: Vec<Pinned>,
 }
 
@@ -85,21 +91,20 @@ impl Slice<'_> {
     /// Searches a part from `start`. Returns where to continue, unless the part is finished.
     fn search_part(
         &mut self,
-        (txn, queue): (TxnId, QueueId),
+        txn: TxnId,
+        queue: QueueId,
         part: &Part,
         start: Position,
     ) -> Option<Position> {
-        for (list, works) in part.lists.iter().enumerate().skip(start.0) {
-            for (at, work) in
-                works
-                    .iter()
-                    .enumerate()
-                    .skip(if list == start.0 { start.1 } else { 0 })
-            {
-                if self.looks == 0 {
-                    return Some((list, at));
+        for (list, works) in part.lists.iter().enumerate().skip(start.list) {
+            let first = if list == start.list { start.at } else { 0 };
+            for (at, work) in works.iter().enumerate().skip(first) {
+                let position = Position { list, at };
+                if self.budget == 0 {
+                    return Some(position);
                 }
-                self.looks -= 1;
+                self.budget -= 1;
+
                 if let Work::Add {
                     index,
                     head,
@@ -118,7 +123,7 @@ impl Slice<'_> {
                     self.found.push(Pinned::Body(Reference {
                         queue,
                         entry,
-                        work: Some((txn, (list, at))),
+                        work: Some((txn, position)),
                     }));
                 }
             }
@@ -128,19 +133,20 @@ impl Slice<'_> {
 }
 
 impl Index {
-    /// Looks at about `looks` entries, and returns what among them lies in `segments`.
+    /// Looks at about `budget` entries, and returns what among them lies in `segments`.
     pub(crate) fn find_pinned(
         &self,
         cursor: &mut Cursor,
         segments: &SortedSet<u32>,
-        looks: usize,
+        budget: usize,
     ) -> Vec<Pinned> {
         let mut slice = Slice {
             segments,
-            looks: looks.max(1),
+            budget: budget.max(1),
             found: Vec::new(),
         };
-        while slice.looks > 0 {
+
+        while slice.budget > 0 {
             *cursor = match *cursor {
                 Cursor::Parts {
                     in_doubt,
@@ -148,7 +154,7 @@ impl Index {
                     position,
                 } => self.search_parts(in_doubt, from, position, &mut slice),
                 Cursor::QueueAfter(before) => {
-                    slice.looks = slice.looks.saturating_sub(ITEM_COST);
+                    slice.budget = slice.budget.saturating_sub(ITEM_COST);
                     self.queue_after(before)
                         .map_or(Cursor::Done, |queue| Cursor::Entries { queue, from: 0 })
                 }
@@ -167,7 +173,7 @@ impl Index {
         position: Position,
         slice: &mut Slice<'_>,
     ) -> Cursor {
-        let open = self
+        let mut open = self
             .transactions
             .open
             .iter_from(from)
@@ -176,50 +182,52 @@ impl Index {
             .transactions
             .branches
             .iter_from(from.map(|(txn, _)| txn));
-        let branches = branches
+        let mut branches = branches
             .flat_map(|(txn, branch)| branch.parts.iter().map(|(id, part)| ((*txn, *id), part)));
-        let parts: &mut dyn Iterator<Item = _> = if in_doubt {
-            &mut { branches }
-        } else {
-            &mut { open }
-        };
+        let parts: &mut dyn Iterator<Item = _> = if in_doubt { &mut branches } else { &mut open };
+
         for (key, part) in parts.filter(|(key, _)| Some(*key) >= from) {
-            if let Some(position) =
-                slice.search_part(key, part, if Some(key) == from { position } else { (0, 0) })
-            {
+            let (txn, queue) = key;
+            let start = if Some(key) == from {
+                position
+            } else {
+                Position::default()
+            };
+            if let Some(position) = slice.search_part(txn, queue, part, start) {
                 return Cursor::Parts {
                     in_doubt,
                     from: Some(key),
                     position,
                 };
             }
-            slice.looks = slice.looks.saturating_sub(ITEM_COST);
+            slice.budget = slice.budget.saturating_sub(ITEM_COST);
         }
+
         if in_doubt {
             Cursor::QueueAfter(None)
         } else {
             Cursor::Parts {
                 in_doubt: true,
                 from: None,
-                position: (0, 0),
+                position: Position::default(),
             }
         }
     }
 
     fn search_entries(&self, queue: QueueId, from: Sequence, slice: &mut Slice<'_>) -> Cursor {
-        for entry in self
-            .queues
-            .get(&queue)
-            .into_iter()
-            .flat_map(|index| index.entries_from(from, None))
-        {
-            if slice.looks == 0 {
+        let Some(index) = self.queues.get(&queue) else {
+            return Cursor::Pages { queue, after: None };
+        };
+
+        for entry in index.entries_from(from, None) {
+            if slice.budget == 0 {
                 return Cursor::Entries {
                     queue,
                     from: entry.sequence,
                 };
             }
-            slice.looks -= 1;
+            slice.budget -= 1;
+
             if slice.segments.contains(&entry.place.segment) {
                 slice.found.push(Pinned::Body(Reference {
                     queue,
@@ -237,12 +245,11 @@ impl Index {
         after: Option<PageKey>,
         slice: &mut Slice<'_>,
     ) -> Cursor {
-        for (key, page) in self
-            .queues
-            .get(&queue)
-            .into_iter()
-            .flat_map(|index| index.pages.iter_after(after))
-        {
+        let Some(index) = self.queues.get(&queue) else {
+            return Cursor::QueueAfter(Some(queue));
+        };
+
+        for (key, page) in index.pages.iter_after(after) {
             if page
                 .pins()
                 .any(|used| slice.segments.contains(&used.segment))
@@ -253,8 +260,11 @@ impl Index {
                     from: 0,
                 });
             }
-            slice.looks = slice.looks.saturating_sub(ITEM_COST + page.usage().count());
-            if slice.looks == 0 {
+
+            slice.budget = slice
+                .budget
+                .saturating_sub(ITEM_COST + page.usage().count());
+            if slice.budget == 0 {
                 return Cursor::Pages {
                     queue,
                     after: Some(key),
@@ -283,6 +293,7 @@ impl Index {
         let Reference { queue, entry, work } = *reference;
         let from = entry.place;
         let length = entry.without_flags().length;
+
         let found = match work {
             Some((txn, position)) => match self.work_mut(txn, queue, position) {
                 Some(Work::Add {
@@ -300,7 +311,11 @@ impl Index {
                 Some((&mut own.place, length))
             }),
         };
-        if let Some((place, _)) = found.filter(|found| (*found.0, found.1) == (from, length)) {
+
+        if let Some((place, found_length)) = found
+            && *place == from
+            && found_length == length
+        {
             *place = to;
             self.live.add_sized(to.segment, 1, length.into());
             self.live.take(from.segment, 1, length.into());
@@ -311,7 +326,7 @@ impl Index {
         &mut self,
         txn: TxnId,
         queue: QueueId,
-        (list, at): Position,
+        Position { list, at }: Position,
     ) -> Option<&mut StoredWork> {
         let part = match self.transactions.branches.get_mut(&txn) {
             Some(branch) => branch.parts.get_mut(&queue)?,
@@ -336,14 +351,17 @@ impl Index {
         let Some(page) = page.filter(|page| page.extent == old) else {
             return;
         };
-        page.pins()
-            .for_each(|used| self.live.take(used.segment, used.bodies.into(), used.bytes));
+
+        for used in page.pins() {
+            self.live.take(used.segment, used.bodies.into(), used.bytes);
+        }
         page.replace_bytes(new, entries);
-        page.pins().for_each(|used| {
+        for used in page.pins() {
             self.live
-                .add_sized(used.segment, used.bodies.into(), used.bytes)
-        });
-        // They may hold old places. The next block resolves them again.
+                .add_sized(used.segment, used.bodies.into(), used.bytes);
+        }
+
+        // The resolved sources of relocations may hold old places. The next block resolves them again.
         self.pager.sources.clear();
     }
 }

@@ -30,11 +30,14 @@ impl Index {
                 }),
                 _ => None,
             });
+
         let mut found: Vec<Entry> = adds
             .filter(|entry| entry.sequence >= load.from)
             .take(load.count as usize)
             .collect();
         found.sort_by_cached_key(|entry| entry.sequence);
+
+        // Return at least one body, even if it exceeds the byte limit.
         let mut bytes = 0;
         let fitting = found.iter().take_while(|entry| {
             bytes += u64::from(entry.length);

@@ -35,38 +35,37 @@ pub(crate) struct Lookup {
 
 impl Lookup {
     pub(crate) fn new(request: Request) -> Lookup {
-        let (queue, level, from, last, count, bytes_left) = match request {
-            Request::Bodies(l) => (
-                l.queue,
-                Some(l.level),
-                l.from,
-                Sequence::MAX,
-                l.count,
-                l.bytes.into(),
-            ),
-            Request::Export(l) => (
-                l.queue,
-                None,
-                l.from,
-                Sequence::MAX,
-                l.count,
-                l.bytes.into(),
-            ),
-            Request::Entries(l) => (l.queue, Some(l.level), l.first, l.last, l.count, i64::MAX),
+        let (queue, from, count) = match request {
+            Request::Bodies(load) | Request::Export(load) => (load.queue, load.from, load.count),
+            Request::Entries(load) => (load.queue, load.first, load.count),
         };
-        let found = Vec::new();
-        let pages = Vec::new();
-        let from = (count > 0).then_some(from);
-        Lookup {
+        let unrestricted = Lookup {
             request,
             queue,
-            found,
-            pages,
-            level,
-            from,
-            last,
+            found: Vec::new(),
+            pages: Vec::new(),
+            level: None,
+            from: if count > 0 { Some(from) } else { None },
+            last: Sequence::MAX,
             count: count as usize,
-            bytes_left,
+            bytes_left: i64::MAX,
+        };
+
+        match request {
+            Request::Bodies(load) => Lookup {
+                level: Some(load.level),
+                bytes_left: load.bytes.into(),
+                ..unrestricted
+            },
+            Request::Export(load) => Lookup {
+                bytes_left: load.bytes.into(),
+                ..unrestricted
+            },
+            Request::Entries(load) => Lookup {
+                level: Some(load.level),
+                last: load.last,
+                ..unrestricted
+            },
         }
     }
 
@@ -86,11 +85,12 @@ impl Lookup {
             .first_in(from, self.last, self.level)
             .map(|(_, page)| page)
             .collect();
-        let last = match pages
+
+        let first_paged = pages
             .iter()
             .filter_map(|page| page.members.next(from))
-            .min()
-        {
+            .min();
+        let last = match first_paged {
             // What lies before the first page may be enough.
             Some(next) if next > from => next - 1,
             _ => pages
@@ -98,6 +98,7 @@ impl Lookup {
                 .map(|page| page.members.last())
                 .fold(self.last, Sequence::min),
         };
+
         pages.retain(|page| page.members.intersects(from, last));
         (last, pages)
     }
@@ -126,17 +127,20 @@ impl Index {
         let queue = self.queues.get(&lookup.queue)?;
         while let Some(from) = lookup.from.filter(|from| *from <= lookup.last) {
             let (last, pages) = lookup.plan(queue, from);
-            let wanted = |e: &Entry| {
-                (from..=last).contains(&e.sequence) && lookup.accepts(queue, e) && !gone(e.sequence)
+            let wanted = |entry: &Entry| {
+                (from..=last).contains(&entry.sequence)
+                    && lookup.accepts(queue, entry)
+                    && !gone(entry.sequence)
             };
+
             let mut entries = Vec::new();
             for page in pages {
-                let own = lookup
+                let awaited = lookup
                     .pages
                     .iter()
                     .find(|(place, _)| *place == page.extent.place)
                     .map(|(_, bytes)| bytes);
-                let Some(bytes) = own.or_else(|| self.pager.cached(page.extent.place)) else {
+                let Some(bytes) = awaited.or_else(|| self.pager.cached(page.extent.place)) else {
                     return Some(page.extent);
                 };
                 entries.extend(
@@ -144,24 +148,22 @@ impl Index {
                         .expect("the page has passed its checksum"),
                 );
             }
+
+            let needs_notes = matches!(lookup.request, Request::Entries(_));
             let resident = queue
                 .entries_from(from, lookup.level)
-                .take_while(|entry| entry.sequence <= last);
-            entries.extend(
-                resident
-                    .filter(|entry| wanted(entry))
-                    .take(lookup.count - lookup.found.len())
-                    .map(|entry| {
-                        let needs_note = matches!(lookup.request, Request::Entries(_));
-                        let note = needs_note
-                            .then(|| queue.notes.get(&entry.sequence).cloned())
-                            .flatten();
-                        Paged {
-                            entry: *entry,
-                            note,
-                        }
-                    }),
-            );
+                .take_while(|entry| entry.sequence <= last)
+                .filter(|entry| wanted(entry))
+                .take(lookup.count - lookup.found.len());
+            for &entry in resident {
+                let note = if needs_notes {
+                    queue.notes.get(&entry.sequence).cloned()
+                } else {
+                    None
+                };
+                entries.push(Paged { entry, note });
+            }
+
             entries.sort_by_key(|paged| paged.entry.sequence);
             lookup.from = if lookup.extend(entries) {
                 last.checked_add(1)

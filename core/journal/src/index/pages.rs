@@ -73,10 +73,12 @@ impl Pager {
     /// replay adds entries again that its checkpoint already holds.
     #[inline]
     pub(super) fn insert(&mut self, id: QueueId, queue: &mut QueueIndex, entry: Entry) {
-        if entry.sequence > queue.highest || queue.take(entry.sequence).is_none() {
+        let replaced = entry.sequence <= queue.highest && queue.take(entry.sequence).is_some();
+        if !replaced {
             self.resident += 1;
         }
         queue.insert(entry, &mut self.spares);
+
         if queue.until_candidate == 1 {
             self.candidates.push_back(id);
         }
@@ -91,8 +93,9 @@ impl Pager {
     /// Accounts for a page that has left its queue.
     pub(super) fn release(&mut self, page: &Page, live: &mut Tally) {
         self.pages -= 1;
-        page.pins()
-            .for_each(|used| live.take(used.segment, used.bodies.into(), used.bytes));
+        for used in page.pins() {
+            live.take(used.segment, used.bodies.into(), used.bytes);
+        }
     }
 
     /// Removes the paged entries of an inclusive range.
@@ -101,10 +104,11 @@ impl Pager {
         &mut self,
         id: QueueId,
         queue: &mut QueueIndex,
-        range: (Sequence, Sequence),
+        first: Sequence,
+        last: Sequence,
         live: &mut Tally,
     ) {
-        queue.pages.remove(range.0, range.1, |key, page| {
+        queue.pages.remove(first, last, |key, page| {
             if page.members.is_empty() {
                 self.release(page, live)
             } else {
@@ -131,13 +135,9 @@ impl Pager {
 
     /// Returns whether the replay has grown enough to justify a checkpoint, and at least by `min_entries`.
     pub(crate) fn wants_checkpoint(&self, min_entries: u64) -> bool {
-        self.replay_cost as u64 > min_entries
-            && self.replay_cost
-                > self
-                    .rules
-                    .resident_entries
-                    .max(self.resident + self.pages * DIRECTORY_COST)
-                    / 2
+        let index_size = self.resident + self.pages * DIRECTORY_COST;
+        let checkpoint_cost = index_size.max(self.rules.resident_entries);
+        self.replay_cost as u64 > min_entries && self.replay_cost > checkpoint_cost / 2
     }
 
     pub(crate) fn cached(&self, place: Place) -> Option<&Bytes> {
@@ -153,22 +153,23 @@ impl Pager {
 
     /// Evicts the oldest pages. One that is not durable stays, because it cannot be read yet.
     pub(crate) fn trim_cache(&mut self, durable_end: Place) {
-        while self.cache.len() > self.rules.cached_pages().min(self.pages)
-            && self
-                .cache
-                .pop_front_if(|(place, _)| durable_end.covers(*place))
-                .is_some()
-        {}
+        let capacity = self.rules.cached_pages().min(self.pages);
+        while self.cache.len() > capacity
+            && let Some((place, _)) = self.cache.front()
+            && durable_end.covers(*place)
+        {
+            self.cache.pop_front();
+        }
     }
 }
 
 impl Note {
+    /// Returns whether an entry with this note may move to a page of at most `max_bytes`.
     pub(crate) fn is_pageable(&self, max_bytes: usize) -> bool {
         let overlay_fits = self.overlay.as_ref().is_none_or(|overlay| {
-            let texts = overlay
-                .dead_letter
-                .as_ref()
-                .map_or(0, |l| l.detail.len() + l.address.as_str().len());
+            let texts = overlay.dead_letter.as_ref().map_or(0, |letter| {
+                letter.detail.len() + letter.address.as_str().len()
+            });
             !overlay.leaves() && MAX_ENTRY_BYTES + overlay.annotations.len() + texts <= max_bytes
         });
         self.large.is_none() && self.suspect.is_none() && overlay_fits
@@ -180,7 +181,7 @@ impl QueueIndex {
         self.levels.iter().map(|(_, line)| line.len()).sum()
     }
 
-    /// The oldest entries that can share a page.
+    /// Returns the oldest entries that can share a page. Volatile and durable entries never do.
     fn pageable(&self, max_entries: usize, max_bytes: usize) -> Vec<Entry> {
         let mut by_volatility = [Vec::new(), Vec::new()];
         for entry in self.entries_from(0, None) {
@@ -195,6 +196,7 @@ impl QueueIndex {
                 }
             }
         }
+
         by_volatility
             .into_iter()
             .max_by_key(Vec::len)
@@ -211,9 +213,10 @@ impl QueueIndex {
             if encoder.bytes.len() > max_bytes {
                 break;
             }
-            count = count + 1;
+            count += 1;
             length = encoder.bytes.len();
         }
+
         entries.truncate(count);
         Bytes::copy_from_slice(&encoder.bytes[..length])
     }
@@ -226,7 +229,9 @@ impl QueueIndex {
                 line.remove(first, last, |entry| drop(notes.remove(&entry.sequence)));
             }
         }
-        levels.iter_mut().for_each(|(_, line)| line.shrink());
+        for (_, line) in levels.iter_mut() {
+            line.shrink();
+        }
     }
 }
 
@@ -254,6 +259,7 @@ impl Index {
         let rules = self.pager.rules;
         let max_bytes = MAX_PAGE_BYTES.min(segment_capacity / 2);
         let mut drafts = Vec::new();
+
         while budget > 0
             && self.can_page()
             && let Some(id) = self.pager.candidates.pop_front()
@@ -261,23 +267,27 @@ impl Index {
             let Some(queue) = self.queues.get_mut(&id) else {
                 continue;
             };
+
             let resident = queue.resident();
             let threshold = self.pager.threshold(queue);
             if resident < threshold {
                 queue.until_candidate = rules.first_page_entries().min(threshold - resident);
                 continue;
             }
+
             let mut entries = queue.pageable(rules.page_entries, max_bytes);
             if entries.len() < threshold {
                 // Entries that cannot be paged must not be searched again for every few new ones.
                 queue.until_candidate = rules.min_entries().max(resident - entries.len());
                 continue;
             }
+
             self.pager.candidates.push_back(id);
             let bytes = queue.encode(&mut entries, max_bytes);
             let Some(rest) = free_bytes.checked_sub(bytes.len() + PAGE_BYTES) else {
                 break;
             };
+
             let extent = Extent {
                 place: Place::default(),
                 length: bytes.len() as u32,
@@ -285,10 +295,12 @@ impl Index {
             };
             let page = Page::new(extent, &entries);
             queue.evict(&page);
-            page.usage()
-                .for_each(|used| self.live.take(used.segment, used.bodies.into(), used.bytes));
+            for used in page.usage() {
+                self.live.take(used.segment, used.bodies.into(), used.bytes);
+            }
             self.pager.resident -= entries.len();
             self.pager.replay_cost += entries.len();
+
             free_bytes = rest;
             budget = budget.saturating_sub(entries.len());
             drafts.push(Draft {
@@ -297,6 +309,7 @@ impl Index {
                 bytes,
             });
         }
+
         self.pager.lagging = !self.pager.candidates.is_empty();
         drafts
     }
@@ -320,10 +333,11 @@ impl Index {
         let Some(queue) = self.queues.get_mut(&id) else {
             return;
         };
-        page.pins().for_each(|used| {
+
+        for used in page.pins() {
             self.live
-                .add_sized(used.segment, used.bodies.into(), used.bytes)
-        });
+                .add_sized(used.segment, used.bodies.into(), used.bytes);
+        }
         self.pager.pages += 1;
         queue.highest = queue.highest.max(page.members.last());
         queue.pages.insert(page);
@@ -342,19 +356,20 @@ impl Index {
                 .get(&key.queue)
                 .and_then(|queue| queue.pages.find(key.sequence))
             {
-                by_page
+                let (_, page_keys) = by_page
                     .entry(page.extent.place)
-                    .or_insert((page, Vec::new()))
-                    .1
-                    .push(*key);
+                    .or_insert((page, Vec::new()));
+                page_keys.push(*key);
             }
         }
+
         let mut missing = Vec::new();
         for (place, (page, mut keys)) in by_page {
             let Some(bytes) = self.pager.cached(place) else {
                 missing.push((page.extent, keys));
                 continue;
             };
+
             keys.sort_by_cached_key(|key| key.sequence);
             let key_of = |entry: &Entry| EntryKey {
                 sequence: entry.sequence,
@@ -395,14 +410,16 @@ impl Index {
         let Some(page) = queue.pages.get(key) else {
             return Ok(());
         };
+
         let is_sparse =
             page.members.has_gaps() && page.members.len() < self.pager.rules.min_entries();
         let (rest, extracted) = page.refresh(bytes, |_| is_sparse)?;
+
         self.pager.release(page, &mut self.live);
         queue.pages.take(key);
-        extracted
-            .into_iter()
-            .for_each(|paged| self.restore(id, paged));
+        for paged in extracted {
+            self.restore(id, paged);
+        }
         if let Some(page) = rest {
             self.add_page(id, page);
         }
@@ -412,12 +429,7 @@ impl Index {
     /// Describes the loss of the page at `extent`, unless the page is no longer needed.
     pub(crate) fn describe_damage(&self, id: QueueId, extent: Extent) -> Option<String> {
         let queue = self.queues.get(&id)?;
-        Some(
-            queue
-                .pages
-                .iter()
-                .find(|page| page.extent == extent)?
-                .describe_damage(&queue.facts.name),
-        )
+        let page = queue.pages.iter().find(|page| page.extent == extent)?;
+        Some(page.describe_damage(&queue.facts.name))
     }
 }

@@ -24,6 +24,7 @@ pub(crate) struct QueueIndex {
 
 #[derive(Debug, Default)]
 pub(crate) struct Contents {
+    /// The entries in memory, by priority level.
     pub(crate) levels: Vec<(u8, Line)>,
     pub(crate) notes: SortedMap<Sequence, Box<Note>>,
     pub(crate) pages: Pages,
@@ -92,12 +93,14 @@ impl DerefMut for QueueIndex {
 
 impl QueueIndex {
     pub(super) fn new(facts: Facts, origins: Runs<Bytes>) -> QueueIndex {
-        let contents = (!origins.is_empty()).then(|| {
-            Box::new(Contents {
+        let contents = if origins.is_empty() {
+            None
+        } else {
+            Some(Box::new(Contents {
                 origins,
                 ..Contents::default()
-            })
-        });
+            }))
+        };
         QueueIndex {
             facts,
             contents,
@@ -120,14 +123,15 @@ impl QueueIndex {
             .contents
             .get_or_insert_with(|| spares.0.pop().unwrap_or_default())
             .levels;
-        let at = levels
-            .iter()
-            .position(|(own, _)| *own == level)
-            .unwrap_or_else(|| {
+
+        let at = match levels.iter().position(|(own, _)| *own == level) {
+            Some(at) => at,
+            None => {
                 levels.reserve_exact(1);
                 levels.push((level, Line::default()));
                 levels.len() - 1
-            });
+            }
+        };
         levels[at].1.insert(entry);
     }
 
@@ -146,7 +150,8 @@ impl QueueIndex {
             let heads = lines
                 .iter_mut()
                 .filter_map(|line| Some((line.peek()?.sequence, line)));
-            heads.min_by_key(|(sequence, _)| *sequence)?.1.next()
+            let (_, lowest) = heads.min_by_key(|(sequence, _)| *sequence)?;
+            lowest.next()
         })
     }
 
@@ -165,7 +170,7 @@ impl QueueIndex {
 
     /// A sequence below which no entry is live. An entry that is later reinserted below it comes with its own mark.
     fn floor(&self) -> Sequence {
-        let first = |(_, line): &(u8, Line)| line.from(0).next().map(|e| e.sequence);
+        let first = |(_, line): &(u8, Line)| line.from(0).next().map(|entry| entry.sequence);
         let paged = self
             .pages
             .first_in(0, Sequence::MAX, None)

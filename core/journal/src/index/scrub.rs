@@ -8,7 +8,7 @@ use packhorse_model::{QueueId, TxnId};
 const STEP: usize = 256;
 
 impl Index {
-    /// Advances a pass, skipping pages that are not before `durable_end`. Returns `None` at its end.
+    /// Advances a pass, skipping pages that are not before `durable_end`. Returns `None` at the end of the pass, and `Some(None)` if this step found nothing to check.
     pub(crate) fn scrub(
         &self,
         stage: &mut Stage,
@@ -31,13 +31,14 @@ impl Index {
                     let Some(queue) = self.queues.get(&id) else {
                         continue;
                     };
+
                     let mut rest = queue
                         .entries_from(from, None)
                         .take_while(|entry| entry.sequence <= last);
                     let entries: Vec<_> = rest
                         .by_ref()
                         .take(STEP)
-                        .map(|e| (e.sequence, e.stored(queue.note(e.sequence))))
+                        .map(|entry| (entry.sequence, entry.stored(queue.note(entry.sequence))))
                         .collect();
                     if let Some(next) = rest.next() {
                         *stage = Stage::Entries {
@@ -59,10 +60,11 @@ impl Index {
                     let Some((key, page)) = self
                         .queues
                         .get(&id)
-                        .and_then(|q| q.pages.iter_after(after).next())
+                        .and_then(|queue| queue.pages.iter_after(after).next())
                     else {
                         continue;
                     };
+
                     *stage = Stage::Pages {
                         queue: id,
                         after: Some(key),
@@ -77,11 +79,13 @@ impl Index {
                         .transactions
                         .branches
                         .iter_from(after.map(|(txn, _)| txn));
-                    let mut parts = branches
-                        .flat_map(|(txn, b)| b.parts.iter().map(|(id, part)| ((*txn, *id), part)));
+                    let mut parts = branches.flat_map(|(txn, branch)| {
+                        branch.parts.iter().map(|(id, part)| ((*txn, *id), part))
+                    });
                     let (key, part) = parts.find(|(key, _)| after < Some(*key))?;
                     *stage = Stage::Branches(Some(key));
-                    return Some(Some((key.1, Subject::Branch(key.0, part.lists.clone()))));
+                    let (txn, queue) = key;
+                    return Some(Some((queue, Subject::Branch(txn, part.lists.clone()))));
                 }
             }
         }
@@ -89,14 +93,17 @@ impl Index {
     }
 
     fn scrub_queue_after(&self, before: Option<QueueId>) -> Stage {
-        let next = self
-            .queue_after(before)
-            .and_then(|queue| Some((queue, self.queues.get(&queue)?.highest)));
-        next.map_or(Stage::Branches(None), |(queue, last)| Stage::Entries {
-            queue,
-            from: 0,
-            last,
-        })
+        if let Some(id) = self.queue_after(before)
+            && let Some(queue) = self.queues.get(&id)
+        {
+            Stage::Entries {
+                queue: id,
+                from: 0,
+                last: queue.highest,
+            }
+        } else {
+            Stage::Branches(None)
+        }
     }
 
     /// Returns whether a branch still has work in a queue.

@@ -14,7 +14,7 @@ impl Index {
     /// Applies a record of a transaction whose batch has its content at `batch`. The effects on entries are left to
     /// [`Index::catch_up`].
     #[cold]
-    pub(super) fn transaction(
+    pub(super) fn apply_transaction(
         &mut self,
         record: Transactional,
         batch: Place,
@@ -24,7 +24,7 @@ impl Index {
             Transactional::TxOps(ops) => {
                 // Operations that arrive after their queue was deleted are dropped, like messages.
                 let works = placed(ops.works, batch)?;
-                self.count(&works);
+                self.count_as_live(&works);
                 if self.queues.contains_key(&ops.queue) {
                     self.transactions.ahead(ops.txn, ops.queue, works);
                 } else {
@@ -40,11 +40,12 @@ impl Index {
                 let (committed, ended) = self
                     .transactions
                     .commit(commit, |id| self.queues.contains_key(&id))?;
+
                 for (ahead, recorded) in committed {
                     let queue = recorded.queue;
                     let numbers = recorded.numbers;
                     let works = placed(recorded.works, batch)?;
-                    self.count(&works);
+                    self.count_as_live(&works);
                     self.defer(queue, ahead, Resolution::Commit { numbers, at_ms });
                     let mut inline = Part::default();
                     inline.push(works);
@@ -59,16 +60,18 @@ impl Index {
                         .iter()
                         .map(|work| work.clone().at(batch))
                         .collect::<Result<Vec<_>, _>>()?;
-                    self.count(&works);
+                    self.count_as_live(&works);
                     if !self.queues.contains_key(&part.queue) {
                         self.drop_works(&works, unlinks);
                     }
                 }
+
                 let txn = prepare.txn;
                 let ended = self
                     .transactions
                     .prepare(prepare, batch, |id| self.queues.contains_key(&id))?;
                 self.defer_ended(ended);
+
                 let parts = self
                     .transactions
                     .branches
@@ -89,13 +92,13 @@ impl Index {
 
     /// Queues the resolution of each part.
     pub(super) fn defer_ended(&mut self, ended: Vec<EndedPart>) {
-        ended
-            .into_iter()
-            .for_each(|ended| self.defer(ended.queue, ended.part, ended.resolution));
+        for ended in ended {
+            self.defer(ended.queue, ended.part, ended.resolution);
+        }
     }
 
     /// Counts the content that these operations add as live.
-    fn count(&mut self, works: &[StoredWork]) {
+    fn count_as_live(&mut self, works: &[StoredWork]) {
         for content in works.iter().filter_map(Work::content) {
             match content {
                 Stored::Body { place, length, .. } => {
@@ -119,7 +122,7 @@ impl Index {
     }
 
     /// Turns the added messages, which are already counted, into entries.
-    pub(super) fn add(
+    pub(super) fn add_committed(
         &mut self,
         id: QueueId,
         works: &[StoredWork],
@@ -130,6 +133,7 @@ impl Index {
             self.drop_works(works, unlinks);
             return Ok(());
         };
+
         for work in works {
             let Work::Add {
                 index,
@@ -139,20 +143,24 @@ impl Index {
             else {
                 continue;
             };
+
             let sequence = number(id, numbers, index)?;
             let Paged { entry, note } = Paged::new(sequence, head, content, None);
             self.pager.insert(id, queue, entry);
-            queue.notes.extend(note.map(|note| (sequence, note)));
+            if let Some(note) = note {
+                queue.notes.insert(sequence, note);
+            }
         }
         Ok(())
     }
 
     /// Adopts the recovered transactions. All queues and entries must have been restored.
     pub(crate) fn restore_transactions(&mut self, transactions: Transactions) {
-        transactions
-            .parts()
-            .flat_map(|(_, part, _)| &part.lists)
-            .for_each(|list| self.count(list));
+        for (_, part, _) in transactions.parts() {
+            for list in &part.lists {
+                self.count_as_live(list);
+            }
+        }
         self.transactions = transactions;
         self.hold_prepared();
     }
@@ -161,7 +169,9 @@ impl Index {
     pub(crate) fn hold_prepared(&mut self) {
         for (id, part, in_doubt) in self.transactions.parts() {
             if in_doubt && let Some(queue) = self.queues.get_mut(&id) {
-                part.lists.iter().for_each(|list| queue.hold(list));
+                for list in part.lists.iter() {
+                    queue.hold(list);
+                }
             }
         }
     }

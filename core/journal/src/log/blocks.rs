@@ -20,7 +20,7 @@ use std::collections::VecDeque;
 const BLOCK_BYTES: u64 = 1 << 20;
 /// A second flush begins beside a running one if this many bytes are waiting.
 const OVERLAP_BYTES: u64 = 256 * 1024;
-/// It also begins if the running flush has taken this many times the usual time, and so is starved or stalled.
+/// A second flush also begins if the running one has taken this many times the usual time, and so is starved or stalled.
 const OVERLAP_AGE: u64 = 4;
 /// After this long without work an empty block follows, which proves to recovery that the last block was confirmed.
 const IDLE_US: u64 = 1_000_000;
@@ -66,8 +66,9 @@ pub(super) struct Block {
     pub(super) header: BlockHeader,
     /// The header with the metadata, then content and padding.
     pub(super) pieces: Vec<Bytes>,
-    /// Where its content begins, and where its pages do.
+    /// Where the block's content begins.
     pub(super) content: Place,
+    /// Where the block's index pages begin.
     pub(super) pages: Place,
     /// Its size on disk beyond the bytes of its batches.
     pub(super) overhead_bytes: u64,
@@ -99,7 +100,7 @@ pub(super) struct Writer {
     durable_block: u64,
     durable_end: Place,
     /// The last block holds no batch, so it proves that all batches were confirmed.
-    is_proved: bool,
+    ends_without_batch: bool,
     /// The last block records a graceful shutdown.
     is_stopped: bool,
     is_closing: bool,
@@ -168,25 +169,15 @@ impl Writer {
 
     /// Describes the log up to the last block, which ends at `place`, for a checkpoint.
     pub(super) fn moment(&self, place: Place, now: Now) -> Moment {
-        let Writer {
-            store,
-            run,
-            last_block: block,
-            chain,
-            is_stopped: stopped,
-            ..
-        } = *self;
-        let broker_ms = self.clock.broker_ms(now.mono_us);
-        let wall_ms = now.wall_ms;
         Moment {
-            store,
-            run,
-            block,
-            chain,
+            store: self.store,
+            run: self.run,
+            block: self.last_block,
+            chain: self.chain,
             place,
-            broker_ms,
-            wall_ms,
-            stopped,
+            broker_ms: self.clock.broker_ms(now.mono_us),
+            wall_ms: now.wall_ms,
+            stopped: self.is_stopped,
         }
     }
 
@@ -201,12 +192,12 @@ impl Writer {
 
     /// Returns whether the last block of a graceful shutdown is durable.
     pub(super) fn is_closed(&self) -> bool {
-        self.is_closing && self.is_proved && self.is_drained()
+        self.is_closing && self.ends_without_batch && self.is_drained()
     }
 
     pub(super) fn close(&mut self) {
         self.is_closing = true;
-        self.is_proved = false;
+        self.ends_without_batch = false;
     }
 
     pub(super) fn discard_waiting(&mut self) {
@@ -223,10 +214,12 @@ impl Writer {
     ) -> u64 {
         batch.stamp(shard, ticket.0);
         let bytes = batch.bytes() as u64;
+
         self.status.content_bytes += u64::from(batch.content);
         self.waiting_bytes += bytes;
         self.unflushed_bytes += bytes;
         self.waiting_urgent += usize::from(batch.urgent);
+
         self.waiting.push_back(Waiting {
             shard,
             ticket,
@@ -238,20 +231,21 @@ impl Writer {
 
     /// The inclusive ranges of a queue that waiting batches acknowledge. The index does not reflect them yet.
     pub(super) fn waiting_acknowledgements(&self, queue: QueueId) -> Vec<(Sequence, Sequence)> {
-        let mut gone = Vec::new();
+        let mut acknowledged = Vec::new();
         for waiting in &self.waiting {
             let mut records = Records::new(&waiting.batch.meta);
             while let Ok(Some(record)) = records.next() {
                 match record {
-                    Record::Acknowledge { queue: q, ranges } if q == queue => gone.extend(ranges),
-                    Record::Transaction(record) => {
-                        gone.extend(record.removed(queue).map(|sequence| (sequence, sequence)))
+                    Record::Acknowledge { queue: id, ranges } if id == queue => {
+                        acknowledged.extend(ranges)
                     }
+                    Record::Transaction(record) => acknowledged
+                        .extend(record.removed(queue).map(|sequence| (sequence, sequence))),
                     _ => {}
                 }
             }
         }
-        gone
+        acknowledged
     }
 
     /// The oldest running flush, and whether a second one is running.
@@ -272,9 +266,10 @@ impl Writer {
             (None, false) => {
                 self.waiting_urgent > 0 || self.is_closing || self.waiting_bytes >= BLOCK_BYTES
             }
-            (None, true) => (self.is_closing && !self.is_proved) || wants_empty_block(),
+            (None, true) => (self.is_closing && !self.ends_without_batch) || wants_empty_block(),
             (Some((_, has_second)), _) => !has_second && self.waiting_bytes >= OVERLAP_BYTES,
         };
+
         is_due_at_once
             || self
                 .next_deadline(lazy_us)
@@ -285,7 +280,7 @@ impl Writer {
     pub(super) fn next_deadline(&self, lazy_us: u64) -> Option<u64> {
         match (self.running_flush(), self.waiting.front()) {
             (None, Some(first)) => Some(first.at_us + lazy_us),
-            (None, None) => (!self.is_proved).then_some(self.last_flush_us + IDLE_US),
+            (None, None) if !self.ends_without_batch => Some(self.last_flush_us + IDLE_US),
             (Some((flush, false)), Some(_)) if self.waiting_urgent > 0 => {
                 Some(flush.started_us + OVERLAP_AGE * self.usual_flush_us)
             }
@@ -296,38 +291,42 @@ impl Writer {
     /// Chooses the batches of the next block: at least one if any waits, and more up to `max_bytes`. If the first one fits
     /// in `preferred_bytes`, so does the block.
     pub(super) fn plan(&self, max_bytes: u64, preferred_bytes: Option<u64>) -> BlockPlan {
+        let mut limit = BLOCK_BYTES.min(max_bytes);
+        if let Some(preferred) = preferred_bytes
+            && let Some(first) = self.waiting.front()
+            && (HEADER + first.batch.bytes()) as u64 <= preferred
+        {
+            limit = limit.min(preferred);
+        }
+
         let mut batches = 0;
         let mut meta_bytes = 0;
         let mut length = HEADER as u64;
-        let fits = |bytes: &u64| {
-            self.waiting
-                .front()
-                .is_some_and(|first| length + first.batch.bytes() as u64 <= *bytes)
-        };
-        let limit = BLOCK_BYTES
-            .min(max_bytes)
-            .min(preferred_bytes.filter(fits).unwrap_or(u64::MAX));
+
         for Waiting { batch, .. } in &self.waiting {
             let bytes = batch.bytes() as u64;
             if batches > 0 && length + bytes > limit {
                 break;
             }
-            batches = batches + 1;
-            meta_bytes = meta_bytes + batch.meta.len();
-            length = length + bytes;
+            batches += 1;
+            meta_bytes += batch.meta.len();
+            length += bytes;
         }
+
         let relocated = self
             .waiting
             .range(..batches)
-            .flat_map(|w| &w.batch.relocated)
+            .flat_map(|waiting| &waiting.batch.relocated)
             .copied()
             .collect();
         let batch_bytes = length - HEADER as u64;
+
         let is_stop = batches == 0 && self.is_closing;
         if is_stop {
             meta_bytes = stop_meta().len();
             length += meta_bytes as u64;
         }
+
         BlockPlan {
             batches,
             meta_bytes,
@@ -348,14 +347,23 @@ impl Writer {
     ) -> Block {
         let meta_bytes = plan.meta_bytes + pages.meta.len();
         let length = plan.length + pages.meta.len() as u64 + pages.content;
+
+        // The first piece holds the header and all metadata. It is filled in last, because the header has the metadata's checksum.
         let mut head = Vec::with_capacity(HEADER + meta_bytes);
         head.resize(HEADER, 0);
         let mut pieces = Vec::with_capacity(2 + plan.batches);
         pieces.push(Bytes::new());
+
         let mut tickets: Vec<(u16, Ticket)> = Vec::new();
         for waiting in self.waiting.drain(..plan.batches) {
             head.extend_from_slice(&waiting.batch.meta);
-            pieces.extend(waiting.batch.pieces.into_iter().filter(|p| !p.is_empty()));
+            pieces.extend(
+                waiting
+                    .batch
+                    .pieces
+                    .into_iter()
+                    .filter(|piece| !piece.is_empty()),
+            );
             self.waiting_urgent -= usize::from(waiting.batch.urgent);
             match tickets
                 .iter_mut()
@@ -366,11 +374,13 @@ impl Writer {
             }
         }
         self.waiting_bytes -= plan.batch_bytes;
+
         head.extend_from_slice(&pages.meta);
         pieces.extend(pages.drafts.iter().map(|draft| draft.bytes.clone()));
         if plan.is_stop {
             head.extend(stop_meta());
         }
+
         self.last_block += 1;
         let header = BlockHeader {
             run: self.run,
@@ -386,9 +396,11 @@ impl Writer {
         self.chain = block::finish(&mut head, &header, segment.salt);
         pieces[0] = Bytes::from(head);
         pieces.extend(block::padding(length));
-        self.is_proved = plan.batches == 0;
+
+        self.ends_without_batch = plan.batches == 0;
         self.is_stopped = plan.is_stop;
         self.status.written_bytes += header.padded();
+
         let place = |offset: u64| Place {
             segment: segment.id,
             offset: (segment.offset + offset) as u32,
@@ -402,6 +414,7 @@ impl Writer {
             unlinks: Vec::new(),
             end: place(header.padded()),
         });
+
         let content = place((HEADER + meta_bytes) as u64);
         let pages = place(length - pages.content);
         Block {
@@ -435,22 +448,24 @@ impl Writer {
             .find(|block| block.number == number)
             .expect("the block is in flight");
         block.is_flushed = true;
-        let took = now_us.saturating_sub(block.started_us);
+
+        let flush_us = now_us.saturating_sub(block.started_us);
         self.status.flushes += 1;
-        self.status.flush_us_total += took;
-        self.status.flush_us_max = self.status.flush_us_max.max(took);
-        self.usual_flush_us = (self.usual_flush_us * 7 + took) / 8;
+        self.status.flush_us_total += flush_us;
+        self.status.flush_us_max = self.status.flush_us_max.max(flush_us);
+        self.usual_flush_us = (self.usual_flush_us * 7 + flush_us) / 8;
         self.last_flush_us = now_us;
+
+        // Flushes can finish out of order. Recovery stops at the first missing block, so a block is durable only once all earlier ones are flushed too.
         let mut unlinks = Vec::new();
         while let Some(block) = self.in_flight.pop_front_if(|block| block.is_flushed) {
             self.durable_block = block.number;
             self.durable_end = block.end;
             self.unflushed_bytes -= block.bytes;
             unlinks.extend(block.unlinks);
-            block
-                .tickets
-                .into_iter()
-                .for_each(|(shard, ticket)| shards.set_durable(shard, ticket));
+            for (shard, ticket) in block.tickets {
+                shards.set_durable(shard, ticket);
+            }
         }
         unlinks
     }

@@ -10,16 +10,15 @@ use crate::io::{DiskOp, IoError, IoErrorKind, IoResult};
 use crate::supply::Supply;
 use packhorse_model::Map;
 
-/// While batches arrive, a step is followed by a pause of this many times its write. Fewer than one confirm in a hundred can
-/// then meet such a write.
+/// While batches arrive, compaction pauses after each step for this many times the duration of the step's write. Its writes then delay fewer than one confirm in a hundred.
 const PAUSE_FACTOR: u64 = 128;
-/// The shortest such pause is this fraction of a review interval, because a step also holds the lock.
+/// The shortest pause under load is this fraction of a review interval, because a step also holds the lock.
 const MIN_PAUSE_FRACTION: u64 = 16;
 /// The longest pause, in review intervals, so that one stalled write does not stop compaction.
 const MAX_PAUSE_REVIEWS: u64 = 2;
 /// By default, less waste than this is not worth a pass, however small the segments are.
 const MIN_ALLOWANCE: u64 = 256 << 10;
-/// Between two slices of a search, so that others get the lock.
+/// Pause between two slices of a search, so that other threads get the lock.
 const YIELD_US: u64 = 200;
 /// Without space for a cold segment, compaction tries again after this.
 const NO_SPACE_RETRY_US: u64 = 1_000_000;
@@ -57,6 +56,7 @@ impl CompactionContext<'_> {
         if !log_can_wait || self.supply.ready_bytes() != Some(capacity) {
             return None;
         }
+
         let segment = self.supply.take(capacity)?;
         self.segments.add_cold(&segment);
         Some(ColdSegment::new(segment))
@@ -124,7 +124,10 @@ impl Compactor {
     }
 
     pub(super) fn next_deadline(&self) -> Option<u64> {
-        (self.pass.is_some() && self.running.is_none()).then_some(self.not_before_us)
+        if self.pass.is_none() || self.running.is_some() {
+            return None;
+        }
+        Some(self.not_before_us)
     }
 
     /// Begins a pass if one is worthwhile. Returns whether a later review may decide otherwise.
@@ -137,25 +140,34 @@ impl Compactor {
         if self.pass.is_some() {
             return false;
         }
+
         self.postponed.retain(|_, until_us| *until_us > now_us);
         let cold = self.cold.as_ref().map(ColdSegment::id);
         let postponed = &self.postponed;
         let full = cx.segments.all().range(..cx.writer.durable_end().segment);
         let candidates = full
             .filter(|(id, _)| Some(**id) != cold && !postponed.contains_key(*id))
-            .map(|(&id, kept)| {
+            .map(|(&id, info)| {
                 let (bodies, bytes) = cx.index.occupancy(id);
                 Occupancy {
                     id,
-                    size: kept.size,
+                    size: info.size,
                     bodies,
                     bytes,
                 }
             });
+
         let victims = self.selector.select(candidates, cx.supply.segment_bytes());
-        self.pass = (!victims.is_empty())
-            .then(|| Pass::new(victims, cx.supply.max_block_bytes(), slice_entries));
-        self.pass.is_none() && self.selector.is_unsettled
+        if victims.is_empty() {
+            return self.selector.is_unsettled;
+        }
+
+        self.pass = Some(Pass::new(
+            victims,
+            cx.supply.max_block_bytes(),
+            slice_entries,
+        ));
+        false
     }
 
     /// Releases the cold segment if it has become empty.
@@ -176,26 +188,32 @@ impl Compactor {
         {
             return self.abandon_pass(cx, now_us);
         }
+
         self.not_before_us = now_us + YIELD_US;
         if self.wants_segment {
             self.cold = cx.open_cold_segment();
             self.wants_segment = self.cold.is_none();
             return Progress::None;
         }
-        // Loads and checkpoints treat exactly the places before the log's durable end as readable and covered.
+
+        // Wait until the log has rolled past the cold segment. Loads and checkpoints treat only the places before the log's durable end as readable and covered.
         let is_ahead_of_log = self
             .cold
             .as_ref()
             .is_some_and(|cold| cold.id() > cx.writer.durable_end().segment);
-        let Some(pass) = self.pass.as_mut().filter(|_| !is_ahead_of_log) else {
+        if is_ahead_of_log {
+            return Progress::None;
+        }
+        let Some(pass) = &mut self.pass else {
             return Progress::None;
         };
+
         match pass.next(cx.index, self.cold.as_mut()) {
             Next::Io(op) => {
                 self.running = Some(match &op {
                     DiskOp::Write { pieces, .. } => Running::Write {
                         started_us: now_us,
-                        bytes: pieces.iter().map(|p| p.len() as u64).sum(),
+                        bytes: pieces.iter().map(|piece| piece.len() as u64).sum(),
                     },
                     _ => Running::Read,
                 });
@@ -221,12 +239,12 @@ impl Compactor {
         now_us: u64,
     ) -> Result<Progress, IoError> {
         self.not_before_us = now_us;
-        match (
-            self.running
-                .take()
-                .expect("an operation of compaction was running"),
-            result,
-        ) {
+        let running = self
+            .running
+            .take()
+            .expect("an operation of compaction was running");
+
+        match (running, result) {
             (Running::Read, result) => {
                 let pass = self.pass.as_mut().expect("a pass outlasts its operations");
                 pass.on_read(result, cx.index, &mut self.statistics);
@@ -250,6 +268,7 @@ impl Compactor {
         let write_us = std::mem::take(&mut self.write_us);
         let review_us = reclaimer.review_us();
         let is_busy = reclaimer.last_batch_us() + review_us + write_us > now_us;
+
         self.not_before_us += if is_busy && !is_space_tight {
             (write_us * PAUSE_FACTOR).clamp(
                 review_us / MIN_PAUSE_FRACTION,
@@ -265,16 +284,18 @@ impl Compactor {
             return Progress::None;
         };
         self.wants_segment = false;
+
         for id in pass.victims {
             if cx.index.live_in(id) > 0 {
-                self.postponed
-                    .extend(pass.stuck.contains(&id).then_some((id, now_us + STUCK_US)));
+                if pass.stuck.contains(&id) {
+                    self.postponed.insert(id, now_us + STUCK_US);
+                }
             } else if !pass.targets.is_empty() {
                 let size = cx
                     .segments
                     .all()
                     .get(&id)
-                    .map_or(cx.supply.segment_bytes(), |kept| kept.size);
+                    .map_or(cx.supply.segment_bytes(), |info| info.size);
                 self.statistics.segments += 1;
                 self.statistics.emptied_bytes += size;
             }

@@ -20,13 +20,20 @@ pub(super) struct LoadContext<'a> {
     pub(super) shards: &'a mut Shards,
 }
 
+/// A load that is tried again once `block` is durable and applied to the index.
+#[derive(Debug)]
+struct ParkedLoad {
+    block: u64,
+    shard: u16,
+    request: Request,
+}
+
 /// Loads that wait for their bodies to be read, or for blocks to become durable.
 #[derive(Debug, Default)]
 pub(super) struct Loads {
     jobs: Map<u64, LoadJob>,
     next_job: u64,
-    /// Each with its shard, and the block that must be durable and applied before it is tried again.
-    parked: VecDeque<(u64, u16, Request)>,
+    parked: VecDeque<ParkedLoad>,
 }
 
 impl Loads {
@@ -42,33 +49,35 @@ impl Loads {
     pub(super) fn search(&mut self, shard: u16, mut lookup: Lookup, cx: &mut LoadContext<'_>) {
         let Lookup { queue, request, .. } = lookup;
         if cx.index.is_behind_in(queue) {
-            return self
-                .parked
-                .push_back((cx.writer.last_block(), shard, request));
+            self.park(shard, request, cx.writer);
+            return;
         }
-        let gone = cx.writer.waiting_acknowledgements(queue);
-        let earlier = lookup.found.len();
-        if let Some(extent) = cx
-            .index
-            .search(&mut lookup, |n| gone.iter().any(|r| r.0 <= n && n <= r.1))
-        {
-            return cx
-                .reads
+
+        let acknowledged = cx.writer.waiting_acknowledgements(queue);
+        let is_acknowledged = |sequence| {
+            acknowledged
+                .iter()
+                .any(|&(first, last)| first <= sequence && sequence <= last)
+        };
+        let found_earlier = lookup.found.len();
+        if let Some(extent) = cx.index.search(&mut lookup, is_acknowledged) {
+            cx.reads
                 .await_page(queue, extent, Waiter::Lookup(shard, lookup));
+            return;
         }
+
         match request {
             Request::Entries(load) => {
-                let entries = lookup.found.into_iter().map(|e| RecoveredEntry {
-                    suspect: None,
-                    ..e.recovered(queue)
-                });
-                cx.shards.send(
-                    shard,
-                    Event::EntriesLoaded(Box::new(LoadedEntries {
-                        load,
-                        entries: entries.collect(),
-                    })),
-                );
+                let entries = lookup
+                    .found
+                    .into_iter()
+                    .map(|entry| RecoveredEntry {
+                        suspect: None,
+                        ..entry.recovered(queue)
+                    })
+                    .collect();
+                let loaded = Box::new(LoadedEntries { load, entries });
+                cx.shards.send(shard, Event::EntriesLoaded(loaded));
             }
             Request::Bodies(load) | Request::Export(load) => {
                 let entries: Vec<Entry> =
@@ -77,21 +86,29 @@ impl Loads {
                     !cx.index.contains(queue, entry.sequence)
                         || !cx.segments.all().contains_key(&entry.place.segment)
                 };
-                if entries[..earlier].iter().any(is_outdated) {
+                let is_unflushed = |entry: &Entry| {
+                    entry.length > 0 && !cx.writer.durable_end().covers(entry.place)
+                };
+
+                if entries[..found_earlier].iter().any(is_outdated) {
                     // An entry was removed or compacted while the search waited for a page.
                     self.search(shard, Lookup::new(request), cx);
-                } else if entries
-                    .iter()
-                    .any(|entry| entry.length > 0 && !cx.writer.durable_end().covers(entry.place))
-                {
+                } else if entries.iter().any(is_unflushed) {
                     // A body can be read only once its block is durable.
-                    self.parked
-                        .push_back((cx.writer.last_block(), shard, request));
+                    self.park(shard, request, cx.writer);
                 } else {
                     self.read_bodies(shard, load, entries, cx);
                 }
             }
         }
+    }
+
+    fn park(&mut self, shard: u16, request: Request, writer: &Writer) {
+        self.parked.push_back(ParkedLoad {
+            block: writer.last_block(),
+            shard,
+            request,
+        });
     }
 
     pub(super) fn read_bodies(
@@ -105,12 +122,13 @@ impl Loads {
         if job.done() {
             return cx.shards.send(shard, job.finish());
         }
+
         let id = self.next_job;
         self.next_job += 1;
         self.jobs.insert(id, job);
-        ops.into_iter()
-            .enumerate()
-            .for_each(|(read, op)| cx.reads.push(Purpose::Bodies { job: id, read }, op));
+        for (read, op) in ops.into_iter().enumerate() {
+            cx.reads.push(Purpose::Bodies { job: id, read }, op);
+        }
     }
 
     /// Ends one read of a load. `bytes` is `None` if it failed.
@@ -134,9 +152,9 @@ impl Loads {
     /// Retries the parked loads whose blocks are durable and applied.
     pub(super) fn unpark(&mut self, cx: &mut LoadContext<'_>) {
         while !cx.index.is_behind()
-            && let Some((_, shard, request)) = self
+            && let Some(ParkedLoad { shard, request, .. }) = self
                 .parked
-                .pop_front_if(|load| load.0 <= cx.writer.durable_block())
+                .pop_front_if(|load| load.block <= cx.writer.durable_block())
         {
             self.search(shard, Lookup::new(request), cx);
         }

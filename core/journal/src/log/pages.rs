@@ -8,8 +8,9 @@ use crate::page::{Extent, PageKey};
 use crate::record::{BATCH_BYTES, copies_meta};
 use packhorse_model::QueueId;
 
-/// A block may page one entry for this many bytes of its metadata, which is more than it can add, and a few pages besides.
+/// A block may page one entry for this many bytes of its metadata. That is more entries than the block can add, so paging keeps up.
 const META_BYTES_PER_ENTRY: usize = 32;
+/// Pages that a block may write in addition, to work off a backlog.
 const EXTRA_PAGES: usize = 4;
 
 /// The pages that end a block, as a batch of their own.
@@ -35,6 +36,7 @@ impl PageBatch {
         if drafts.is_empty() {
             return PageBatch::default();
         }
+
         let pages: Vec<_> = drafts
             .iter()
             .map(|draft| (draft.queue, draft.page.extent))
@@ -137,6 +139,7 @@ pub(super) fn check_unneeded(
     let Some(what) = index.describe_damage(queue, extent) else {
         return Ok(());
     };
+
     let text = format!(
         "{cause} at offset {}: {what}; run `packhorse journal verify`",
         extent.place.offset

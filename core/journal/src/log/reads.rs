@@ -87,22 +87,18 @@ impl Reads {
         });
     }
 
-    /// Pages go first, because a block may be waiting. A large message asks for one part after another, so it would wait
-    /// for the whole queue once per part, and so would the messages behind it.
+    /// Queues a read by priority. Pages go first, because a block may be waiting for one.
+    ///
+    /// A part of a large message overtakes all but a few body reads. Its parts are requested one at a time, so it would otherwise wait for the whole queue once per part, and delay the messages behind it.
     fn insert(&mut self, read: Read) {
         let is_page = |read: &&Read| matches!(read.purpose, Purpose::Page { .. });
         let is_body = |read: &&Read| matches!(read.purpose, Purpose::Bodies { .. });
         let at = match read.purpose {
             Purpose::Page { .. } => self.queue.iter().take_while(is_page).count(),
             Purpose::Large { .. } => {
-                self.queue.len()
-                    - self
-                        .queue
-                        .iter()
-                        .rev()
-                        .take_while(is_body)
-                        .count()
-                        .saturating_sub(BODY_READS_PER_PART)
+                let trailing_bodies = self.queue.iter().rev().take_while(is_body).count();
+                let overtaken = trailing_bodies.saturating_sub(BODY_READS_PER_PART);
+                self.queue.len() - overtaken
             }
             Purpose::Bodies { .. } => self.queue.len(),
         };
@@ -150,7 +146,9 @@ mod tests {
     #[test]
     fn parts_of_large_messages_take_turns_with_a_backlog_of_bodies() {
         let mut reads = Reads::default();
-        (0..1000).for_each(|read| reads.push(Purpose::Bodies { job: 0, read }, DiskOp::Measure));
+        for read in 0..1000 {
+            reads.push(Purpose::Bodies { job: 0, read }, DiskOp::Measure);
+        }
         for token in 0..3 {
             let load = LoadLarge {
                 token,

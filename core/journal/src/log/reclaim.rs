@@ -3,7 +3,7 @@
 
 use crate::checkpointer::{Checkpointer, Summary};
 
-/// Segments are reviewed once per microsecond for this many bytes of a segment: every second at the default size.
+/// The review interval in µs is the segment size divided by this: one second at the default size.
 const REVIEW_BYTES_PER_US: u64 = 64;
 const MIN_REVIEW_US: u64 = 1_000;
 const MAX_REVIEW_US: u64 = 2_000_000;
@@ -60,10 +60,8 @@ impl Reclaimer {
 
     /// Returns whether a review must happen now.
     pub(super) fn begin_review(&mut self, now_us: u64) -> bool {
-        self.review_at_us
-            .take_if(|at_us| *at_us <= now_us)
-            .is_some()
-            && self.is_enabled
+        let due = self.review_at_us.take_if(|at_us| *at_us <= now_us);
+        due.is_some() && self.is_enabled
     }
 
     pub(super) fn on_batch(&mut self, now_us: u64) {
@@ -86,10 +84,10 @@ impl Reclaimer {
     /// The last block that both checkpoints cover, if segments may be freed now.
     pub(super) fn covered_block(&self, checkpoints: &Checkpointer) -> Option<u64> {
         // A running checkpoint may already name a segment that has become empty since.
-        self.older
-            .as_ref()
-            .filter(|_| !checkpoints.is_running())
-            .map(|older| older.block)
+        if checkpoints.is_running() {
+            return None;
+        }
+        self.older.as_ref().map(|older| older.block)
     }
 
     /// Returns whether a start from one of the two checkpoints may read this segment.
@@ -97,7 +95,7 @@ impl Reclaimer {
         // The newest can name a cold segment that was still empty for the older one.
         [self.older.as_ref(), checkpoints.newest()]
             .iter()
-            .any(|c| c.is_none_or(|c| c.needs(id)))
+            .any(|checkpoint| checkpoint.is_none_or(|checkpoint| checkpoint.needs(id)))
     }
 
     /// Returns whether enough of the `empty` segments, given by id and size, wait for a checkpoint. While the log is idle,
@@ -113,6 +111,7 @@ impl Reclaimer {
             .filter(|(id, _)| self.is_checkpointed(*id, checkpoints))
             .map(|(_, size)| size)
             .sum();
+
         // A segment that is reused soon saves pre-writing a new one, which competes with the flushes.
         let worthwhile = (checkpoints.every_bytes() / 4)
             .max(self.segment_bytes)

@@ -20,7 +20,7 @@ pub(super) struct Segments {
 
 impl Segments {
     pub(super) fn new(active: Segment, all: SortedMap<u32, SegmentInfo>) -> Segments {
-        let total_bytes = all.values().map(|kept| kept.size).sum();
+        let total_bytes = all.values().map(|info| info.size).sum();
         Segments {
             active,
             all,
@@ -51,10 +51,15 @@ impl Segments {
         self.blocked_bytes = None;
     }
 
-    /// The size of the block that the supply should prepare a segment for, if it should.
+    /// Returns the size of the block that the next segment must hold, or `None` if it is too early to prepare one.
     pub(super) fn wanted_bytes(&self, is_wanted_early: bool) -> Option<u64> {
-        self.blocked_bytes
-            .or((self.active.is_half_full() || self.wants_roll || is_wanted_early).then_some(UNIT))
+        if self.is_blocked() {
+            self.blocked_bytes
+        } else if self.active.is_half_full() || self.wants_roll || is_wanted_early {
+            Some(UNIT)
+        } else {
+            None
+        }
     }
 
     pub(super) fn request_roll(&mut self) {
@@ -71,6 +76,7 @@ impl Segments {
             self.blocked_bytes = Some(bytes);
             return false;
         };
+
         if let Some(previous) = self.all.get_mut(&self.active.id) {
             previous.end = number;
         }
@@ -82,8 +88,9 @@ impl Segments {
 
     /// Accounts for a block that is appended to the active segment. Returns its offset.
     pub(super) fn append(&mut self, bytes: u64) -> u64 {
+        let offset = self.active.offset;
         self.active.offset += bytes;
-        self.active.offset - bytes
+        offset
     }
 
     /// Adds a segment for compaction, and asks the log to roll past it.
@@ -100,10 +107,10 @@ impl Segments {
     /// Returns segments to the supply. From now on, a start needs a checkpoint that covers the block `covered`.
     pub(super) fn free(&mut self, ids: &[u32], covered: u64, supply: &mut Supply) {
         for id in ids {
-            let kept = self.all.remove(id).expect("only a segment in use is freed");
-            self.total_bytes -= kept.size;
+            let info = self.all.remove(id).expect("only a segment in use is freed");
+            self.total_bytes -= info.size;
             supply.set_covered_block(covered);
-            supply.recycle(*id, kept.size);
+            supply.recycle(*id, info.size);
         }
         if !ids.is_empty() {
             supply.end_recycling();

@@ -19,7 +19,8 @@ struct Shard {
 
 impl Shard {
     fn wake(&mut self, id: u16, wakes: &mut Vec<ShardId>) {
-        if !std::mem::replace(&mut self.is_woken, true) {
+        if !self.is_woken {
+            self.is_woken = true;
             wakes.push(ShardId(id));
         }
     }
@@ -37,11 +38,12 @@ impl Shards {
     pub(super) fn new(recovered: Vec<Vec<Recovered>>, pages: Option<Vec<Outline>>) -> Shards {
         let mut shards: Vec<Shard> = recovered
             .into_iter()
-            .map(|r| Shard {
-                recovered: r.into(),
+            .map(|items| Shard {
+                recovered: items.into(),
                 ..Shard::default()
             })
             .collect();
+
         let is_paged = pages.is_some();
         let count = shards.len() as u16;
         for page in pages.into_iter().flatten() {
@@ -49,6 +51,7 @@ impl Shards {
                 .pages
                 .push_back(page);
         }
+
         Shards {
             shards,
             wakes: Vec::new(),
@@ -83,14 +86,15 @@ impl Shards {
     }
 
     pub(super) fn broadcast(&mut self, event: impl Fn() -> Event) {
-        (0..self.shards.len() as u16).for_each(|shard| self.send(shard, event()));
+        for shard in 0..self.shards.len() as u16 {
+            self.send(shard, event());
+        }
     }
 
     pub(super) fn wake_all(&mut self) {
-        self.shards
-            .iter_mut()
-            .zip(0..)
-            .for_each(|(state, id)| state.wake(id, &mut self.wakes));
+        for (state, id) in self.shards.iter_mut().zip(0..) {
+            state.wake(id, &mut self.wakes);
+        }
     }
 
     pub(super) fn take_wakes(&mut self, out: &mut Vec<ShardId>) {
@@ -100,6 +104,7 @@ impl Shards {
     pub(super) fn poll(&mut self, shard: ShardId, out: &mut Vec<Event>) {
         let state = &mut self.shards[usize::from(shard.0)];
         state.is_woken = false;
+
         if state.durable > state.reported {
             state.reported = state.durable;
             out.push(Event::Durable {
@@ -119,19 +124,24 @@ impl Shards {
         let Shard {
             recovered, pages, ..
         } = &mut self.shards[usize::from(shard.0)];
-        let next = || {
-            let queue = recovered.pop_front_if(|next| {
-                matches!(next, Recovered::Queue { .. } | Recovered::NextQueueId(_))
-            });
-            let page = || {
-                pages
-                    .pop_front()
-                    .map(|page| Recovered::Page(Box::new(page.recovered())))
-            };
-            queue.or_else(page).or_else(|| recovered.pop_front())
+
+        let is_queue = |item: &mut Recovered| {
+            matches!(item, Recovered::Queue { .. } | Recovered::NextQueueId(_))
         };
-        out.extend(std::iter::from_fn(next).take(limit));
-        // The queues grow while these lists shrink.
+        for _ in 0..limit {
+            if let Some(queue) = recovered.pop_front_if(is_queue) {
+                out.push(queue);
+            } else if let Some(page) = pages.pop_front() {
+                out.push(Recovered::Page(Box::new(page.recovered())));
+            } else if let Some(item) = recovered.pop_front() {
+                out.push(item);
+            } else {
+                break;
+            }
+        }
+
+        // Return memory early, because the shard's queues grow while these lists drain.
+
         if recovered.len() <= recovered.capacity() / 4 {
             recovered.shrink_to_fit();
         }

@@ -53,10 +53,12 @@ impl Retention {
         let Some(pins) = self.pins.as_mut().filter(|pins| !pins.is_revoked) else {
             return false;
         };
+
         let is_pinned = match name {
             FileName::Segment(id) => pins.segments.contains(&id),
             _ => pins.removals.is_some(),
         };
+
         if is_pinned && needs_space {
             pins.is_revoked = true;
             self.removals
@@ -77,6 +79,7 @@ impl Retention {
         if self.pins.is_some() {
             return None;
         }
+
         let log = segments
             .all()
             .range(newest.map_or(0, |newest| newest.segment)..=end.segment)
@@ -85,6 +88,7 @@ impl Retention {
             .chain(newest.into_iter().flat_map(|newest| &newest.held).copied())
             .collect();
         let checkpoint = newest.map(|newest| (newest.slot, newest.number));
+
         self.pins = Some(Pins {
             segments: segments.clone(),
             removals: Some(Vec::new()),
@@ -104,6 +108,7 @@ impl Retention {
         let Some(pins) = self.pins.as_mut().filter(|pins| !pins.is_revoked) else {
             return false;
         };
+
         if let FileName::Segment(id) = name {
             pins.segments.remove(&id);
             self.removals
@@ -113,12 +118,10 @@ impl Retention {
     }
 
     pub(super) fn end_snapshot(&mut self) {
-        self.removals.extend(
-            self.pins
-                .take()
-                .and_then(|pins| pins.removals)
-                .into_iter()
-                .flatten(),
-        );
+        if let Some(pins) = self.pins.take()
+            && let Some(deferred) = pins.removals
+        {
+            self.removals.extend(deferred);
+        }
     }
 }

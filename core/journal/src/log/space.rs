@@ -8,7 +8,7 @@ use packhorse_store::{Capacity, Event};
 
 /// Longest delay of a batch that nobody waits for.
 const LAZY_US: u64 = 5_000;
-/// The same when space is low: a block takes 4 KiB however few acknowledgements it holds.
+/// Longest delay of such a batch when space is low. It is longer, because a block takes 4 KiB however few acknowledgements it holds.
 const LAZY_LOW_SPACE_US: u64 = 50_000;
 
 /// What an allocation was for.
@@ -93,7 +93,9 @@ impl DiskSpace {
     }
 
     pub(super) fn measure_soon(&mut self) {
-        self.monitor.iter_mut().for_each(SpaceMonitor::measure_soon);
+        if let Some(monitor) = &mut self.monitor {
+            monitor.measure_soon();
+        }
     }
 
     pub(super) fn next_deadline(&self) -> Option<u64> {
@@ -120,10 +122,13 @@ impl DiskSpace {
             supply.release_surplus();
         }
         if self.is_low() {
-            self.attic.drain(..).for_each(|name| supply.discard(name));
+            for name in self.attic.drain(..) {
+                supply.discard(name);
+            }
         }
     }
 
+    /// Changes the monitor, if there is one, and tells the shards if that crossed the watermark.
     fn update<T>(
         &mut self,
         shards: &mut Shards,

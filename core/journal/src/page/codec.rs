@@ -54,55 +54,47 @@ impl<'a> Encoder<'a> {
         let entry = entry.without_flags();
         let previous = std::mem::replace(&mut self.previous, entry);
         let head = entry.head;
+        let arrival_delta = head.arrived_ms.wrapping_sub(previous.head.arrived_ms) as i64;
+        let offset_delta = entry.place.offset.wrapping_sub(end_of(&previous)) as i32;
+
+        // The first byte holds the flags. Each optional field sets its own.
         let start = self.bytes.len();
         let out = &mut self.bytes;
         out.push(0);
         put_varint(out, entry.sequence - previous.sequence);
-        put_varint(
-            out,
-            zigzag(head.arrived_ms.wrapping_sub(previous.head.arrived_ms) as i64),
-        );
-        put_varint(
-            out,
-            zigzag((entry.place.offset.wrapping_sub(end_of(&previous)) as i32).into()),
-        );
+        put_varint(out, zigzag(arrival_delta));
+        put_varint(out, zigzag(offset_delta.into()));
         put_varint(out, entry.length.into());
         put_u32(out, entry.crc);
+
         if entry.place.segment != previous.place.segment {
             out[start] |= SEGMENT;
             put_varint(out, entry.place.segment.into());
         }
-        if head
-            != (Head {
-                arrived_ms: head.arrived_ms,
-                ..previous.head
-            })
-        {
+        let predicted_head = Head {
+            arrived_ms: head.arrived_ms,
+            ..previous.head
+        };
+        if head != predicted_head {
             out[start] |= HEAD;
             put_varint(out, head.ttl_ms.into());
             put_varint(out, head.message_format.into());
             out.extend_from_slice(&[head.priority, head.flags.0, head.format as u8]);
         }
+
         let Some(note) = note else { return };
         out[start] |= COUNTS;
         put_varint(out, note.deliveries.into());
         put_varint(out, note.attempts.into());
+
         let Some(overlay) = note.overlay.as_deref() else {
             return;
         };
-        if self
-            .overlay
-            .replace(overlay)
-            .is_some_and(|before| is_similar(before, overlay))
-        {
+        let previous_overlay = self.overlay.replace(overlay);
+        if previous_overlay.is_some_and(|previous| is_similar(previous, overlay)) {
             out[start] |= SIMILAR_OVERLAY;
-            put_varint(
-                out,
-                overlay
-                    .dead_letter
-                    .as_ref()
-                    .map_or(0, |letter| letter.sequence),
-            );
+            let letter = overlay.dead_letter.as_ref();
+            put_varint(out, letter.map_or(0, |letter| letter.sequence));
         } else {
             out[start] |= OVERLAY;
             put_overlay(out, overlay);
@@ -138,6 +130,7 @@ pub(crate) fn decode(
     let mut entries = Vec::new();
     let mut entry = ORIGIN;
     let mut overlay = Overlay::default();
+
     while !r.is_empty() {
         let flags = r.u8()?;
         advance(&mut entry, flags, &mut r)?;
@@ -150,15 +143,18 @@ pub(crate) fn decode(
             overlay = record::overlay(&mut r)?;
         } else if flags & SIMILAR_OVERLAY != 0 {
             let sequence: Sequence = r.varint()?;
-            overlay
-                .dead_letter
-                .iter_mut()
-                .for_each(|letter| letter.sequence = sequence);
+            if let Some(letter) = &mut overlay.dead_letter {
+                letter.sequence = sequence;
+            }
         }
+
         if wanted(&entry) {
             let note = counts.map(|(deliveries, attempts)| {
-                let overlay =
-                    (flags & (OVERLAY | SIMILAR_OVERLAY) != 0).then(|| Box::new(overlay.clone()));
+                let overlay = if flags & (OVERLAY | SIMILAR_OVERLAY) != 0 {
+                    Some(Box::new(overlay.clone()))
+                } else {
+                    None
+                };
                 Box::new(Note {
                     deliveries,
                     attempts,
@@ -178,20 +174,25 @@ fn advance(entry: &mut Entry, flags: u8, r: &mut Reader<'_>) -> Result<(), Malfo
     if flags >= 2 * SIMILAR_OVERLAY {
         return Err(Malformed);
     }
+
     entry.sequence = entry.sequence.checked_add(r.varint()?).ok_or(Malformed)?;
     entry.head.arrived_ms = entry
         .head
         .arrived_ms
         .wrapping_add_signed(unzigzag(r.varint()?));
     entry.place.offset = end_of(entry).wrapping_add(unzigzag(r.varint()?) as u32);
-    (entry.length, entry.crc) = (r.varint32()?, r.u32()?);
+    entry.length = r.varint32()?;
+    entry.crc = r.u32()?;
+
     if flags & SEGMENT != 0 {
         entry.place.segment = r.varint32()?;
     }
     if flags & HEAD != 0 {
         let head = &mut entry.head;
-        (head.ttl_ms, head.message_format) = (r.varint32()?, r.varint32()?);
-        (head.priority, head.flags) = (r.u8()?, HeadFlags(r.u8()?));
+        head.ttl_ms = r.varint32()?;
+        head.message_format = r.varint32()?;
+        head.priority = r.u8()?;
+        head.flags = HeadFlags(r.u8()?);
         head.format = ContentFormat::from_code(r.u8()?).ok_or(Malformed)?;
     }
     Ok(())

@@ -12,7 +12,7 @@ pub(crate) struct PageKey {
     last: Sequence,
 }
 
-/// Pages may overlap in range, for example volatile and persistent ones, but not within a layer. Most queues have one layer.
+/// The pages of a queue, in layers. Pages may overlap in range, for example volatile and persistent ones, but not within a layer. Most queues have one layer.
 #[derive(Debug, Default)]
 pub(crate) struct Pages {
     /// Keyed by the last sequence that the page had when it was inserted.
@@ -58,7 +58,9 @@ impl Pages {
 
     pub(crate) fn take(&mut self, key: PageKey) -> Option<Page> {
         let page = self.layers.get_mut(key.layer)?.remove(&key.last)?;
-        while self.layers.pop_if(|layer| layer.is_empty()).is_some() {}
+        while self.layers.last().is_some_and(SortedMap::is_empty) {
+            self.layers.pop();
+        }
         Some(*page)
     }
 
@@ -138,18 +140,32 @@ impl Pages {
                 if page.members.remove(first, last) && (!page.stale || page.members.is_empty()) {
                     page.stale = true;
                     changed(key, page);
-                    emptied.extend(page.members.is_empty().then_some(key));
+                    if page.members.is_empty() {
+                        emptied.push(key);
+                    }
                 }
             }
         }
-        emptied.into_iter().for_each(|key| drop(self.take(key)));
+
+        for key in emptied {
+            self.take(key);
+        }
     }
 
     /// Records that an entry has come back from a delivery. Returns its page if that became stale.
-    pub(crate) fn redeliver(&mut self, sequence: Sequence, back: Redelivery) -> Option<PageKey> {
+    pub(crate) fn redeliver(
+        &mut self,
+        sequence: Sequence,
+        redelivery: Redelivery,
+    ) -> Option<PageKey> {
         let (key, _) = self.first_in(sequence, sequence, None).next()?;
         let page = self.layers[key.layer].get_mut(&key.last)?;
-        page.redeliver(sequence, back);
-        (!std::mem::replace(&mut page.stale, true)).then_some(key)
+        page.redeliver(sequence, redelivery);
+        if page.stale {
+            return None;
+        }
+
+        page.stale = true;
+        Some(key)
     }
 }

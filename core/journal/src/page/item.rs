@@ -1,23 +1,25 @@
 //! A page's directory entry, as a checkpoint stores it.
 
-use super::{Changes, Extent, Members, Page, Usage};
+use super::{Changes, Extent, Mark, Members, Page, Usage};
 use crate::bytes_io::{Malformed, Reader, put_bytes, put_u32s, put_varint};
 use crate::index::Place;
 use crate::record::{self, put_overlay};
 use packhorse_store::{Redelivery, Summary};
 
 fn put_varints(out: &mut Vec<u8>, values: &[u64]) {
-    values.iter().for_each(|value| put_varint(out, *value));
+    for value in values.iter() {
+        put_varint(out, *value);
+    }
 }
 
 pub(super) fn encode_usage(usage: &[Usage]) -> Box<[u8]> {
     let mut out = Vec::new();
-    usage.iter().for_each(|used| {
+    for used in usage.iter() {
         put_varints(
             &mut out,
             &[used.segment.into(), used.bodies.into(), used.bytes],
-        )
-    });
+        );
+    }
     // A copy, because the allocator may ignore a request to shrink by half.
     out[..].into()
 }
@@ -35,7 +37,10 @@ impl Page {
     pub(crate) fn usage(&self) -> impl Iterator<Item = Usage> {
         let mut r = Reader::new(&self.usage);
         std::iter::from_fn(move || {
-            (!r.is_empty()).then(|| read_usage(&mut r).expect("this process has encoded it"))
+            if r.is_empty() {
+                return None;
+            }
+            Some(read_usage(&mut r).expect("this process has encoded it"))
         })
     }
 
@@ -68,18 +73,20 @@ impl Page {
         let levels = decode_summaries(summaries)?
             .iter()
             .fold(0, |levels, summary| levels | 1 << summary.level);
-        let usage = encode_usage(
-            &(0..r.varint()?)
-                .map(|_| read_usage(r))
-                .collect::<Result<Vec<_>, _>>()?,
-        );
+        let usage = (0..r.varint()?)
+            .map(|_| read_usage(r))
+            .collect::<Result<Vec<_>, _>>()?;
         let changes = Changes::decode(r)?;
-        let changes =
-            (!changes.marks.is_empty() || !changes.returns.is_empty()).then(|| Box::new(changes));
+        let changes = if changes.marks.is_empty() && changes.returns.is_empty() {
+            None
+        } else {
+            Some(Box::new(changes))
+        };
+
         Ok(Page {
             extent,
             members,
-            usage,
+            usage: encode_usage(&usage),
             volatile: false,
             stale,
             levels,
@@ -92,21 +99,22 @@ impl Page {
 impl Changes {
     fn put(&self, out: &mut Vec<u8>) {
         put_varint(out, self.marks.len() as u64);
-        for &(first, last, times) in &self.marks {
+        for &Mark { first, last, times } in &self.marks {
             put_varints(out, &[first, last, times.into()]);
         }
+
         put_varint(out, self.returns.len() as u64);
-        for (&sequence, back) in &self.returns {
+        for (&sequence, redelivery) in &self.returns {
             put_varints(
                 out,
                 &[
                     sequence,
-                    back.deliveries.into(),
-                    back.attempts.into(),
-                    back.overlay.is_some().into(),
+                    redelivery.deliveries.into(),
+                    redelivery.attempts.into(),
+                    redelivery.overlay.is_some().into(),
                 ],
             );
-            if let Some(overlay) = &back.overlay {
+            if let Some(overlay) = &redelivery.overlay {
                 put_overlay(out, overlay);
             }
         }
@@ -115,10 +123,13 @@ impl Changes {
     fn decode(r: &mut Reader<'_>) -> Result<Changes, Malformed> {
         let mut changes = Changes::default();
         for _ in 0..r.varint()? {
-            changes
-                .marks
-                .push((r.varint()?, r.varint()?, r.varint32()?));
+            changes.marks.push(Mark {
+                first: r.varint()?,
+                last: r.varint()?,
+                times: r.varint32()?,
+            });
         }
+
         for _ in 0..r.varint()? {
             let sequence = r.varint()?;
             let deliveries = r.varint32()?;
@@ -144,23 +155,24 @@ impl Changes {
 /// Encodes the summaries that are not empty.
 pub(super) fn encode_summaries(summaries: &[Summary]) -> Vec<u8> {
     let mut out = Vec::new();
-    for s in summaries.iter().filter(|summary| summary.count > 0) {
-        out.push(s.level);
-        let expires = s.expires_ms.wrapping_add(1);
+    for summary in summaries.iter().filter(|summary| summary.count > 0) {
+        out.push(summary.level);
+        // "Never" is `u64::MAX`, which this turns into a one-byte varint.
+        let expires = summary.expires_ms.wrapping_add(1);
         put_varints(
             &mut out,
             &[
-                s.first,
-                s.last - s.first,
-                s.count,
-                s.bytes,
-                s.arrived_ms,
+                summary.first,
+                summary.last - summary.first,
+                summary.count,
+                summary.bytes,
+                summary.arrived_ms,
                 expires,
-                s.delayed,
+                summary.delayed,
             ],
         );
-        if s.delayed > 0 {
-            put_varints(&mut out, &[s.first_due_ms, s.last_due_ms]);
+        if summary.delayed > 0 {
+            put_varints(&mut out, &[summary.first_due_ms, summary.last_due_ms]);
         }
     }
     out
@@ -170,15 +182,24 @@ pub(super) fn decode_summaries(bytes: &[u8]) -> Result<Vec<Summary>, Malformed> 
     let mut r = Reader::new(bytes);
     let mut summaries = Vec::with_capacity(1);
     while !r.is_empty() {
-        let mut s = Summary::new(Some(r.u8()?).filter(|level| *level <= 9).ok_or(Malformed)?);
-        s.first = r.varint()?;
-        s.last = s.first.checked_add(r.varint()?).ok_or(Malformed)?;
-        (s.count, s.bytes, s.arrived_ms) = (r.varint()?, r.varint()?, r.varint()?);
-        (s.expires_ms, s.delayed) = (r.varint()?.wrapping_sub(1), r.varint()?);
-        if s.delayed > 0 {
-            (s.first_due_ms, s.last_due_ms) = (r.varint()?, r.varint()?);
+        let level = r.u8()?;
+        if level > 9 {
+            return Err(Malformed);
         }
-        summaries.push(s);
+
+        let mut summary = Summary::new(level);
+        summary.first = r.varint()?;
+        summary.last = summary.first.checked_add(r.varint()?).ok_or(Malformed)?;
+        summary.count = r.varint()?;
+        summary.bytes = r.varint()?;
+        summary.arrived_ms = r.varint()?;
+        summary.expires_ms = r.varint()?.wrapping_sub(1);
+        summary.delayed = r.varint()?;
+        if summary.delayed > 0 {
+            summary.first_due_ms = r.varint()?;
+            summary.last_due_ms = r.varint()?;
+        }
+        summaries.push(summary);
     }
     Ok(summaries)
 }

@@ -38,6 +38,7 @@ impl Members {
         let Some(&(word, bits)) = words.first() else {
             return Members::default();
         };
+
         let len = words
             .iter()
             .map(|(_, bits)| bits.count_ones() as usize)
@@ -47,6 +48,7 @@ impl Members {
             len,
             words: words.into(),
         };
+
         if members.last() - members.first == len as u64 - 1 {
             members.words = Box::default();
         }
@@ -79,14 +81,20 @@ impl Members {
     /// The lowest member at or above `from`.
     pub(crate) fn next(&self, from: Sequence) -> Option<Sequence> {
         if !self.has_gaps() {
-            return (!self.is_empty() && from <= self.last()).then_some(from.max(self.first));
+            if self.is_empty() || from > self.last() {
+                return None;
+            }
+            return Some(from.max(self.first));
         }
-        self.words[self.words.partition_point(|(word, _)| *word < from / 64)..]
-            .iter()
-            .find_map(|&(word, bits)| {
-                let bits = bits & mask(word, from, Sequence::MAX);
-                (bits != 0).then(|| word * 64 + u64::from(bits.trailing_zeros()))
-            })
+
+        let start = self.words.partition_point(|(word, _)| *word < from / 64);
+        for &(word, bits) in &self.words[start..] {
+            let bits = bits & mask(word, from, Sequence::MAX);
+            if bits != 0 {
+                return Some(word * 64 + u64::from(bits.trailing_zeros()));
+            }
+        }
+        None
     }
 
     pub(crate) fn contains(&self, sequence: Sequence) -> bool {
@@ -103,8 +111,10 @@ impl Members {
         if !self.intersects(first, last) {
             return false;
         }
+
         if !self.has_gaps() {
             let end = self.last();
+            // Removing a prefix, as a consumer does, leaves a single range.
             if first <= self.first {
                 self.first = last.saturating_add(1);
                 self.len = end.saturating_sub(last) as usize;
@@ -114,6 +124,7 @@ impl Members {
                 .map(|word| (word, mask(word, self.first, end)))
                 .collect();
         }
+
         let mut words = std::mem::take(&mut self.words).into_vec();
         for (word, bits) in words
             .iter_mut()
@@ -137,7 +148,14 @@ impl Members {
                 Some((first, last))
             })
         });
-        let single = (!self.has_gaps() && !self.is_empty()).then(|| (self.first, self.last()));
+
+        let single = if self.has_gaps() || self.is_empty() {
+            None
+        } else {
+            Some((self.first, self.last()))
+        };
+
+        // Join the runs that continue in the next word.
         let mut runs = runs.chain(single).peekable();
         std::iter::from_fn(move || {
             let (first, mut last) = runs.next()?;
@@ -154,6 +172,7 @@ impl Members {
             put_varint(out, self.first);
             put_varint(out, self.len as u64);
         }
+
         let mut next = 0;
         for &(word, bits) in &self.words {
             put_varint(out, word - next);
@@ -175,6 +194,7 @@ impl Members {
             words.push((word, r.u64()?));
             next = word + 1;
         }
+
         let members = if words.is_empty() {
             Members {
                 first: r.varint()?,
@@ -186,6 +206,6 @@ impl Members {
         };
         let fits = (1..=MAX_ENTRIES).contains(&members.len)
             && members.first.checked_add(members.len as u64).is_some();
-        fits.then_some(members).ok_or(Malformed)
+        if fits { Ok(members) } else { Err(Malformed) }
     }
 }

@@ -85,9 +85,9 @@ fn random_entries(draw: &mut Draw) -> Vec<Paged> {
 
 fn write(entries: &[Paged]) -> (Page, Vec<u8>) {
     let mut encoder = Encoder::default();
-    entries
-        .iter()
-        .for_each(|paged| encoder.push(&paged.entry, paged.note.as_deref()));
+    for paged in entries.iter() {
+        encoder.push(&paged.entry, paged.note.as_deref());
+    }
     let extent = Extent {
         place: Place::default(),
         length: encoder.bytes.len() as u32,

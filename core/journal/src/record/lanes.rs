@@ -1,6 +1,6 @@
 //! The encoding of lane operations and keyed values. Checkpoint items use the same codes and layouts as these records.
 
-use super::{close, code, open, transactions};
+use super::{close, code, flag_if, open, transactions};
 use crate::bytes_io::{Malformed, Reader, put_bytes, put_u32, put_u64, put_u64s, put_varint};
 use bytes::Bytes;
 use packhorse_model::{BrokerId, LaneId, LaneRole, QueueId};
@@ -20,19 +20,13 @@ pub(crate) fn put_lane(out: &mut Vec<u8>, id: LaneId, op: &LaneOp) {
         LaneOp::Close { up_to } => (code::LANE_CLOSE, up_to),
         LaneOp::Forget => (code::LANE_FORGET, 0),
     };
-    let start = open(
-        out,
-        code,
-        if id.role == LaneRole::Target {
-            TARGET
-        } else {
-            0
-        },
-    );
+    let start = open(out, code, flag_if(id.role == LaneRole::Target, TARGET));
+
     put_u64(out, id.queue.0);
     out.extend_from_slice(&id.peer.0);
     put_u64(out, id.peer_queue.0);
     put_u64(out, epoch);
+
     match op {
         LaneOp::Open { label, .. } => put_bytes(out, label),
         LaneOp::Leave {
@@ -73,6 +67,7 @@ pub(crate) fn lane(
         peer_queue: QueueId(r.u64()?),
     };
     let epoch = r.u64()?;
+
     let op = match code {
         code::LANE_OPEN => LaneOp::Open {
             epoch,
@@ -108,7 +103,7 @@ pub(crate) fn lane(
     Ok(Box::new((id, op)))
 }
 
-/// Writes a route only where it differs from that of the run before.
+/// Appends runs of origins. A run's route is written only if it differs from the previous run's.
 pub(crate) fn put_origins(out: &mut Vec<u8>, origins: &[OriginRun]) {
     put_u32(out, origins.len() as u32);
     let mut route: &[u8] = &[];
@@ -134,11 +129,7 @@ pub(crate) fn origins(r: &mut Reader<'_>) -> Result<Vec<OriginRun>, Malformed> {
 }
 
 pub(crate) fn put_value(out: &mut Vec<u8>, meta: &Meta) {
-    let start = open(
-        out,
-        code::VALUE,
-        if meta.value.is_none() { DELETED } else { 0 },
-    );
+    let start = open(out, code::VALUE, flag_if(meta.value.is_none(), DELETED));
     out.push(meta.kind);
     put_bytes(out, &meta.key);
     if let Some(value) = &meta.value {
@@ -151,17 +142,18 @@ pub(crate) fn put_value(out: &mut Vec<u8>, meta: &Meta) {
 pub(crate) fn value(flags: u8, r: &mut Reader<'_>) -> Result<Box<Meta>, Malformed> {
     let kind = r.u8()?;
     let key = owned(r)?;
-    Ok(Box::new(Meta {
-        kind,
-        key,
-        value: (flags & DELETED == 0).then(|| owned(r)).transpose()?,
-    }))
+    let value = if flags & DELETED == 0 {
+        Some(owned(r)?)
+    } else {
+        None
+    };
+    Ok(Box::new(Meta { kind, key, value }))
 }
 
 fn put_run<T>(out: &mut Vec<u8>, run: &Run<T>) {
-    [run.first, run.count, run.value]
-        .into_iter()
-        .for_each(|n| put_varint(out, n));
+    put_varint(out, run.first);
+    put_varint(out, run.count);
+    put_varint(out, run.value);
 }
 
 fn runs<T>(

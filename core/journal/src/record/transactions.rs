@@ -3,7 +3,7 @@
 //!
 //! This module must not know what effect an operation has.
 
-use super::{Where, close, code, head, open, overlay, put_head, put_overlay, put_record};
+use super::{Where, close, code, flag_if, head, open, overlay, put_head, put_overlay, put_record};
 use crate::bytes_io::{Malformed, Reader, crc, put_bytes, put_u32, put_u64, put_u64s};
 use bytes::Bytes;
 use packhorse_model::{
@@ -17,8 +17,10 @@ use packhorse_store::{
 use std::cell::Cell;
 use std::sync::Arc;
 
+// Flags of a Commit record: which optional fields follow.
 const TOKEN: u8 = 1;
 const XID: u8 = 2;
+/// Flag of a Decide or Heuristic record: the branch is committed.
 const COMMIT: u8 = 1;
 
 /// Flags of a part.
@@ -110,7 +112,7 @@ impl Transactional {
 
     /// Returns the entries of `queue` that this commit removes or this prepare holds.
     pub(crate) fn removed(&self, queue: QueueId) -> impl Iterator<Item = Sequence> {
-        let (parts, returns): (&[Part], bool) = match self {
+        let (parts, is_commit): (&[Part], bool) = match self {
             Transactional::Commit(commit) => (&commit.parts, true),
             Transactional::Prepare(prepare) => (&prepare.parts, false),
             _ => (&[], false),
@@ -124,7 +126,7 @@ impl Transactional {
             Work::Remove {
                 redelivery: Some(_),
                 ..
-            } if returns => None,
+            } if is_commit => None,
             Work::Remove { sequence, .. } => Some(*sequence),
             Work::Add { .. } | Work::Number { .. } | Work::DuplicateId(_) => None,
         })
@@ -194,17 +196,19 @@ impl Content<'_> {
             .and_then(|piece| piece.get(from..from + length));
         let bytes =
             bytes.unwrap_or_else(|| panic!("an operation names bytes outside its batch: {body:?}"));
-        let mut put = [0; 12];
-        put[..4].copy_from_slice(&((self.starts[body.piece as usize] + from) as u32).to_le_bytes());
-        put[4..8].copy_from_slice(&body.length.to_le_bytes());
-        let sum = self
-            .latest
-            .get()
-            .filter(|(latest, _)| latest == body)
-            .map_or_else(|| crc(0, bytes), |(_, sum)| sum);
-        self.latest.set(Some((*body, sum)));
-        put[8..].copy_from_slice(&sum.to_le_bytes());
-        out.extend_from_slice(&put);
+
+        let checksum = match self.latest.get() {
+            Some((latest, checksum)) if latest == *body => checksum,
+            _ => crc(0, bytes),
+        };
+        self.latest.set(Some((*body, checksum)));
+
+        let offset = (self.starts[body.piece as usize] + from) as u32;
+        let mut fields = [0; 12];
+        fields[..4].copy_from_slice(&offset.to_le_bytes());
+        fields[4..8].copy_from_slice(&body.length.to_le_bytes());
+        fields[8..].copy_from_slice(&checksum.to_le_bytes());
+        out.extend_from_slice(&fields);
     }
 }
 
@@ -223,9 +227,9 @@ pub(super) fn put(out: &mut Vec<u8>, op: &Op, content: &Content<'_>, large: &mut
             put_u64(out, queue.0);
         }),
         Op::Commit(commit) => {
-            let flag = |set, flag| if set { flag } else { 0 };
-            let flags = flag(commit.token.is_some(), TOKEN) | flag(commit.xid.is_some(), XID);
+            let flags = flag_if(commit.token.is_some(), TOKEN) | flag_if(commit.xid.is_some(), XID);
             let start = open(out, code::COMMIT, flags);
+
             put_txn(out, commit.txn);
             put_u64(out, commit.at_ms);
             if let Some(Token {
@@ -241,6 +245,7 @@ pub(super) fn put(out: &mut Vec<u8>, op: &Op, content: &Content<'_>, large: &mut
             if let Some(xid) = &commit.xid {
                 put_xid(out, xid);
             }
+
             put_u32(out, commit.parts.len() as u32);
             for (queue, part) in &commit.parts {
                 put_part(out, *queue, part, None, content, large);
@@ -258,20 +263,17 @@ pub(super) fn put(out: &mut Vec<u8>, op: &Op, content: &Content<'_>, large: &mut
                 put_part(out, *queue, part, Some(figures), content, large);
             }
         }),
-        Op::Decide(decide) => put_record(
-            out,
-            code::DECIDE,
-            if decide.commit { COMMIT } else { 0 },
-            |out| {
+        Op::Decide(decide) => {
+            put_record(out, code::DECIDE, flag_if(decide.commit, COMMIT), |out| {
                 put_u64(out, decide.at_ms);
                 put_xid(out, &decide.xid);
                 put_numbers_of(out, &decide.numbers);
-            },
-        ),
+            })
+        }
         Op::Heuristic(heuristic) => put_record(
             out,
             code::HEURISTIC,
-            if heuristic.commit { COMMIT } else { 0 },
+            flag_if(heuristic.commit, COMMIT),
             |out| put_heuristic(out, heuristic),
         ),
         Op::Forget { xid } => put_record(out, code::FORGET, 0, |out| put_xid(out, xid)),
@@ -358,10 +360,10 @@ pub(super) fn decode(
 /// Reads a count followed by that many items.
 fn list<T>(
     r: &mut Reader<'_>,
-    one: impl Fn(&mut Reader<'_>) -> Result<T, Malformed>,
+    read_item: impl Fn(&mut Reader<'_>) -> Result<T, Malformed>,
 ) -> Result<Vec<T>, Malformed> {
     let count = r.u32()?;
-    (0..count).map(|_| one(r)).collect()
+    (0..count).map(|_| read_item(r)).collect()
 }
 
 pub(crate) fn put_txn(out: &mut Vec<u8>, txn: TxnId) {
@@ -427,10 +429,11 @@ fn put_part(
         numbers,
         ..
     } = part;
+
     put_u64(out, queue.0);
-    let flag = |set, flag| if set { flag } else { 0 };
-    let flags = flag(*ahead != Ahead::default(), AHEAD) | flag(numbers.is_some(), NUMBERS);
-    out.push(flags | flag(figures.is_some(), FIGURES));
+    let flags = flag_if(*ahead != Ahead::default(), AHEAD) | flag_if(numbers.is_some(), NUMBERS);
+    out.push(flags | flag_if(figures.is_some(), FIGURES));
+
     if *ahead != Ahead::default() {
         put_u32(out, ahead.records);
         put_u64s(out, &[ahead.ops, ahead.bytes]);
@@ -446,6 +449,7 @@ fn put_part(
     {
         put_u64s(out, &[*adds, *removes, *bytes]);
     }
+
     put_ops(out, ops, content, large);
 }
 
@@ -455,6 +459,7 @@ fn part(r: &mut Reader<'_>) -> Result<Part, Malformed> {
     if flags & !(AHEAD | NUMBERS | FIGURES) != 0 {
         return Err(Malformed);
     }
+
     let ahead = match flags & AHEAD {
         0 => Ahead::default(),
         _ => Ahead {
@@ -476,6 +481,7 @@ fn part(r: &mut Reader<'_>) -> Result<Part, Malformed> {
             bytes: r.u64()?,
         },
     };
+
     Ok(Part {
         queue,
         ahead,
@@ -527,6 +533,7 @@ pub(crate) fn put_heuristic(out: &mut Vec<u8>, heuristic: &Heuristic) {
         HeuristicOutcome::Mixed => (3, 0),
         HeuristicOutcome::PartRolledBack(queue) => (4, queue.0),
     };
+
     put_u64(out, *at_ms);
     put_u64(out, *wall_ms as u64);
     out.push(outcome);
@@ -549,6 +556,7 @@ pub(crate) fn heuristic(r: &mut Reader<'_>, commit: bool) -> Result<Heuristic, M
         4 => HeuristicOutcome::PartRolledBack(queue),
         _ => return Err(Malformed),
     };
+
     let xid = xid(r)?;
     let who = r.text()?.into();
     let reason = r.text()?.into();
@@ -591,7 +599,8 @@ fn put_ops(out: &mut Vec<u8>, ops: &[TxnOp], content: &Content<'_>, large: &mut 
                 put_remove(
                     out,
                     *sequence,
-                    (*deliveries, *attempts),
+                    *deliveries,
+                    *attempts,
                     redelivery.as_deref(),
                 );
             }
@@ -616,19 +625,21 @@ pub(crate) fn put_add(out: &mut Vec<u8>, index: u32, head: &Head, large: bool) {
 pub(crate) fn put_remove(
     out: &mut Vec<u8>,
     sequence: Sequence,
-    (deliveries, attempts): (u32, u32),
+    deliveries: u32,
+    attempts: u32,
     redelivery: Option<&Redelivery>,
 ) {
-    let mut put = [0; REMOVE_BYTES];
-    put[0] = match redelivery {
+    let mut fields = [0; REMOVE_BYTES];
+    fields[0] = match redelivery {
         None => REMOVE,
         Some(Redelivery { overlay: None, .. }) => RETURN,
         Some(_) => RETURN_CHANGED,
     };
-    put[1..9].copy_from_slice(&sequence.to_le_bytes());
-    put[9..13].copy_from_slice(&deliveries.to_le_bytes());
-    put[13..].copy_from_slice(&attempts.to_le_bytes());
-    out.extend_from_slice(&put);
+    fields[1..9].copy_from_slice(&sequence.to_le_bytes());
+    fields[9..13].copy_from_slice(&deliveries.to_le_bytes());
+    fields[13..].copy_from_slice(&attempts.to_le_bytes());
+    out.extend_from_slice(&fields);
+
     if let Some(Redelivery {
         deliveries,
         attempts,
@@ -637,7 +648,9 @@ pub(crate) fn put_remove(
     {
         put_u32(out, *deliveries);
         put_u32(out, *attempts);
-        overlay.iter().for_each(|overlay| put_overlay(out, overlay));
+        if let Some(overlay) = overlay {
+            put_overlay(out, overlay);
+        }
     }
 }
 
@@ -702,6 +715,7 @@ pub(crate) fn works<C>(
     Ok(works)
 }
 
+/// Reads the sequence number, the delivery count and the attempt count of a removed entry.
 #[inline]
 fn remove(r: &mut Reader<'_>) -> Result<(Sequence, u32, u32), Malformed> {
     let mut r = Reader::new(r.take(REMOVE_BYTES - 1)?);

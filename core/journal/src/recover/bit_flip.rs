@@ -53,6 +53,7 @@ impl Scan<'_, '_> {
         if head.len() < HEADER {
             return Ok(false);
         }
+
         let is_next = |header: &BlockHeader| {
             header.run == segment.run
                 && header.number == self.end.number
@@ -60,18 +61,21 @@ impl Scan<'_, '_> {
                 && offset + header.padded() <= size
                 && u64::from(header.length) <= UNCONFIRMED_BYTES
         };
+        let decode = |head: &[u8]| {
+            BlockHeader::decode(head, segment.salt)
+                .map(|(header, _)| header)
+                .filter(is_next)
+        };
+
+        // If the header is invalid, try flipping each of its bits.
         let mut bit = None;
-        let mut found = BlockHeader::decode(&head, segment.salt)
-            .map(|(header, _)| header)
-            .filter(is_next);
+        let mut found = decode(&head);
         for candidate in 0..HEADER * 8 {
             if found.is_some() {
                 break;
             }
             flip(&mut head, candidate);
-            found = BlockHeader::decode(&head, segment.salt)
-                .map(|(header, _)| header)
-                .filter(is_next);
+            found = decode(&head);
             match found {
                 Some(_) => bit = Some(candidate),
                 None => flip(&mut head, candidate),
@@ -80,6 +84,8 @@ impl Scan<'_, '_> {
         let Some(header) = found else {
             return Ok(false);
         };
+
+        // The metadata may hold the flipped bit, but only if the header did not.
         let mut meta = self
             .bytes(at, offset + HEADER as u64, header.meta)?
             .to_vec();
@@ -97,6 +103,7 @@ impl Scan<'_, '_> {
             }
         }
         let Some(bit) = bit else { return Ok(false) };
+
         let block = Unproved {
             segment: at,
             offset,
@@ -106,6 +113,7 @@ impl Scan<'_, '_> {
         if !self.has_intact_bodies(&block)? {
             return Ok(false);
         }
+
         // Rewrite the unit that holds the bit, changing nothing else.
         let name = FileName::Segment(segment.id);
         let unit = offset + (bit as u64 / 8) / UNIT * UNIT;
@@ -118,6 +126,7 @@ impl Scan<'_, '_> {
             pieces,
             sync: true,
         })?;
+
         self.window = super::Window::default();
         self.end.corrected.push((segment.id, offset));
         Ok(true)

@@ -11,8 +11,7 @@ use crate::segment::{HeaderState, SegmentHeader};
 use crate::supply::Supply;
 use packhorse_model::sort_by_key;
 
-/// This many of the last segments may hold a block whose flush failed: two with blocks, and those that were ready or
-/// skipped.
+/// How many of the last segments are read past the page cache, because they may hold a block whose flush failed: two with blocks, and those that were ready or skipped.
 const UNCACHED: u32 = 8;
 
 /// The files in `journal/` and `pool/`.
@@ -36,13 +35,15 @@ impl Files {
     pub(super) fn covers(&self) -> u64 {
         self.segments
             .iter()
-            .map(|s| s.header.covers)
+            .map(|segment| segment.header.covers)
             .max()
             .unwrap_or(1)
     }
 
     pub(super) fn recycle_unused(&mut self, supply: &mut Supply) {
-        self.garbage.drain(..).for_each(|name| supply.discard(name));
+        for name in self.garbage.drain(..) {
+            supply.discard(name);
+        }
         for (name, size) in self.unused.drain(..) {
             match name {
                 FileName::Segment(id) => supply.recycle(id, size),
@@ -51,7 +52,7 @@ impl Files {
         }
     }
 
-    /// `newest` is the checkpoint that the start begins with.
+    /// Syncs and classifies every file. `newest` is the checkpoint that the start begins with.
     pub(super) fn find(
         disk: &mut Disk<'_>,
         store: [u8; 16],
@@ -68,6 +69,7 @@ impl Files {
             _ => None,
         });
         let last = ids.max().unwrap_or(0);
+
         for &(name, size) in &names {
             match name {
                 FileName::Segment(id) => files.next_id = files.next_id.max(id + 1),
@@ -76,6 +78,7 @@ impl Files {
                 }
                 _ => {}
             }
+
             // Sync what an earlier process left in the page cache, before anything is built on it.
             disk.run(DiskOp::Sync { name })?;
             // After a failed flush, the cache can hold clean pages that are not on the disk, so read past it. Only the
@@ -83,46 +86,10 @@ impl Files {
             if matches!(name, FileName::Segment(id) if id + UNCACHED > last) {
                 disk.run(DiskOp::Uncache { name })?;
             }
+
             let bytes = disk.read(name, 0, 2 * UNIT as u32)?;
-            let in_pool = name.dir() == Dir::Pool;
-            let obsolete =
-                newest.is_some_and(|n| matches!(name, FileName::Segment(id) if !n.needs(id)));
-            let header = match SegmentHeader::decode(&bytes) {
-                HeaderState::Valid(header) => header,
-                HeaderState::Blank
-                    if in_pool && !bytes.get(UNIT as usize..).is_some_and(block::has_magic) =>
-                {
-                    files.spares.push((name, size));
-                    continue;
-                }
-                // Reused, it would look like a damaged segment after a crash before its new header.
-                HeaderState::Blank | HeaderState::Damaged if in_pool || obsolete => {
-                    files.garbage.push(name);
-                    continue;
-                }
-                HeaderState::Blank if verify::holds_blocks(disk, name, size)? => {
-                    return Err(damaged(
-                        name,
-                        0,
-                        "the header is blank, but blocks follow it".into(),
-                        &Fold::default(),
-                    ));
-                }
-                HeaderState::Blank => {
-                    files.unused.push((name, size));
-                    continue;
-                }
-                HeaderState::Version(found) => {
-                    return Err(JournalError::other_format(name, format!("format {found}")));
-                }
-                HeaderState::Damaged => {
-                    return Err(damaged(
-                        name,
-                        0,
-                        "the header has an invalid checksum".into(),
-                        &Fold::default(),
-                    ));
-                }
+            let Some(header) = files.read_header(disk, name, size, &bytes, newest)? else {
+                continue;
             };
             if header.store != store {
                 return Err(JournalError::OtherFormat {
@@ -131,27 +98,29 @@ impl Files {
                     known: "only segments that match the STORE file".into(),
                 });
             }
+
             files.run = files.run.max(header.run);
             files.next_id = files.next_id.max(header.id + 1);
-            let first = bytes
+            let first_block = bytes
                 .get(UNIT as usize..)
-                .and_then(|b| BlockHeader::decode(b, header.salt));
-            let blocks = first.is_some_and(|(b, _)| b.run == header.run);
-            let cold = first.is_some_and(|(b, _)| b.run == COLD_RUN);
-            let own_name = name == FileName::Segment(header.id);
-            // A freed segment is in the pool, or was taken from there by a process that died before it wrote the new
-            // header.
-            let freed = newest.is_some_and(|newest| !newest.needs(header.id));
-            if !own_name && (!(blocks || cold) || freed) {
-                // The file was recycled, or renamed for a new use whose header was never written.
-                if in_pool {
-                    files.spares.push((name, size))
-                } else {
-                    files.unused.push((name, size))
+                .and_then(|block| BlockHeader::decode(block, header.salt));
+            let blocks = first_block.is_some_and(|(block, _)| block.run == header.run);
+            let cold = first_block.is_some_and(|(block, _)| block.run == COLD_RUN);
+
+            if name != FileName::Segment(header.id) {
+                // A freed segment is in the pool, or was taken from there by a process that died before it wrote the new
+                // header.
+                let freed = newest.is_some_and(|newest| !newest.needs(header.id));
+                if freed || !(blocks || cold) {
+                    // The file was recycled, or renamed for a new use whose header was never written.
+                    if name.dir() == Dir::Pool {
+                        files.spares.push((name, size))
+                    } else {
+                        files.unused.push((name, size))
+                    }
+                    continue;
                 }
-                continue;
-            }
-            if !own_name {
+
                 // The header determines the id. The name is only a hint.
                 let to = FileName::Segment(header.id);
                 if names.iter().any(|(other, _)| *other == to) || disk.misnamed.contains_key(&to) {
@@ -160,6 +129,7 @@ impl Files {
                 }
                 disk.misnamed.insert(to, name);
             }
+
             files.segments.push(Found {
                 header,
                 size,
@@ -167,7 +137,44 @@ impl Files {
                 cold,
             });
         }
-        sort_by_key(&mut files.segments, |s| s.header.id);
+
+        sort_by_key(&mut files.segments, |segment| segment.header.id);
         Ok(files)
+    }
+
+    /// Decodes the header of a file that begins with `bytes`. A file that harmlessly lacks one is listed as spare, unused or garbage, and gives `None`.
+    fn read_header(
+        &mut self,
+        disk: &mut Disk<'_>,
+        name: FileName,
+        size: u64,
+        bytes: &[u8],
+        newest: Option<&Summary>,
+    ) -> Result<Option<SegmentHeader>, JournalError> {
+        let in_pool = name.dir() == Dir::Pool;
+        let is_obsolete = match (name, newest) {
+            (FileName::Segment(id), Some(newest)) => !newest.needs(id),
+            _ => false,
+        };
+        let has_first_block = bytes.get(UNIT as usize..).is_some_and(block::has_magic);
+        let damage = |what: &str| damaged(name, 0, what.into(), &Fold::default());
+
+        match SegmentHeader::decode(bytes) {
+            HeaderState::Valid(header) => return Ok(Some(header)),
+            HeaderState::Blank if in_pool && !has_first_block => self.spares.push((name, size)),
+            // If such a file were reused, a crash before its new header would leave what looks like a damaged segment.
+            HeaderState::Blank | HeaderState::Damaged if in_pool || is_obsolete => {
+                self.garbage.push(name)
+            }
+            HeaderState::Blank if verify::holds_blocks(disk, name, size)? => {
+                return Err(damage("the header is blank, but blocks follow it"));
+            }
+            HeaderState::Blank => self.unused.push((name, size)),
+            HeaderState::Version(found) => {
+                return Err(JournalError::other_format(name, format!("format {found}")));
+            }
+            HeaderState::Damaged => return Err(damage("the header has an invalid checksum")),
+        }
+        Ok(None)
     }
 }

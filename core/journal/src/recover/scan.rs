@@ -51,6 +51,7 @@ impl Window {
             let from = (offset - self.start) as usize;
             return Ok(self.bytes.slice(from..from + length as usize));
         }
+
         let bytes = disk.read(name, offset, length.max(self.stride))?;
         self.name = name;
         self.start = offset;
@@ -72,6 +73,7 @@ impl Window {
 
 /// A block with a valid header and metadata, which is not yet known to have been confirmed.
 pub(super) struct Unproved {
+    /// The position of the block's segment in [`Scan::segments`].
     pub(super) segment: usize,
     pub(super) offset: u64,
     pub(super) header: BlockHeader,
@@ -86,6 +88,7 @@ pub(super) struct Scan<'a, 'd> {
     pub(super) fold: Fold,
     /// Blocks up to this number are known to have been confirmed.
     pub(super) durable: u64,
+    /// Blocks that were read but not applied, because they may still prove to be a torn tail.
     pub(super) unproved: VecDeque<Unproved>,
     /// The position in `segments` and the offset at which the next block is expected.
     pub(super) stop: (usize, u64),
@@ -130,20 +133,25 @@ impl<'a, 'd> Scan<'a, 'd> {
         // A start has read all blocks before its cut, and the blocks that a checkpoint reflects are durable.
         let cut = segments
             .iter()
-            .filter(|s| s.header.cut)
-            .map(|s| s.header.first - 1)
+            .filter(|segment| segment.header.cut)
+            .map(|segment| segment.header.first - 1)
             .max()
             .unwrap_or(0);
-        let moment = checkpoint.map(|h| h.moment);
-        let stop = (0, moment.map_or(UNIT, |m| u64::from(m.place.offset)));
+
+        let moment = checkpoint.map(|header| header.moment);
+        let stop = (
+            0,
+            moment.map_or(UNIT, |moment| u64::from(moment.place.offset)),
+        );
         let end = LogEnd {
-            number: moment.map_or(1, |m| m.block + 1),
-            chain: moment.map_or(0, |m| m.chain),
-            time: moment.map(|m| (m.broker_ms, m.wall_ms)),
-            stopped: moment.is_some_and(|m| m.stopped),
+            number: moment.map_or(1, |moment| moment.block + 1),
+            chain: moment.map_or(0, |moment| moment.chain),
+            time: moment.map(|moment| (moment.broker_ms, moment.wall_ms)),
+            stopped: moment.is_some_and(|moment| moment.stopped),
             ..LogEnd::default()
         };
-        let durable = cut.max(checkpoint.map_or(0, |h| h.seen));
+        let durable = cut.max(checkpoint.map_or(0, |header| header.seen));
+
         Scan {
             disk,
             segments,
@@ -157,6 +165,7 @@ impl<'a, 'd> Scan<'a, 'd> {
         }
     }
 
+    /// Replays the log to its end. Reading resumes after each corrected bit.
     pub(super) fn run(&mut self) -> Result<(), JournalError> {
         loop {
             self.read()?;
@@ -170,11 +179,13 @@ impl<'a, 'd> Scan<'a, 'd> {
     pub(super) fn read(&mut self) -> Result<(), JournalError> {
         let from = self.stop.0;
         self.end.ends.truncate(from);
+
         for at in from..self.segments.len() {
             let header = self.segments[at].header;
             if header.cut && self.end.number < header.first {
                 return Err(self.damage("a block that an earlier recovery read is missing"));
             }
+
             let limit = self.limit(at);
             let mut offset = if at == from { self.stop.1 } else { UNIT };
             while self.end.number < limit {
@@ -184,6 +195,7 @@ impl<'a, 'd> Scan<'a, 'd> {
                 offset += length;
                 self.stop = (at, offset);
             }
+
             self.end.ends.push(SegmentEnd {
                 block: self.end.number,
                 offset,
@@ -196,8 +208,8 @@ impl<'a, 'd> Scan<'a, 'd> {
     pub(super) fn limit(&self, at: usize) -> u64 {
         self.segments[at + 1..]
             .iter()
-            .find(|s| s.header.cut)
-            .map_or(u64::MAX, |s| s.header.first)
+            .find(|segment| segment.header.cut)
+            .map_or(u64::MAX, |segment| segment.header.first)
     }
 
     pub(super) fn bytes(
@@ -214,7 +226,7 @@ impl<'a, 'd> Scan<'a, 'd> {
     fn block_at(&mut self, at: usize, offset: u64) -> Result<Option<u64>, JournalError> {
         let segment = self.segments[at];
         let bytes = self.bytes(at, offset, HEADER as u32)?;
-        let Some((header, sum)) = BlockHeader::decode(&bytes, segment.header.salt) else {
+        let Some((header, checksum)) = BlockHeader::decode(&bytes, segment.header.salt) else {
             return Ok(None);
         };
         if header.run != segment.header.run
@@ -223,12 +235,14 @@ impl<'a, 'd> Scan<'a, 'd> {
         {
             return Ok(None);
         }
+
         let meta = self.bytes(at, offset + HEADER as u64, header.meta)?;
         if !BlockHeader::meta_holds(&bytes, &meta, segment.header.salt)
             || offset + u64::from(header.length) > segment.size
         {
             return Ok(None);
         }
+
         self.window.adapt_to(&header);
         self.unproved.push_back(Unproved {
             segment: at,
@@ -237,7 +251,9 @@ impl<'a, 'd> Scan<'a, 'd> {
             meta,
         });
         self.end.number += 1;
-        self.end.chain = sum;
+        self.end.chain = checksum;
+
+        // Each header records which blocks were durable when it was built. Those cannot be torn, so they are applied without reading their bodies.
         self.durable = self.durable.max(header.durable);
         while let Some(block) = self
             .unproved
@@ -257,6 +273,7 @@ impl<'a, 'd> Scan<'a, 'd> {
             .map_err(|refused| {
                 apply_error(refused, id, block.offset, block.header.number, &self.fold)
             })?;
+
         self.end.time = Some((block.header.broker_ms, block.header.wall_ms));
         self.end.stopped = block.meta == stop_meta();
         self.end.blocks += 1;
@@ -269,8 +286,30 @@ impl<'a, 'd> Scan<'a, 'd> {
         if self.end.number <= self.durable {
             return Err(self.damage("a confirmed block cannot be read"));
         }
+
+        let torn = self.find_torn_blocks()?;
+
+        let (first, from) = self.stop;
+        for at in first..self.segments.len() {
+            let offset = if at == first { from } else { UNIT };
+            if self.end.number < self.limit(at) && self.correct_flipped_bit(at, offset)? {
+                return Ok(true);
+            }
+        }
+
+        self.check_end()?;
+        let incomplete = self.apply_complete_blocks()?;
+        self.end.torn = incomplete.or(torn);
+        Ok(false)
+    }
+
+    /// Searches the rest of the log for headers of the missing block or later ones, and returns the file and offset of the first.
+    ///
+    /// Flushes overlap, so a crash can leave a later block without an earlier one. That is damage only if the later block records the missing one as durable.
+    fn find_torn_blocks(&mut self) -> Result<Option<(String, u64)>, JournalError> {
         let (first, from) = self.stop;
         self.window.stride = WINDOW;
+
         let mut torn = None;
         for at in first..self.segments.len() {
             if self.end.number >= self.limit(at) {
@@ -298,31 +337,27 @@ impl<'a, 'd> Scan<'a, 'd> {
                 offset += UNIT;
             }
         }
-        for at in first..self.segments.len() {
-            let offset = if at == first { from } else { UNIT };
-            if self.end.number < self.limit(at) && self.correct_flipped_bit(at, offset)? {
-                return Ok(true);
-            }
-        }
-        self.check_end()?;
-        // A block that nothing proves counts only if all its bodies are intact. Otherwise the torn tail begins with it.
+        Ok(torn)
+    }
+
+    /// Applies the last blocks, which no later header proves durable. Such a block counts if `HEAD` covers it or all its bodies are intact. The torn tail begins with the first one that does not count; returns its file and offset.
+    fn apply_complete_blocks(&mut self) -> Result<Option<(String, u64)>, JournalError> {
         while let Some(block) = self.unproved.pop_front() {
             if self.was_flushed(block.header.number) || self.has_intact_bodies(&block)? {
                 self.apply(&block)?;
                 continue;
             }
+
             self.end.number = block.header.number;
             self.end.chain = block.header.previous;
-            torn = Some((
-                FileName::Segment(self.segments[block.segment].header.id).to_string(),
-                block.offset,
-            ));
             self.unproved.clear();
+            let name = FileName::Segment(self.segments[block.segment].header.id);
+            return Ok(Some((name.to_string(), block.offset)));
         }
-        self.end.torn = torn;
-        Ok(false)
+        Ok(None)
     }
 
+    /// Returns whether all bodies of a block were written. One flipped bit in a body is tolerated, because a torn write does not cause that.
     pub(super) fn has_intact_bodies(&mut self, block: &Unproved) -> Result<bool, JournalError> {
         let id = self.segments[block.segment].header.id;
         let content = content_of(id, block);

@@ -74,6 +74,7 @@ pub(super) fn make_space<'a>(
     tail: impl Iterator<Item = (&'a mut Found, (u64, bool))>,
 ) -> Result<(), JournalError> {
     let is_exhausted = reclaim(disk, supply)? < segment_bytes && supply.spare_count() == 0;
+
     for (segment, (used, is_end_certain)) in tail {
         // Another process could take trimmed space, whereas a whole segment returns to the reserve.
         let may_refill_reserve = monitor.is_tight() && segment.size == segment_bytes;
@@ -83,10 +84,12 @@ pub(super) fn make_space<'a>(
             segment.trim(disk, used, segment.size / 8)?;
         }
     }
+
     if is_exhausted {
         supply.discard(FileName::Ballast);
     }
-    reclaim(disk, supply).map(drop)
+    reclaim(disk, supply)?;
+    Ok(())
 }
 
 /// Recycles or deletes now the files that the supply would otherwise deal with after the start. Returns the free bytes.
@@ -114,6 +117,7 @@ pub(super) fn preallocate(
         disk.run(DiskOp::Unlink { name })?;
         disk.try_allocate(DiskOp::Create { name, length })
     };
+
     let mut allocated = [false; 2];
     for slot in Slot::ALL {
         allocated[slot as usize] =
@@ -132,6 +136,7 @@ pub(super) fn write_head(disk: &mut Disk<'_>, head: LogHead) -> Result<(), Journ
         }
         disk.run(DiskOp::SyncDir { dir: Dir::Root })?;
     }
+
     if disk.try_allocate(head.write())? {
         disk.run(DiskOp::Sync { name })?;
     }

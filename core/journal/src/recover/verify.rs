@@ -87,33 +87,32 @@ pub(super) fn check_large_files(
     for (id, length) in fold.large() {
         let name = FileName::Large(id.0);
         let expected = large::file_bytes(length);
-        let header = sizes
-            .get(&name)
-            .map(|_| disk.read(name, 0, large::HEADER as u32))
-            .transpose();
-        let header = if is_strict {
-            header?
+        let header = if sizes.contains_key(&name) {
+            match disk.read(name, 0, large::HEADER as u32) {
+                Ok(bytes) => Some(bytes),
+                Err(error) if is_strict => return Err(error),
+                Err(_) => None,
+            }
         } else {
-            header.unwrap_or_default()
+            None
         };
-        match sizes
-            .get(&name)
-            .zip(header.map(|bytes| LargeHeader::of(&bytes, id, &store)))
-        {
-            Some((_, LargeHeader::Foreign)) => problems.push(format!(
-                "{name} belongs to another store and must be removed"
-            )),
-            _ if !is_strict => {}
-            None => problems.push(format!("{name} is missing")),
-            Some((size, _)) if *size < expected => {
-                problems.push(format!("{name} has {size} of {expected} bytes"))
+
+        let Some((size, header)) = sizes.get(&name).zip(header) else {
+            if is_strict {
+                problems.push(format!("{name} is missing"));
             }
-            Some((_, LargeHeader::Intact)) => {}
-            Some((_, LargeHeader::Damaged)) => {
-                problems.push(format!("{name} has a damaged header"))
-            }
-        }
+            continue;
+        };
+        let problem = match LargeHeader::of(&header, id, &store) {
+            LargeHeader::Foreign => format!("{name} belongs to another store and must be removed"),
+            _ if !is_strict => continue,
+            _ if *size < expected => format!("{name} has {size} of {expected} bytes"),
+            LargeHeader::Intact => continue,
+            LargeHeader::Damaged => format!("{name} has a damaged header"),
+        };
+        problems.push(problem);
     }
+
     let count = problems.len();
     problems.truncate(MAX_LISTED);
     if count == 0 {
@@ -141,6 +140,7 @@ impl Scan<'_, '_> {
         if self.was_flushed(self.end.number) {
             return Err(self.damage("a block cannot be read, but HEAD records it as flushed"));
         }
+
         let (at, offset) = self.stop;
         match self.segments.get(at) {
             // A file's size is synced with its header, before the first block is written.
@@ -168,6 +168,8 @@ impl Scan<'_, '_> {
         let (at, offset) = self.stop;
         let mut what = format!("block {}: {what}", self.end.number);
         let find = |id: u32| self.segments.iter().find(|segment| segment.header.id == id);
+
+        // If HEAD names a segment that is gone, that is the cause.
         let head = self
             .head
             .filter(|head| head.block >= self.end.number)
@@ -176,6 +178,8 @@ impl Scan<'_, '_> {
             let what = format!("the file is missing, blank or replaced; {what}");
             return damaged(FileName::Segment(id), 0, what, &self.fold);
         }
+
+        // Otherwise the candidates reach from the last readable segment to the next one with blocks.
         let last = self
             .segments
             .get(at)
@@ -190,16 +194,20 @@ impl Scan<'_, '_> {
             .or(head)
             .unwrap_or(last_id);
         let later = (last_id + 1..=end_id)
-            .filter(|id| find(*id).is_none_or(|s| s.header.first <= self.end.number));
+            .filter(|id| find(*id).is_none_or(|segment| segment.header.first <= self.end.number));
         let mut later: Vec<FileName> = later
             .rev()
             .take(MAX_LISTED)
             .map(FileName::Segment)
             .collect();
+
+        // Blame the last readable segment, unless the block would not have fit in it.
         let has_space = last.is_some_and(|last| offset + UNIT <= last.size || last.is_truncated());
-        let (name, offset) = later
-            .pop_if(|_| !has_space)
-            .map_or((FileName::Segment(last_id), offset), |name| (name, 0));
+        let (name, offset) = if !has_space && let Some(name) = later.pop() {
+            (name, 0)
+        } else {
+            (FileName::Segment(last_id), offset)
+        };
         if !later.is_empty() {
             let names: Vec<String> = later.iter().rev().map(FileName::to_string).collect();
             what += &format!(

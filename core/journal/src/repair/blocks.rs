@@ -28,6 +28,7 @@ pub(super) struct Block {
     pub(super) corrected: bool,
 }
 
+/// A cursor over the blocks of a segment, which skips unreadable units.
 pub(super) struct Blocks {
     file: SegmentFile,
     salt: u32,
@@ -66,6 +67,7 @@ impl Blocks {
             self.window_start = offset;
             self.window = source.read(self.file.name, offset, WINDOW_BYTES.max(length as u32));
         }
+
         let from = (offset - self.window_start) as usize;
         self.window
             .slice(from..self.window.len().min(from + length as usize))
@@ -80,20 +82,24 @@ impl Blocks {
             correct_header(&mut head, self.salt)?;
         }
         let (header, sum) = BlockHeader::decode(&head, self.salt)?;
+
         let start = offset + HEADER as u64;
         let content = Place {
             segment: self.file.id,
             offset: u32::try_from(start + u64::from(header.meta)).ok()?,
         };
-        let mut meta = Some(self.read(source, start, header.meta));
-        if let Some(damaged) = meta.take_if(|meta| !BlockHeader::meta_holds(&head, meta, self.salt))
-        {
-            if corrected {
-                return None;
-            }
-            meta = self.correct_meta(source, &damaged, field(&head, META_SUM), content);
+        let stored = self.read(source, start, header.meta);
+        let meta = if BlockHeader::meta_holds(&head, &stored, self.salt) {
+            Some(stored)
+        } else if corrected {
+            // At most one bit of a block is corrected.
+            return None;
+        } else {
+            let meta = self.correct_meta(source, &stored, field(&head, META_SUM), content);
             corrected = meta.is_some();
-        }
+            meta
+        };
+
         Some(Block {
             header,
             sum,
@@ -104,7 +110,7 @@ impl Blocks {
         })
     }
 
-    /// Other damage can look like one wrong bit by chance, so the result must also parse and match all its bodies.
+    /// Corrects one flipped bit in metadata. Other damage can look like that by chance, so the result must also parse and match all its bodies.
     fn correct_meta(
         &mut self,
         source: &mut Source<'_>,
@@ -115,12 +121,14 @@ impl Blocks {
         let bit = flipped_bit(self.salt, damaged, sum)?;
         let mut meta = damaged.to_vec();
         meta[bit / 8] ^= 1 << (bit % 8);
-        let mut bodies = Fold::bodies_of(&meta, content).ok()?.into_iter();
-        bodies
-            .all(|(place, length, sum)| {
-                crc(0, &self.read(source, place.offset.into(), length)) == sum
-            })
-            .then(|| meta.into())
+
+        for (place, length, checksum) in Fold::bodies_of(&meta, content).ok()? {
+            let body = self.read(source, place.offset.into(), length);
+            if crc(0, &body) != checksum {
+                return None;
+            }
+        }
+        Some(meta.into())
     }
 }
 
@@ -128,17 +136,21 @@ fn field(head: &[u8], at: usize) -> u32 {
     u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]])
 }
 
+/// Corrects one flipped bit in a block's header. Returns `None` if that cannot explain the damage.
 fn correct_header(head: &mut [u8; HEADER], salt: u32) -> Option<()> {
     if (field(head, 0) ^ field(b"phBK", 0)).count_ones() > 1 {
         return None;
     }
+
     let fields = &head[..HEADER_SUM];
     let sum = field(head, HEADER_SUM);
     let difference = crc(salt, fields) ^ sum;
-    let in_sum = difference
-        .is_power_of_two()
-        .then(|| HEADER_SUM * 8 + difference.trailing_zeros() as usize);
-    let bit = in_sum.or_else(|| flipped_bit(salt, fields, sum))?;
+    let bit = if difference.is_power_of_two() {
+        // The flipped bit is in the checksum itself.
+        HEADER_SUM * 8 + difference.trailing_zeros() as usize
+    } else {
+        flipped_bit(salt, fields, sum)?
+    };
     head[bit / 8] ^= 1 << (bit % 8);
     Some(())
 }
@@ -146,32 +158,38 @@ fn correct_header(head: &mut [u8; HEADER], salt: u32) -> Option<()> {
 /// Recovers the salt of a segment without a header. It seeds both checksums of a block: one yields it, the other confirms it.
 pub(super) fn find_salt(source: &mut Source<'_>, file: &SegmentFile) -> Option<u32> {
     let mut blocks = Blocks::new(*file, 0, UNIT);
-    (UNIT..file.size).step_by(UNIT as usize).find_map(|offset| {
-        let head = Some(blocks.read(source, offset, HEADER as u32))
-            .filter(|head| head.len() == HEADER && has_magic(head))?;
+    for offset in (UNIT..file.size).step_by(UNIT as usize) {
+        let head = blocks.read(source, offset, HEADER as u32);
+        if head.len() != HEADER || !has_magic(&head) {
+            continue;
+        }
+
         let salt = seed_of(&head[..HEADER_SUM], field(&head, HEADER_SUM));
-        let (header, _) = BlockHeader::decode(&head, salt)?;
-        BlockHeader::meta_holds(
-            &head,
-            &blocks.read(source, offset + HEADER as u64, header.meta),
-            salt,
-        )
-        .then_some(salt)
-    })
+        let Some((header, _)) = BlockHeader::decode(&head, salt) else {
+            continue;
+        };
+        let meta = blocks.read(source, offset + HEADER as u64, header.meta);
+        if BlockHeader::meta_holds(&head, &meta, salt) {
+            return Some(salt);
+        }
+    }
+    None
 }
 
 /// Runs CRC32C backwards: returns the seed under which `bytes` have the checksum `sum`.
 fn seed_of(bytes: &[u8], sum: u32) -> u32 {
-    let unshift = |state: u32, _| {
-        if state >> 31 == 1 {
-            (state ^ POLYNOMIAL) << 1 | 1
-        } else {
-            state << 1
+    let mut state = !sum;
+    for byte in bytes.iter().rev() {
+        for _ in 0..8 {
+            state = if state >> 31 == 1 {
+                (state ^ POLYNOMIAL) << 1 | 1
+            } else {
+                state << 1
+            };
         }
-    };
-    !bytes.iter().rev().fold(!sum, |state, byte| {
-        (0..8).fold(state, unshift) ^ u32::from(*byte)
-    })
+        state ^= u32::from(*byte);
+    }
+    !state
 }
 
 #[cfg(test)]

@@ -36,6 +36,7 @@ pub(crate) fn read_around_errors(
     if let Ok(bytes) = read(offset, length) {
         return (bytes, None);
     }
+
     let mut bytes = Vec::new();
     let mut failure = None;
     while bytes.len() < length as usize {
@@ -53,6 +54,16 @@ pub(crate) fn read_around_errors(
     (bytes.into(), failure)
 }
 
+/// A body to read. Bodies sort by place.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Body {
+    place: Place,
+    length: u32,
+    crc: u32,
+    /// The body's position in the caller's list.
+    position: usize,
+}
+
 /// Calls `visit` with the position in `all` and the bytes of each body, or `None` if it is damaged. Skips large messages.
 pub(crate) fn read_bodies(
     read: Read<'_>,
@@ -63,17 +74,26 @@ pub(crate) fn read_bodies(
         .iter()
         .enumerate()
         .filter_map(|(position, stored)| match *stored {
-            Stored::Body { place, length, crc } => Some((place, length, crc, position)),
+            Stored::Body { place, length, crc } => Some(Body {
+                place,
+                length,
+                crc,
+                position,
+            }),
             Stored::Large { .. } => None,
         });
-    let mut bodies: Vec<(Place, u32, u32, usize)> = bodies.collect();
+    let mut bodies: Vec<Body> = bodies.collect();
     bodies.sort_unstable();
+
     let mut rest = &bodies[..];
-    while let Some(&(start, mut span, ..)) = rest.first() {
+    while let Some(first) = rest.first() {
+        // Extend the read over the bodies that follow closely.
+        let start = first.place;
+        let mut span = first.length;
         let mut count = 1;
-        for (place, length, ..) in rest[1..]
+        for Body { place, length, .. } in rest[1..]
             .iter()
-            .take_while(|body| body.0.segment == start.segment)
+            .take_while(|body| body.place.segment == start.segment)
         {
             let from = place.offset - start.offset;
             if from > span.saturating_add(GAP_BYTES)
@@ -82,10 +102,17 @@ pub(crate) fn read_bodies(
                 break;
             }
             span = span.max(from + length);
-            count = count + 1;
+            count += 1;
         }
+
         let bytes = read(FileName::Segment(start.segment), start.offset.into(), span);
-        for &(place, length, sum, position) in &rest[..count] {
+        for &Body {
+            place,
+            length,
+            crc: sum,
+            position,
+        } in &rest[..count]
+        {
             let from = if length == 0 {
                 0
             } else {

@@ -22,6 +22,7 @@ pub(crate) fn run(disk: &mut dyn BlockingDisk, op: DiskOp) -> Result<IoDone, Jou
         DiskOp::Write { pieces, .. } => pieces.iter().map(|piece| piece.len() as u64).sum(),
         _ => 0,
     };
+
     disk.run(op).map_err(|error| match error.kind {
         IoErrorKind::NoSpace => JournalError::NoSpace {
             needed,
@@ -53,6 +54,7 @@ impl Driver<'_> {
                 self.log.on_io(id, result, self.now);
                 is_busy = true;
             }
+
             if let Some(failure) = self.log.failed() {
                 return Err(JournalError::Fault {
                     op: "use",
@@ -66,6 +68,7 @@ impl Driver<'_> {
             if is_done(&self.log) {
                 return Ok(());
             }
+
             let deadlines = LANES
                 .into_iter()
                 .filter_map(|lane| self.log.next_deadline(lane));

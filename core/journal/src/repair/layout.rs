@@ -33,6 +33,23 @@ impl SegmentFile {
     }
 }
 
+/// A file in `journal/` or `pool/` that may hold a segment.
+struct SegmentCandidate {
+    name: FileName,
+    size: u64,
+    header: Option<SegmentHeader>,
+}
+
+/// A checkpoint file that may be usable.
+struct CheckpointCandidate {
+    slot: Slot,
+    header: Option<Header>,
+    size: u64,
+    /// The first unit is all zeros, as it is until the first header is written.
+    is_blank: bool,
+}
+
+/// The files that make up a store.
 #[derive(Default)]
 pub(super) struct Layout {
     pub(super) store: [u8; 16],
@@ -58,6 +75,8 @@ impl Layout {
             };
             for (name, size) in source.list(dir).map_err(|error| fault(error.text))? {
                 let bytes = source.read(name, 0, size.min(UNIT) as u32);
+                let unsupported =
+                    |version| JournalError::other_format(name, format!("format {version}"));
                 match name {
                     FileName::Store if is_unfinished(&bytes) => {
                         return Err(JournalError::Unfinished);
@@ -71,37 +90,40 @@ impl Layout {
                     },
                     FileName::Head => layout.head = LogHead::decode(&bytes),
                     FileName::Checkpoint(slot) => {
-                        let header = Header::decode(&bytes).transpose();
-                        let header = header.map_err(|version| {
-                            JournalError::other_format(name, format!("format {version}"))
-                        })?;
-                        checkpoints.push((slot, header, size, bytes.iter().all(|byte| *byte == 0)));
+                        let header = Header::decode(&bytes).transpose().map_err(unsupported)?;
+                        let is_blank = bytes.iter().all(|byte| *byte == 0);
+                        checkpoints.push(CheckpointCandidate {
+                            slot,
+                            header,
+                            size,
+                            is_blank,
+                        });
                     }
-                    FileName::Segment(_) | FileName::Pool(_) => match SegmentHeader::decode(&bytes)
-                    {
-                        HeaderState::Valid(header) => files.push((name, size, Some(header))),
-                        HeaderState::Version(version) => {
-                            return Err(JournalError::other_format(
-                                name,
-                                format!("format {version}"),
-                            ));
-                        }
-                        HeaderState::Blank | HeaderState::Damaged => files.push((name, size, None)),
-                    },
+                    FileName::Segment(_) | FileName::Pool(_) => {
+                        let header = match SegmentHeader::decode(&bytes) {
+                            HeaderState::Valid(header) => Some(header),
+                            HeaderState::Version(version) => return Err(unsupported(version)),
+                            HeaderState::Blank | HeaderState::Damaged => None,
+                        };
+                        files.push(SegmentCandidate { name, size, header });
+                    }
                     _ => {}
                 }
             }
         }
+
+        // Any file may come from another store, so the identity that most of them state wins.
         identities.extend(layout.head.map(|head| head.store));
         identities.extend(
             checkpoints
                 .iter()
-                .filter_map(|checkpoint| Some(checkpoint.1?.moment.store)),
+                .filter_map(|checkpoint| Some(checkpoint.header?.moment.store)),
         );
-        identities.extend(files.iter().filter_map(|file| Some(file.2?.store)));
+        identities.extend(files.iter().filter_map(|file| Some(file.header?.store)));
         layout.store = most_frequent(identities).ok_or_else(|| {
             JournalError::other_format(FileName::Store, "no Packhorse store".into())
         })?;
+
         layout.head.take_if(|head| head.store != layout.store);
         if layout.head.is_none() {
             findings.warnings.push(
@@ -109,17 +131,21 @@ impl Layout {
                     .into(),
             );
         }
+
         layout.choose_segments(files);
         layout.choose_checkpoint(source, checkpoints, findings);
         Ok(layout)
     }
 
-    /// Headers take precedence over names. Among copies, the file with the proper name is used.
-    fn choose_segments(&mut self, mut files: Vec<(FileName, u64, Option<SegmentHeader>)>) {
-        sort_by_key(&mut files, |(name, _, header)| {
-            header.map_or(2, |header| u64::from(*name != FileName::Segment(header.id)))
+    /// Chooses one file for each segment. Headers take precedence over names. Among copies, the file with the proper name is used.
+    fn choose_segments(&mut self, mut files: Vec<SegmentCandidate>) {
+        sort_by_key(&mut files, |file| match file.header {
+            Some(header) if file.name == FileName::Segment(header.id) => 0u64,
+            Some(_) => 1,
+            None => 2,
         });
-        for (name, size, header) in files {
+
+        for SegmentCandidate { name, size, header } in files {
             let id = match (header, name) {
                 (Some(header), _) if header.store == self.store => header.id,
                 (None, FileName::Segment(id)) => id,
@@ -134,16 +160,22 @@ impl Layout {
         }
     }
 
-    /// Each file comes with its header, its size and whether its first unit is blank.
+    /// Chooses the newest checkpoint that loads, and reports those that do not.
     fn choose_checkpoint(
         &mut self,
         source: &mut Source<'_>,
-        files: Vec<(Slot, Option<Header>, u64, bool)>,
+        files: Vec<CheckpointCandidate>,
         findings: &mut Findings,
     ) {
         let mut unusable = Vec::new();
         let count = files.len();
-        for (slot, header, size, is_blank) in files {
+        for CheckpointCandidate {
+            slot,
+            header,
+            size,
+            is_blank,
+        } in files
+        {
             let own =
                 header.filter(|header| header.moment.store == self.store && header.length <= size);
             match own.filter(|header| load(source, slot, header).is_some()) {
@@ -155,6 +187,7 @@ impl Layout {
                 None => unusable.push((FileName::Checkpoint(slot), header, is_blank)),
             }
         }
+
         let newest = self.checkpoint.map(|(_, header)| header);
         for (name, header, is_blank) in unusable {
             // A checkpoint overwrites the older file and writes its header last. A graceful stop completes one.
@@ -169,9 +202,10 @@ impl Layout {
                 findings.problems.push(format!("{name} is damaged"));
             }
         }
-        if let Some((slot, _)) = self
-            .checkpoint
-            .filter(|(_, header)| count == 1 && header.number > 1)
+
+        if count == 1
+            && let Some((slot, header)) = self.checkpoint
+            && header.number > 1
         {
             findings
                 .warnings

@@ -29,8 +29,8 @@ pub(super) fn replay(
     if layout.checkpoint.is_some() || findings.gaps.is_empty() {
         return Ok(replayed);
     }
-    // Only a checkpoint says which copies in cold segments count, and some are of acknowledged messages. But the log is
-    // incomplete, so others may be all that is left of theirs.
+
+    // Replay again with the copies in cold segments. Without a checkpoint nothing says which of them are still live, so acknowledged messages may return. But the log has gaps, and a copy may be all that is left of a message.
     drop(replayed);
     *findings = before;
     replay_once(source, layout, findings, true)
@@ -50,23 +50,25 @@ fn replay_once(
         }
         None => (None, Fold::new(Remember::unexpiring())),
     };
+
     let moment = checkpoint.map(|header| header.moment);
     let start = moment.map_or(Place::default(), |moment| moment.place);
-    let (mut next, mut chain, mut run) = moment.map_or((1, 0, 0), |moment| {
-        (moment.block + 1, moment.chain, moment.run)
-    });
+    let mut next_block = moment.map_or(1, |moment| moment.block + 1);
+    let mut chain = moment.map_or(0, |moment| moment.chain);
+    let mut run = moment.map_or(0, |moment| moment.run);
     let mut time = moment.map(|moment| (moment.broker_ms, moment.wall_ms));
     let seen = checkpoint.map_or(0, |header| header.seen);
     // The highest block that is known to have been written.
-    let mut known = seen.max(layout.head.map_or(0, |head| head.block));
+    let mut highest_written = seen.max(layout.head.map_or(0, |head| head.block));
     let mut tolerance = Tolerance::new(&fold);
     let mut corrected = Vec::new();
+
     for file in layout.segments.range(start.segment..).map(|(_, file)| file) {
-        known = known.max(
-            file.header
-                .filter(|header| header.cut)
-                .map_or(0, |header| header.first - 1),
-        );
+        if let Some(header) = file.header
+            && header.cut
+        {
+            highest_written = highest_written.max(header.first - 1);
+        }
         let offset = if file.id == start.segment {
             start.offset.into()
         } else {
@@ -75,22 +77,24 @@ fn replay_once(
         for_each_block(source, layout, file, offset, &mut |source, block| {
             let header = block.header;
             if header.run == COLD_RUN {
-                let meta = block.meta.filter(|_| use_copies);
-                return meta.map_or(Ok(()), |meta| {
-                    fold.apply_copies(&meta, block.content, &mut tolerance)
-                });
+                if use_copies && let Some(meta) = block.meta {
+                    fold.apply_copies(&meta, block.content, &mut tolerance)?;
+                }
+                return Ok(());
             }
-            known = known.max(header.number);
+
+            highest_written = highest_written.max(header.number);
             // A later run repeats the numbers of the blocks that it has discarded.
-            let Some(meta) = block
-                .meta
-                .filter(|_| header.number >= next || header.run > run)
-            else {
+            if header.number < next_block && header.run <= run {
+                return Ok(());
+            }
+            let Some(meta) = block.meta else {
                 return Ok(());
             };
-            if (header.number, header.previous) != (next, chain) {
-                let first_block = next.min(header.number);
-                let from_ms = time.map(|time| time.1);
+
+            if header.number != next_block || header.previous != chain {
+                let first_block = next_block.min(header.number);
+                let from_ms = time.map(|(_, wall_ms)| wall_ms);
                 let last_block = Some(first_block.max(header.number - 1));
                 findings.gaps.push(Gap {
                     first_block,
@@ -98,10 +102,13 @@ fn replay_once(
                     from_ms,
                     until_ms: Some(header.wall_ms),
                 });
-                tolerance.on_gap(next > seen);
+                tolerance.on_gap(next_block > seen);
             }
-            corrected.extend(block.corrected.then_some((file.id, block.offset)));
-            next = header.number + 1;
+            if block.corrected {
+                corrected.push((file.id, block.offset));
+            }
+
+            next_block = header.number + 1;
             chain = block.sum;
             run = header.run;
             time = Some((header.broker_ms, header.wall_ms));
@@ -113,28 +120,22 @@ fn replay_once(
             )
         })?;
     }
-    if next <= known || layout.head.is_none() {
+
+    // The log ends too early, or without HEAD that cannot be ruled out.
+    if next_block <= highest_written || layout.head.is_none() {
         findings.gaps.push(Gap {
-            first_block: next,
+            first_block: next_block,
             last_block: None,
-            from_ms: time.map(|time| time.1),
+            from_ms: time.map(|(_, wall_ms)| wall_ms),
             until_ms: None,
         });
-        tolerance.on_gap(next > seen);
+        tolerance.on_gap(next_block > seen);
     }
+
     if !findings.gaps.is_empty() {
-        let renamed = fold.reconcile(&mut tolerance);
-        for (id, first, last) in tolerance.skipped_sequences(&fold) {
-            let id = renamed.get(&id).copied().unwrap_or(id);
-            if fold.has_queue(id) {
-                findings.possibly_lost.push(Sequences {
-                    queue: fold.queue_name(id).clone(),
-                    first,
-                    last,
-                });
-            }
-        }
+        reconcile_gaps(&mut fold, &mut tolerance, findings);
     }
+
     findings.problems.append(&mut tolerance.problems);
     Ok(Replayed {
         fold,
@@ -142,6 +143,21 @@ fn replay_once(
         torn: None,
         corrected,
     })
+}
+
+/// Makes the fold consistent, and reports the sequences that the gaps may have held.
+fn reconcile_gaps(fold: &mut Fold, tolerance: &mut Tolerance, findings: &mut Findings) {
+    let renamed = fold.reconcile(tolerance);
+    for (id, first, last) in tolerance.skipped_sequences(fold) {
+        let id = renamed.get(&id).copied().unwrap_or(id);
+        if fold.has_queue(id) {
+            findings.possibly_lost.push(Sequences {
+                queue: fold.queue_name(id).clone(),
+                first,
+                last,
+            });
+        }
+    }
 }
 
 /// Applies what a start applies, so that dispatched messages count a delivery and unfinished transactions are dropped.
@@ -181,6 +197,7 @@ fn for_each_block(
     let Some(salt) = file.salt(source) else {
         return Ok(());
     };
+
     let mut later = layout
         .segments
         .range((Bound::Excluded(file.id), Bound::Unbounded))
@@ -188,6 +205,7 @@ fn for_each_block(
     let limit = later
         .find(|header| header.cut)
         .map_or(u64::MAX, |cut| cut.first);
+
     let mut blocks = Blocks::new(*file, salt, offset);
     while let Some(block) = blocks
         .next(source)
@@ -209,19 +227,14 @@ fn find_listed(
         let Some(file) = layout.segments.get(&held.id) else {
             continue;
         };
-        for_each_block(
-            source,
-            layout,
-            file,
-            UNIT,
-            &mut |_, block| match block.meta {
-                Some(meta) if block.header.number < held.end => fold
-                    .fill(&meta, block.content)
-                    .map(drop)
-                    .map_err(Refused::from),
-                _ => Ok(()),
-            },
-        )?;
+        for_each_block(source, layout, file, UNIT, &mut |_, block| {
+            if let Some(meta) = block.meta
+                && block.header.number < held.end
+            {
+                fold.fill(&meta, block.content)?;
+            }
+            Ok(())
+        })?;
     }
     fold.add_unlocated_listed();
     Ok(())
@@ -246,16 +259,15 @@ fn rebuild_pages(
         if !findings.problems.contains(&problem) {
             findings.problems.push(problem);
         }
-        let first = page.members.first();
-        let last = page.members.last();
-        let count = page.members.len() as u64;
+
         findings.rebuilt.push(Messages {
             queue,
             branch: None,
-            first,
-            last,
-            count,
+            first: page.members.first(),
+            last: page.members.last(),
+            count: page.members.len() as u64,
         });
+
         let oldest = page
             .pins()
             .map(|used| used.segment)
@@ -266,6 +278,7 @@ fn rebuild_pages(
             .fold(place.segment, u32::max);
         segments.extend(layout.segments.range(oldest..=newest).map(|(id, _)| *id));
     }
+
     let mut history = Fold::new(Remember::default());
     let mut tolerance = Tolerance::new(&history);
     tolerance.on_gap(false);
@@ -287,6 +300,7 @@ fn rebuild_pages(
         )?;
         history.trim_to(&pages);
     }
+
     fold.replace_pages(&pages, &mut history);
     Ok(())
 }

@@ -65,20 +65,21 @@ impl Inspection<'_> {
         let volume = run(target, DiskOp::Measure)?.volume();
         let options =
             volume.map_or_else(|| options.clone(), |volume| fit_to_volume(&options, volume));
+
         let elapsed_ms = |wall_ms| u64::try_from(now.wall_ms.saturating_sub(wall_ms)).unwrap_or(0);
+        let skipped_runs = if self.findings.is_damaged() {
+            SKIPPED_RUNS
+        } else {
+            0
+        };
         let predecessor = Predecessor {
             broker: BrokerId(self.layout.store),
-            run: (self.layout.last_run()
-                + if self.findings.is_damaged() {
-                    SKIPPED_RUNS
-                } else {
-                    0
-                })
-            .into(),
+            run: (self.layout.last_run() + skipped_runs).into(),
             broker_ms: self.time.map_or(0, |(broker_ms, wall_ms)| {
                 broker_ms.saturating_add(elapsed_ms(wall_ms))
             }),
         };
+
         let disk = &mut Unfinished(target);
         let log = recover_after(
             disk,
@@ -107,6 +108,7 @@ impl Inspection<'_> {
             }
             Ok(true)
         })?;
+
         if self.findings.has_losses() {
             self.fold.release_stale_handovers();
         }
@@ -119,6 +121,7 @@ impl Inspection<'_> {
                 fact => Some(fact),
             });
         let mut driver = importer.finish(facts.collect())?;
+
         driver.log.close();
         driver.run_until(Log::settled)?;
         run(driver.disk, driver.log.head().write())?;

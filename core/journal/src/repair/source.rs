@@ -41,22 +41,23 @@ impl<'a> Source<'a> {
     }
 
     fn read_with_writes(&mut self, name: FileName, offset: u64, length: u32) -> Bytes {
-        let bytes = self.read(name, offset, length);
-        self.writes
-            .iter()
-            .filter(|write| write.0 == name)
-            .fold(bytes, |bytes, (_, at, written)| {
-                let mut bytes = bytes.to_vec();
-                for (position, byte) in (*at..).zip(written) {
-                    if let Some(old) = position
-                        .checked_sub(offset)
-                        .and_then(|n| bytes.get_mut(n as usize))
-                    {
-                        *old = *byte;
-                    }
+        let mut bytes = self.read(name, offset, length);
+        for (file, write_offset, written) in &self.writes {
+            if *file != name {
+                continue;
+            }
+
+            let mut patched = bytes.to_vec();
+            for (position, byte) in (*write_offset..).zip(written) {
+                if let Some(at) = position.checked_sub(offset)
+                    && let Some(old) = patched.get_mut(at as usize)
+                {
+                    *old = *byte;
                 }
-                bytes.into()
-            })
+            }
+            bytes = patched.into();
+        }
+        bytes
     }
 }
 

@@ -31,9 +31,14 @@ pub fn begin_copy(disk: &mut dyn BlockingDisk) -> Result<(), JournalError> {
         },
         DiskOp::SyncDir { dir: Dir::Root },
     ];
-    mark.into_iter()
-        .chain(Dir::ALL.map(|dir| DiskOp::CreateDir { dir }))
-        .try_for_each(|op| run(disk, op).map(drop))
+
+    for op in mark {
+        run(disk, op)?;
+    }
+    for dir in Dir::ALL {
+        run(disk, DiskOp::CreateDir { dir })?;
+    }
+    Ok(())
 }
 
 /// Turns an unfinished directory into a store. The content of all its files must be durable.
@@ -41,6 +46,11 @@ pub fn begin_copy(disk: &mut dyn BlockingDisk) -> Result<(), JournalError> {
 /// # Errors
 /// The disk has failed.
 pub fn finish_copy(disk: &mut dyn BlockingDisk) -> Result<(), JournalError> {
+    // Every name must be durable before the marker goes.
+    for dir in Dir::ALL {
+        run(disk, DiskOp::SyncDir { dir })?;
+    }
+
     let publish = [
         DiskOp::Unlink {
             name: FileName::Store,
@@ -51,11 +61,10 @@ pub fn finish_copy(disk: &mut dyn BlockingDisk) -> Result<(), JournalError> {
         },
         DiskOp::SyncDir { dir: Dir::Root },
     ];
-    Dir::ALL
-        .map(|dir| DiskOp::SyncDir { dir })
-        .into_iter()
-        .chain(publish)
-        .try_for_each(|op| run(disk, op).map(drop))
+    for op in publish {
+        run(disk, op)?;
+    }
+    Ok(())
 }
 
 /// An unfinished directory as a new log sees it: empty, and without a size, so that the log allocates no reserve.

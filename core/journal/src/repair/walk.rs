@@ -19,7 +19,7 @@ const READ_AHEAD_ENTRIES: usize = 1 << 18;
 /// Maximum messages whose bodies are read together.
 const BATCH_ENTRIES: usize = 1024;
 
-/// The bytes are `None` if the content is damaged. They are empty if there is none, or if it came as [`Item::Large`].
+/// What a walk visits. The bytes are `None` if the content is damaged. They are empty if there is none, or if it came as [`Item::Large`].
 pub(super) enum Item {
     /// Precedes the first message with this content. Damaged content ends with [`LargeOp::Abort`].
     Large(LargeOp),
@@ -77,27 +77,25 @@ impl Inspection<'_> {
         queues: &[QueueId],
         visit: Visit<'_>,
     ) -> Result<bool, JournalError> {
-        let (batch, large, open_losses, losses) = Default::default();
         let mut walk = Walk {
             inspection: self,
             visit,
             is_stopped: false,
-            batch,
+            batch: Vec::new(),
             batch_bytes: 0,
-            large,
-            open_losses,
-            losses,
+            large: Map::default(),
+            open_losses: Map::default(),
+            losses: Vec::new(),
         };
+
         walk.entries(queues)?;
-        for (op, stored) in queues
-            .iter()
-            .filter_map(|id| walk.inspection.work.remove(id))
-            .flatten()
-            .collect::<Vec<_>>()
-        {
-            walk.push(Item::Work(op, None), stored)?;
+        for id in queues {
+            for (op, stored) in walk.inspection.work.remove(id).unwrap_or_default() {
+                walk.push(Item::Work(op, None), stored)?;
+            }
         }
         walk.flush()?;
+
         let Walk {
             losses, is_stopped, ..
         } = walk;
@@ -117,39 +115,48 @@ impl Walk<'_, '_> {
         let mut cursors: Vec<(VecDeque<Paged>, Option<Sequence>)> =
             vec![(VecDeque::new(), Some(0)); queues.len()];
         let mut order: BinaryHeap<_> = (0..queues.len())
-            .map(|n| Reverse((Place::default(), n)))
+            .map(|position| Reverse((Place::default(), position)))
             .collect();
-        while let Some(Reverse((place, n))) = order.pop().filter(|_| !self.is_stopped) {
-            let (ahead, from) = &mut cursors[n];
+
+        while !self.is_stopped
+            && let Some(Reverse((place, position))) = order.pop()
+        {
+            let (ahead, from) = &mut cursors[position];
             if let Some(paged) = ahead.pop_front() {
                 *from = paged.entry.sequence.checked_add(1);
                 let stored = paged.entry.stored(paged.note.as_deref());
-                self.push(Item::Entry(paged.recovered(queues[n]), None), Some(stored))?;
+                self.push(
+                    Item::Entry(paged.recovered(queues[position]), None),
+                    Some(stored),
+                )?;
             }
-            if let Some(from) = from.filter(|_| ahead.is_empty()) {
+
+            if ahead.is_empty()
+                && let Some(from) = *from
+            {
                 let Inspection {
                     fold,
                     layout,
                     source,
                     ..
                 } = &mut *self.inspection;
-                let entries = fold.entries_from(queues[n], from, limit, &mut |extent| {
+                let entries = fold.entries_from(queues[position], from, limit, &mut |extent| {
                     layout.read_page(source, extent)
                 });
                 *ahead = entries
                     .map_err(|refused| failure(refused, FileName::Store))?
                     .into();
             }
-            order.extend(ahead.front().map(|next| {
-                Reverse((
-                    if next.entry.large() {
-                        place
-                    } else {
-                        next.entry.place
-                    },
-                    n,
-                ))
-            }));
+
+            if let Some(next) = ahead.front() {
+                // A large message has no place in a segment, so its queue keeps its turn.
+                let next_place = if next.entry.large() {
+                    place
+                } else {
+                    next.entry.place
+                };
+                order.push(Reverse((next_place, position)));
+            }
         }
         Ok(())
     }
@@ -167,23 +174,32 @@ impl Walk<'_, '_> {
     fn flush(&mut self) -> Result<(), JournalError> {
         let batch = std::mem::take(&mut self.batch);
         self.batch_bytes = 0;
+
         let contents: Vec<Stored> = batch.iter().filter_map(|(_, stored)| *stored).collect();
         let mut bodies = vec![None; contents.len()];
         let Inspection { layout, source, .. } = &mut *self.inspection;
         let read = &mut |name, offset, length| layout.read_file(source, name, offset, length);
         content::read_bodies(read, &contents, |position, body| bodies[position] = body);
+
         let mut bodies = bodies.into_iter();
         for (mut item, stored) in batch {
             if self.is_stopped {
                 break;
             }
-            let body = match stored.map(|stored| (stored, bodies.next().flatten())) {
-                Some((Stored::Large { id, length }, _)) => {
-                    self.visit_large(id, length)?.then(Bytes::new)
+            let body = match stored {
+                Some(Stored::Body { .. }) => bodies.next().flatten(),
+                Some(Stored::Large { id, length }) => {
+                    // A large message has an empty slot among the bodies.
+                    bodies.next();
+                    if self.visit_large(id, length)? {
+                        Some(Bytes::new())
+                    } else {
+                        None
+                    }
                 }
-                Some((_, body)) => body,
                 None => Some(Bytes::new()),
             };
+
             let (entry, txn, slot) = match &mut item {
                 Item::Entry(entry, slot) => (Some((entry.key, entry.content)), None, slot),
                 Item::Work(op, slot) => (
@@ -196,6 +212,7 @@ impl Walk<'_, '_> {
             if let Some((key, content)) = entry {
                 self.count(key, txn, body.as_ref().map(|_| content.length()));
             }
+
             *slot = body;
             self.is_stopped = !(self.visit)(&self.inspection.fold, item)?;
         }
@@ -217,14 +234,16 @@ impl Walk<'_, '_> {
         } = &mut *self.inspection;
         source.progress.messages += 1;
         if let Some(size) = size {
-            findings.messages = findings.messages + 1;
-            findings.bytes = findings.bytes + size;
+            findings.messages += 1;
+            findings.bytes += size;
             self.open_losses.remove(&(queue, txn));
             return;
         }
+
         let position = *self.open_losses.entry((queue, txn)).or_insert_with(|| {
-            self.losses
-                .extend(txn.is_none().then_some((queue, findings.lost.len())));
+            if txn.is_none() {
+                self.losses.push((queue, findings.lost.len()));
+            }
             let queue = fold.queue_name(queue).clone();
             let branch = txn.and_then(|txn| fold.xid(txn)).cloned();
             findings.lost.push(Messages {
@@ -239,14 +258,15 @@ impl Walk<'_, '_> {
         let lost = &mut findings.lost[position];
         lost.first = lost.first.min(sequence);
         lost.last = lost.last.max(sequence);
-        lost.count = lost.count + 1;
+        lost.count += 1;
     }
 
-    /// Returns whether the content is intact.
+    /// Passes a large message's content to the visitor, once. Returns whether it is intact.
     fn visit_large(&mut self, id: LargeId, length: u64) -> Result<bool, JournalError> {
         if let Some(is_intact) = self.large.get(&id) {
             return Ok(*is_intact);
         }
+
         let Inspection {
             layout,
             source,
@@ -266,15 +286,14 @@ impl Walk<'_, '_> {
                 };
                 (self.visit)(fold, Item::Large(LargeOp::Chunk { id, bytes }))?;
             }
-            (self.visit)(
-                fold,
-                Item::Large(if is_intact {
-                    LargeOp::End { id }
-                } else {
-                    LargeOp::Abort { id }
-                }),
-            )?;
+            let end = if is_intact {
+                LargeOp::End { id }
+            } else {
+                LargeOp::Abort { id }
+            };
+            (self.visit)(fold, Item::Large(end))?;
         }
+
         if !is_intact || header != LargeHeader::Intact {
             let what = if is_intact {
                 "has a damaged header"
@@ -285,6 +304,7 @@ impl Walk<'_, '_> {
                 .problems
                 .push(format!("{} {what}", FileName::Large(id.0)));
         }
+
         self.large.insert(id, is_intact);
         Ok(is_intact)
     }

@@ -91,9 +91,9 @@ impl Original {
         );
         let replayed = is_fixture.then(|| {
             let mut disk = disk.clone();
-            Slot::ALL
-                .into_iter()
-                .for_each(|slot| disk.plant(FileName::Checkpoint(slot), None));
+            for slot in Slot::ALL {
+                disk.plant(FileName::Checkpoint(slot), None);
+            }
             Contents::read(disk, true).expect("a fixture has its whole log")
         });
         Original {

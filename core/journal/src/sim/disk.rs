@@ -308,9 +308,9 @@ impl SimDisk {
             .get_mut(&self.names[&name])
             .expect("a named file exists");
         let synced = Arc::make_mut(&mut file.synced);
-        file.unsynced
-            .drain(..)
-            .for_each(|write| put(synced, write.offset, &write.bytes));
+        for write in file.unsynced.drain(..) {
+            put(synced, write.offset, &write.bytes);
+        }
     }
 
     /// Durably creates, replaces or, with `None`, removes a file, without a disk operation.
@@ -627,9 +627,9 @@ impl SimDisk {
                 let mut data = file.synced.to_vec();
                 data.resize(file.data.len().max(data.len()), 0);
                 // Dirty pages are not evicted.
-                file.unsynced
-                    .iter()
-                    .for_each(|write| put(&mut data, write.offset, &write.bytes));
+                for write in file.unsynced.iter() {
+                    put(&mut data, write.offset, &write.bytes);
+                }
                 file.data = Arc::new(data);
             }
             DiskOp::SyncDir { dir } => running.sync_dir = Some((*dir, self.next_name_op)),

@@ -212,10 +212,9 @@ impl Model {
                 } => {
                     for (key, entry) in &mut self.entries {
                         if key.queue == *queue && (*first..=*last).contains(&key.sequence) {
-                            entry
-                                .suspect
-                                .iter_mut()
-                                .for_each(|suspect| suspect.marked = Some(at_ms & PASSED != 0));
+                            for suspect in entry.suspect.iter_mut() {
+                                suspect.marked = Some(at_ms & PASSED != 0);
+                            }
                         }
                     }
                 }

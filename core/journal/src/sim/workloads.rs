@@ -508,7 +508,9 @@ fn steady_flow(player: &mut Player, turn: u64) {
             .rev()
             .skip(3)
             .filter(|n| *n % 7 != 0 || turn % 20 == 19);
-        gone.for_each(|sequence| batch.acknowledge(queue, *sequence));
+        for sequence in gone {
+            batch.acknowledge(queue, *sequence);
+        }
     }
     player.submit(0, batch);
     if turn.is_multiple_of(5) {

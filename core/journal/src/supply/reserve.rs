@@ -36,11 +36,13 @@ impl Supply {
     /// Free bytes and the bytes of the next segment, less what the reserve lacks.
     pub(crate) fn bytes_beyond_reserve(&self) -> u64 {
         let missing = self.missing_spares() * self.segment_bytes;
-        let reserve = self
-            .reserve
-            .as_ref()
-            .filter(|reserve| !reserve.refused || missing == 0);
+        let free_bytes = match &self.reserve {
+            Some(reserve) if !reserve.refused || missing == 0 => reserve.free_bytes,
+            _ => 0,
+        };
+
         let next = match &self.next {
+            // A segment that is not created yet is still part of the free bytes.
             Next::Making { job, .. }
                 if matches!(job.steps.front(), Some(DiskOp::Create { .. })) =>
             {
@@ -49,7 +51,7 @@ impl Supply {
             Next::Making { segment, .. } | Next::Ready(segment) => segment.size,
             Next::Idle | Next::Full { .. } => 0,
         };
-        (reserve.map_or(0, |reserve| reserve.free_bytes) + next).saturating_sub(missing)
+        (free_bytes + next).saturating_sub(missing)
     }
 
     /// Takes a spare file, a pre-written one if possible. The one being pre-written goes last, so that the work is not wasted.
@@ -57,14 +59,13 @@ impl Supply {
         if let Some(number) = self.pool.pop_front() {
             return Some(FileName::Pool(number));
         }
-        if let (
-            Some(_),
-            Fill::Filling {
+
+        if self.reserve.is_some()
+            && let Fill::Filling {
                 number,
                 running: false,
                 ..
-            },
-        ) = (&self.reserve, &self.fill)
+            } = &self.fill
             && self.unwritten.is_empty()
         {
             self.unwritten.push_front(*number);
@@ -107,12 +108,14 @@ impl Supply {
             return false;
         };
         reserve.not_before_us = now_us + 3 * RETRY_US;
-        let released = if self.spare_count() > 1 {
-            self.take_spare()
-        } else {
-            None
-        };
-        released.map(|name| self.discard(name)).is_some()
+
+        if self.spare_count() > 1
+            && let Some(name) = self.take_spare()
+        {
+            self.discard(name);
+            return true;
+        }
+        false
     }
 
     /// Deletes one spare of a complete reserve, so that large messages can write the bytes that they have already received.
@@ -133,18 +136,20 @@ impl Supply {
             && self
                 .reserve
                 .as_ref()
-                .is_some_and(|r| r.refused || r.free_bytes < self.segment_bytes)
+                .is_some_and(|reserve| reserve.refused || reserve.free_bytes < self.segment_bytes)
     }
 
     /// Begins to allocate a spare that the reserve lacks.
     pub(super) fn allocate_io(&mut self, now_us: u64) -> Option<DiskOp> {
         let wanted = self.missing_spares() > 0 && (self.is_idle() || self.is_ready());
-        let reserve = self
-            .reserve
-            .as_mut()
-            .filter(|r| wanted && r.allocating.is_none() && r.not_before_us <= now_us)?;
+        let reserve = self.reserve.as_mut()?;
+        if !wanted || reserve.allocating.is_some() || now_us < reserve.not_before_us {
+            return None;
+        }
+
         reserve.free_bytes = reserve.free_bytes.checked_sub(self.segment_bytes)?;
-        let number = *reserve.allocating.insert(self.next_pool);
+        let number = self.next_pool;
+        reserve.allocating = Some(number);
         self.next_pool += 1;
         Some(DiskOp::Create {
             name: FileName::PoolTemp(number),
@@ -152,7 +157,7 @@ impl Supply {
         })
     }
 
-    pub(super) fn allocate_done(&mut self, result: IoResult, now_us: u64) -> Result<(), IoError> {
+    pub(super) fn on_reserve_io(&mut self, result: IoResult, now_us: u64) -> Result<(), IoError> {
         let reserve = self.reserve.as_mut().expect("only the reserve allocates");
         let number = reserve
             .allocating

@@ -80,9 +80,10 @@ impl<K: Ord + Copy, V: Dated> Aged<K, V> {
     }
 
     fn drop_oldest(&mut self) -> bool {
-        self.by_age
-            .pop_first()
-            .map(|(_, key)| self.entries.remove(&key))
-            .is_some()
+        let Some((_, key)) = self.by_age.pop_first() else {
+            return false;
+        };
+        self.entries.remove(&key);
+        true
     }
 }

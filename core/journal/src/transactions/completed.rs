@@ -58,6 +58,7 @@ impl Completed {
         while self.drop_oldest(|before| before.saturating_add(remember.branches_ms) <= at_ms) {}
     }
 
+    /// Forgets the oldest outcome if `when` accepts its broker time. Returns whether it did.
     fn drop_oldest(&mut self, when: impl Fn(u64) -> bool) -> bool {
         let Some((_, xid)) = self.oldest.pop_first_if(|age, _| when(age.0)) else {
             return false;

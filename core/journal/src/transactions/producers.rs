@@ -35,6 +35,7 @@ impl Producers {
                 },
             );
         }
+
         self.update(key, |producer| {
             producer.used_ms = producer.used_ms.max(at_ms);
             producer.raise(floor);
@@ -77,9 +78,9 @@ mod tests {
             used_ms,
         };
         assert_eq!(now(3, None, 5), session(3, &[], 5));
-        [3, 4, 5, 8, 2]
-            .into_iter()
-            .for_each(|n| drop(now(1, Some(n), 6)));
+        for n in [3, 4, 5, 8, 2] {
+            now(1, Some(n), 6);
+        }
         assert_eq!(now(0, Some(4), 4), session(3, &[(3, 5), (8, 8)], 6));
         assert_eq!(now(4, None, 6), session(4, &[(4, 5), (8, 8)], 6));
         assert_eq!(now(4, Some(10), 7), session(6, &[(8, 8), (10, 10)], 7));

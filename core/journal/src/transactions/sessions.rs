@@ -43,6 +43,7 @@ impl Sessions {
                 },
             );
         }
+
         self.update(id, |session| {
             session.used_ms = session.used_ms.max(at_ms);
             session.commit(counter, remember.gaps_max);
@@ -57,6 +58,7 @@ impl Session {
         if floor <= self.floor {
             return;
         }
+
         self.floor = floor;
         while let Some((_, last)) = self.runs.pop_first_if(|first, _| *first < floor) {
             if last >= floor {
@@ -65,6 +67,7 @@ impl Session {
         }
     }
 
+    /// Adds a committed number, and keeps at most `gaps_max` gaps between the runs.
     pub(super) fn commit(&mut self, counter: u64, gaps_max: u32) {
         if self
             .runs
@@ -74,6 +77,8 @@ impl Session {
         {
             return;
         }
+
+        // Join the runs that end just before the number and begin just after it.
         let first = match self.runs.range(..counter).next_back() {
             Some((first, last)) if last + 1 == counter => *first,
             _ => counter,
@@ -83,6 +88,8 @@ impl Session {
             .and_then(|next| self.runs.remove(&next))
             .unwrap_or(counter);
         self.runs.insert(first, last);
+
+        // The floor rises past each forgotten run, so that its numbers count as unknown and not as uncommitted.
         while self.runs.len() > gaps_max as usize + 1 {
             let Some((_, last)) = self.runs.pop_first() else {
                 break;

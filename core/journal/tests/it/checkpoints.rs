@@ -339,7 +339,9 @@ fn a_missing_required_checkpoint_fails_the_start_and_changes_nothing() {
     let (disk, slots) = flowed(never);
     let destroyed = |how: &dyn Fn(&mut SimDisk, FileName)| {
         let mut disk = disk.clone();
-        slots.iter().for_each(|name| how(&mut disk, *name));
+        for name in slots.iter() {
+            how(&mut disk, *name);
+        }
         disk
     };
     for lost in [

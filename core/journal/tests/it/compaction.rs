@@ -213,7 +213,9 @@ fn a_few_waiting_messages_keep_little_space_when_traffic_goes_on_or_stops() {
         rig.scatter();
         let mut most = 0;
         if goes_on {
-            (0..40).for_each(|_| rig.traffic());
+            for _ in 0..40 {
+                rig.traffic();
+            }
             for _ in 0..20 {
                 rig.traffic();
                 most = most.max(rig.used());
@@ -247,7 +249,9 @@ fn a_new_or_drained_store_shrinks_to_three_segments_when_idle() {
         let mut rig = Rig::new(true);
         assert!(rig.used() < 4 * SEGMENT);
         rig.scatter();
-        (0..extra_blocks).for_each(|n| rig.keep(1, 40 + n, 10));
+        for n in 0..extra_blocks {
+            rig.keep(1, 40 + n, 10);
+        }
         rig.submit(|batch| {
             batch.push(Op::Acknowledge {
                 queue: QUEUE,
@@ -274,11 +278,13 @@ fn a_new_or_drained_store_shrinks_to_three_segments_when_idle() {
 #[test]
 fn a_mostly_live_backlog_is_not_copied_while_it_grows_or_drains() {
     let rig = Rig::new(true);
-    (0..300).for_each(|sequence| rig.keep(1, sequence, 16_000));
+    for sequence in 0..300 {
+        rig.keep(1, sequence, 16_000);
+    }
     rig.submit(|batch| {
-        (0..300)
-            .step_by(4)
-            .for_each(|sequence| batch.acknowledge(QUEUE, sequence))
+        for sequence in (0..300).step_by(4) {
+            batch.acknowledge(QUEUE, sequence);
+        }
     });
     for last in (0..300).step_by(7) {
         rig.wait(5);
@@ -302,12 +308,14 @@ fn a_mostly_live_backlog_is_not_copied_while_it_grows_or_drains() {
 fn survivors_are_packed_and_each_body_is_copied_once_even_if_it_is_shared() {
     for (paged, queues) in [(false, 1), (true, 1), (false, 3), (true, 3)] {
         let rig = Rig::new(paged);
-        (0..1200).for_each(|sequence| rig.keep(queues, sequence, 7_500));
+        for sequence in 0..1200 {
+            rig.keep(queues, sequence, 7_500);
+        }
         rig.submit(|batch| {
             for queue in (1..=queues).map(QueueId) {
-                (0..1200)
-                    .filter(|n| n % 8 > 0)
-                    .for_each(|sequence| batch.acknowledge(queue, sequence));
+                for sequence in (0..1200).filter(|n| n % 8 > 0) {
+                    batch.acknowledge(queue, sequence);
+                }
             }
         });
         rig.wait(120);
@@ -324,7 +332,9 @@ fn survivors_are_packed_and_each_body_is_copied_once_even_if_it_is_shared() {
         assert!(rig.used() < live * 5 / 4 + 8 * SEGMENT, "{case}");
         let expected: Vec<_> = bodies(1200, 7_500).into_iter().step_by(8).collect();
         let rig = rig.reopen(rig.sim.disk().crash(CrashMode::Lose, 0));
-        (1..=queues).for_each(|queue| assert_eq!(rig.load(QueueId(queue)), expected));
+        for queue in 1..=queues {
+            assert_eq!(rig.load(QueueId(queue)), expected);
+        }
     }
 }
 
@@ -367,7 +377,9 @@ fn a_damaged_body_stays_where_it_is_and_stays_damaged() {
 #[test]
 fn either_checkpoint_alone_finds_every_body_at_any_moment() {
     let mut rig = Rig::new(true);
-    (0..3).for_each(|_| rig.traffic());
+    for _ in 0..3 {
+        rig.traffic();
+    }
     rig.wait(120);
     for sequence in 0..24 {
         rig.keep(1, sequence, 200);
@@ -393,12 +405,14 @@ fn either_checkpoint_alone_finds_every_body_at_any_moment() {
 #[test]
 fn loads_find_every_body_at_any_moment_of_compaction() {
     let rig = Rig::new(true);
-    (0..400).for_each(|sequence| rig.keep(1, sequence, 8_000));
+    for sequence in 0..400 {
+        rig.keep(1, sequence, 8_000);
+    }
     let rig = rig.reopen(rig.sim.disk().crash(CrashMode::Kill, 0));
     rig.submit(|batch| {
-        (0..400)
-            .filter(|n| n % 4 > 0)
-            .for_each(|sequence| batch.acknowledge(QUEUE, sequence))
+        for sequence in (0..400).filter(|n| n % 4 > 0) {
+            batch.acknowledge(QUEUE, sequence);
+        }
     });
     let expected: Vec<_> = bodies(400, 8_000).into_iter().step_by(4).collect();
     let segments = || rig.sim.handle(ShardId(0)).status().segments;
@@ -442,7 +456,9 @@ fn a_missing_or_truncated_cold_segment_fails_the_start_and_a_misnamed_one_does_n
 #[test]
 fn on_a_full_disk_compaction_waits_and_needs_three_segments_to_go_on() {
     let rig = Rig::new(false);
-    (0..600).for_each(|sequence| rig.keep(1, sequence, 8_000));
+    for sequence in 0..600 {
+        rig.keep(1, sequence, 8_000);
+    }
     rig.wait(120);
     let leave_free = |bytes| {
         rig.sim
@@ -451,9 +467,9 @@ fn on_a_full_disk_compaction_waits_and_needs_three_segments_to_go_on() {
     leave_free(0);
     rig.wait(2);
     rig.submit(|batch| {
-        (0..600)
-            .filter(|n| n % 10 > 0)
-            .for_each(|sequence| batch.acknowledge(QUEUE, sequence))
+        for sequence in (0..600).filter(|n| n % 10 > 0) {
+            batch.acknowledge(QUEUE, sequence);
+        }
     });
     let before = rig.used();
     rig.wait(20);
@@ -477,11 +493,13 @@ fn on_a_full_disk_compaction_waits_and_needs_three_segments_to_go_on() {
 #[test]
 fn few_flushes_of_a_busy_log_overlap_a_compaction_write() {
     let rig = Rig::new(false);
-    (0..1200).for_each(|sequence| rig.keep(1, sequence, 8_000));
+    for sequence in 0..1200 {
+        rig.keep(1, sequence, 8_000);
+    }
     rig.submit(|batch| {
-        (0..1200)
-            .filter(|n| n % 4 > 0)
-            .for_each(|sequence| batch.acknowledge(QUEUE, sequence))
+        for sequence in (0..1200).filter(|n| n % 4 > 0) {
+            batch.acknowledge(QUEUE, sequence);
+        }
     });
     let mut flushes = 0;
     let mut writes = 0;

@@ -91,11 +91,9 @@ fn damaged_versions(bytes: &[u8]) -> Vec<(String, Option<Vec<u8>>)> {
             (0..at, 0),
         ] {
             let mut bytes = bytes.to_vec();
-            bytes
-                .iter_mut()
-                .take(range.end)
-                .skip(range.start)
-                .for_each(|old| *old = byte);
+            for old in bytes.iter_mut().take(range.end).skip(range.start) {
+                *old = byte;
+            }
             versions.push((format!("{range:?} set to {byte}"), Some(bytes)));
         }
     }
@@ -144,9 +142,9 @@ fn damage_to_any_file_is_recovered_or_refused_by_name() {
         }
         for dir in [Dir::Root, Dir::Journal, Dir::Pool] {
             let mut emptied = disk.clone();
-            disk.names()
-                .filter(|name| name.dir() == dir)
-                .for_each(|name| emptied.plant(name, None));
+            for name in disk.names().filter(|name| name.dir() == dir) {
+                emptied.plant(name, None);
+            }
             let error = recovers_or_refuses(
                 &emptied,
                 messages,

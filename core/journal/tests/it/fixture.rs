@@ -431,10 +431,9 @@ fn released() -> Option<Arc<Redelivery>> {
 /// since version 5.
 fn leaving() -> Box<Overlay> {
     let mut overlay = overlay();
-    overlay
-        .dead_letter
-        .iter_mut()
-        .for_each(|letter| letter.leaving = true);
+    for letter in overlay.dead_letter.iter_mut() {
+        letter.leaving = true;
+    }
     overlay
 }
 
@@ -847,9 +846,9 @@ fn history(checkpoints: Checkpoints) -> SimDisk {
         stored,
         at_ms: 10,
     };
-    stored
-        .into_iter()
-        .for_each(|stored| batch.push(producer(stored)));
+    for stored in stored {
+        batch.push(producer(stored));
+    }
     batch.push(Op::DuplicateId {
         queue: A,
         id: duplicate("order 1"),
@@ -1000,7 +999,9 @@ fn paged_history() -> SimDisk {
             volatile: false,
         });
     }
-    (0..2).for_each(|sequence| batches[0].push(redeliver(sequence)));
+    for sequence in 0..2 {
+        batches[0].push(redeliver(sequence));
+    }
     batches[1].push(Op::DispatchMark {
         queue: A,
         first: 1,

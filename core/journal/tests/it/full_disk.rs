@@ -161,11 +161,15 @@ fn a_store_that_fills_its_disk_warns_in_time_drains_and_resumes() {
 fn the_reserve_outlasts_a_process_that_takes_every_free_byte() {
     for seed in 0..12 {
         let mut rig = Rig::new(seed);
-        (0..seed * 3).for_each(|_| rig.send(3_000));
+        for _ in 0..seed * 3 {
+            rig.send(3_000);
+        }
         rig.wait(1);
         rig.set_foreign_bytes(u64::MAX);
         // Messages that were already in flight still arrive.
-        (0..7).for_each(|_| rig.send(3_000));
+        for _ in 0..7 {
+            rig.send(3_000);
+        }
         for end in ENDS.repeat(3) {
             rig.churn(20 + seed);
             rig.restart(end);
@@ -181,7 +185,9 @@ fn the_reserve_outlasts_a_process_that_takes_every_free_byte() {
 #[test]
 fn an_outgoing_lane_drains_a_full_disk() {
     let mut rig = Rig::new(1);
-    (0..100).for_each(|_| rig.send(3_000));
+    for _ in 0..100 {
+        rig.send(3_000);
+    }
     rig.set_foreign_bytes(u64::MAX);
     let lane = LaneId {
         queue: QUEUE,
@@ -228,9 +234,13 @@ fn an_outgoing_lane_drains_a_full_disk() {
 #[test]
 fn a_crash_loop_on_a_full_disk_still_starts_and_drains() {
     let mut rig = Rig::new(1);
-    (0..30).for_each(|_| rig.send(3_000));
+    for _ in 0..30 {
+        rig.send(3_000);
+    }
     rig.fill_disk();
-    (0..12).for_each(|_| rig.restart(Some(CrashMode::Kill)));
+    for _ in 0..12 {
+        rig.restart(Some(CrashMode::Kill));
+    }
     rig.drain();
     rig.restart(None);
 }
@@ -335,7 +345,9 @@ fn reserve_files_can_be_deleted_under_a_running_store() {
     for name in rig.sim.disk().names().filter(is_reserve) {
         rig.sim.with_disk(|disk| disk.plant(name, None));
     }
-    (0..30).for_each(|_| rig.send(3_000));
+    for _ in 0..30 {
+        rig.send(3_000);
+    }
     rig.restart(None);
     assert!(
         rig.sim

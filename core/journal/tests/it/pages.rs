@@ -68,9 +68,9 @@ fn backlog(source: Source) -> Sim {
             })
         });
     }
-    (0..DEPTH)
-        .step_by(100)
-        .for_each(|first| submit(&sim, |batch| source(batch, first..first + 100)));
+    for first in (0..DEPTH).step_by(100) {
+        submit(&sim, |batch| source(batch, first..first + 100));
+    }
     sim
 }
 
@@ -86,11 +86,13 @@ fn enqueue(batch: &mut Batch, queue: QueueId, sequence: u64, head: Head) {
 }
 
 fn plain(batch: &mut Batch, numbers: Range<u64>) {
-    numbers.for_each(|n| enqueue(batch, QUEUE, n, HEAD));
+    for n in numbers {
+        enqueue(batch, QUEUE, n, HEAD);
+    }
 }
 
 fn priorities(batch: &mut Batch, numbers: Range<u64>) {
-    numbers.for_each(|n| {
+    for n in numbers {
         enqueue(
             batch,
             QUEUE,
@@ -100,8 +102,8 @@ fn priorities(batch: &mut Batch, numbers: Range<u64>) {
                 ttl_ms: n as u32,
                 ..HEAD
             },
-        )
-    });
+        );
+    }
 }
 
 fn fan_out(batch: &mut Batch, numbers: Range<u64>) {
@@ -138,9 +140,9 @@ fn relocate(batch: &mut Batch, sequence: u64) {
 
 fn relocated(batch: &mut Batch, numbers: Range<u64>) {
     plain(batch, numbers.clone());
-    numbers
-        .filter_map(|n| n.checked_sub(DEPTH / 2))
-        .for_each(|n| relocate(batch, n));
+    for n in numbers.filter_map(|n| n.checked_sub(DEPTH / 2)) {
+        relocate(batch, n);
+    }
 }
 
 /// Local transactions and prepared branches, alternately.
@@ -378,9 +380,9 @@ fn scattered_survivors_stay_and_a_drained_backlog_frees_its_segments() {
     let sim = backlog(plain);
     let pass_minutes = |n: u64| sim.advance(sim.now().mono_us + n * 60_000_000);
     submit(&sim, |batch| {
-        (0..DEPTH)
-            .filter(|n| n % 20 > 0)
-            .for_each(|n| batch.acknowledge(QUEUE, n))
+        for n in (0..DEPTH).filter(|n| n % 20 > 0) {
+            batch.acknowledge(QUEUE, n);
+        }
     });
     pass_minutes(2);
     assert!(

@@ -288,7 +288,9 @@ fn fs_63_a_damaged_unproven_last_block_is_a_torn_tail() {
         let mut disk = crashed();
         let (name, at) = block(&disk, 11);
         disk.damage(name, at + offset, |bytes| {
-            bytes[..4].iter_mut().for_each(|byte| *byte ^= 0x5a)
+            for byte in bytes[..4].iter_mut() {
+                *byte ^= 0x5a;
+            }
         });
         let (sim, report) = start(disk).unwrap();
         // With a damaged header, the block cannot even be recognized as torn.

@@ -112,7 +112,9 @@ fn create(batch: &mut Batch, id: QueueId, name: &str) {
 fn five_messages() -> SimDisk {
     let sim = open(SimDisk::new(1), Checkpoints::never());
     write(&sim, small::make_queue);
-    (0..5).for_each(|sequence| write(&sim, |batch| enqueue(batch, QUEUE, sequence)));
+    for sequence in 0..5 {
+        write(&sim, |batch| enqueue(batch, QUEUE, sequence));
+    }
     sim.disk().crash(CrashMode::Kill, 0)
 }
 
@@ -180,7 +182,9 @@ fn any_wrong_bit_in_a_header_or_in_metadata_costs_nothing() {
 #[test]
 fn a_gap_is_reported_with_its_sequences_and_the_log_behind_it_is_saved() {
     let mut disk = five_messages();
-    (4..6).for_each(|block| zero_block(&mut disk, block));
+    for block in 4..6 {
+        zero_block(&mut disk, block);
+    }
     let (findings, saved) = salvage(disk);
     assert_eq!(
         findings
@@ -218,9 +222,9 @@ fn messages_survive_the_loss_of_their_queues_creation_or_deletion() {
     });
     write(&sim, |batch| {
         create(batch, QueueId(4), "orders");
-        [QueueId(2), subscription, QueueId(4)]
-            .into_iter()
-            .for_each(|queue| enqueue(batch, queue, 0));
+        for queue in [QueueId(2), subscription, QueueId(4)] {
+            enqueue(batch, queue, 0);
+        }
     });
     let mut disk = sim.stop();
     zero_block(&mut disk, 3);
@@ -309,7 +313,9 @@ fn the_scrub_finds_damaged_bodies_and_pages_and_a_salvage_rebuilds_the_page() {
     let sim = open(SimDisk::new(1), Checkpoints::default());
     write(&sim, small::make_queue);
     write(&sim, |batch| {
-        (0..16).for_each(|sequence| enqueue(batch, QUEUE, sequence))
+        for sequence in 0..16 {
+            enqueue(batch, QUEUE, sequence);
+        }
     });
     // The two pages follow this body.
     write(&sim, |batch| enqueue(batch, QUEUE, 16));
@@ -319,9 +325,9 @@ fn the_scrub_finds_damaged_bodies_and_pages_and_a_salvage_rebuilds_the_page() {
             position(disk, "<body 11>"),
             position(disk, "<body 16>") + 12,
         );
-        [body, page, page - 5]
-            .into_iter()
-            .for_each(|at| disk.damage(SEGMENT, at, |bytes| bytes[0] ^= 1));
+        for at in [body, page, page - 5] {
+            disk.damage(SEGMENT, at, |bytes| bytes[0] ^= 1);
+        }
     });
     let found: Vec<_> = scrub(&sim)
         .iter()
@@ -369,15 +375,15 @@ fn a_backup_gives_way_when_space_is_low() {
     sim.with_log(|log| log.begin_snapshot()).unwrap();
     assert!(sim.with_log(|log| log.begin_snapshot()).is_none());
     let churn = |sequences: std::ops::Range<u64>| {
-        sequences.for_each(|sequence| {
+        for sequence in sequences {
             write(&sim, |batch| {
                 (
                     enqueue(batch, QUEUE, sequence),
                     batch.acknowledge(QUEUE, sequence),
                 )
                     .1
-            })
-        });
+            });
+        }
         sim.advance(sim.now().mono_us + 3_000_000);
         sim.disk().content(SEGMENT).is_some()
     };

@@ -476,7 +476,9 @@ fn repeated_rollbacks_use_no_space() {
     let mut most = 0;
     for number in 0..60 {
         // Each transaction writes about four segments.
-        (0..20).for_each(|record| go_ahead(&sim, number, record));
+        for record in 0..20 {
+            go_ahead(&sim, number, record);
+        }
         submit(&sim, |batch| {
             batch.push(Op::TxDrop {
                 txn: txn(number),

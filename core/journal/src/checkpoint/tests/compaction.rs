@@ -50,11 +50,13 @@ pub(super) fn empty_segment(
                     let moved = entries
                         .iter_mut()
                         .filter(|paged| paged.entry.place.segment == segment);
-                    moved.for_each(|paged| paged.entry.place = copy_of(paged.entry.place));
+                    for paged in moved {
+                        paged.entry.place = copy_of(paged.entry.place);
+                    }
                     let mut encoder = Encoder::default();
-                    entries
-                        .iter()
-                        .for_each(|paged| encoder.push(&paged.entry, paged.note.as_deref()));
+                    for paged in entries.iter() {
+                        encoder.push(&paged.entry, paged.note.as_deref());
+                    }
                     let length = encoder.bytes.len() as u32;
                     let crc = crc(0, &encoder.bytes);
                     let place = file.insert(1, encoder.bytes.clone().into());

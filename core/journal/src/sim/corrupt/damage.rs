@@ -27,9 +27,9 @@ pub(super) fn inflict(disk: &mut SimDisk, other: &SimDisk, kind: &str, draw: &mu
         if !draw.next().is_multiple_of(4) {
             return how;
         }
-        Slot::ALL
-            .into_iter()
-            .for_each(|slot| disk.plant(FileName::Checkpoint(slot), None));
+        for slot in Slot::ALL {
+            disk.plant(FileName::Checkpoint(slot), None);
+        }
         return how + "; both checkpoints removed";
     }
     inflict_once(disk, other, kind, draw, None)

@@ -66,7 +66,9 @@ pub(super) fn play(
     let mut player =
         Player::open(disk, workload, seed, Model::default()).expect("an empty disk opens");
     for earlier_run in 0..workload.earlier {
-        (0..EARLIER_TURNS).for_each(|turn| (workload.turn)(&mut player, turn));
+        for turn in 0..EARLIER_TURNS {
+            (workload.turn)(&mut player, turn);
+        }
         player.sim.settle();
         record(&mut history, &player);
         let mut state = player.state().clone();

@@ -50,9 +50,9 @@ pub(crate) struct Transactions {
 impl Transactions {
     pub(super) fn on_queue_deleted(&mut self, id: QueueId) {
         self.ahead.retain(|(_, queue), _| *queue != id);
-        self.branches
-            .values_mut()
-            .for_each(|branch| drop(branch.parts.remove(&id)));
+        for branch in self.branches.values_mut() {
+            branch.parts.remove(&id);
+        }
     }
 
     fn complete(&mut self, xid: &Xid, committed: bool, at_ms: u64) {

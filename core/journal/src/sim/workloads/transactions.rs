@@ -145,10 +145,9 @@ fn redelivery(player: &mut Player, sequence: Sequence) -> Option<Arc<Redelivery>
         0 => None,
         1 => {
             let mut letter = super::letter(sequence);
-            letter
-                .dead_letter
-                .iter_mut()
-                .for_each(|letter| letter.leaving = true);
+            for letter in letter.dead_letter.iter_mut() {
+                letter.leaving = true;
+            }
             Some(letter)
         }
         _ => return None,
