@@ -45,24 +45,24 @@ impl BlockHeader {
     /// lengths are invalid.
     pub(crate) fn decode(bytes: &[u8], salt: u32) -> Option<(BlockHeader, u32)> {
         let bytes = bytes.get(..HEADER)?;
-        let mut r = Reader::new(bytes);
-        if r.u32().ok()? != MAGIC {
+        let mut reader = Reader::new(bytes);
+        if reader.u32().ok()? != MAGIC {
             return None;
         }
 
         let header = BlockHeader {
-            run: r.u32().ok()?,
-            number: r.u64().ok()?,
-            durable: r.u64().ok()?,
-            broker_ms: r.u64().ok()?,
-            wall_ms: r.u64().ok()? as i64,
-            length: r.u32().ok()?,
-            meta: r.u32().ok()?,
-            count: r.u32().ok()?,
-            previous: r.u32().ok()?,
+            run: reader.u32().ok()?,
+            number: reader.u64().ok()?,
+            durable: reader.u64().ok()?,
+            broker_ms: reader.u64().ok()?,
+            wall_ms: reader.u64().ok()? as i64,
+            length: reader.u32().ok()?,
+            meta: reader.u32().ok()?,
+            count: reader.u32().ok()?,
+            previous: reader.u32().ok()?,
         };
-        let _meta_crc = r.u32().ok()?;
-        let checksum = r.u32().ok()?;
+        let _meta_crc = reader.u32().ok()?;
+        let checksum = reader.u32().ok()?;
 
         let has_valid_lengths = u64::from(header.length) >= HEADER as u64 + u64::from(header.meta)
             && header.meta.is_multiple_of(8);
@@ -73,7 +73,7 @@ impl BlockHeader {
     }
 
     /// Returns whether `meta` matches the metadata CRC in the encoded header `bytes`.
-    pub(crate) fn meta_holds(bytes: &[u8], meta: &[u8], salt: u32) -> bool {
+    pub(crate) fn meta_matches(bytes: &[u8], meta: &[u8], salt: u32) -> bool {
         bytes
             .get(56..60)
             .is_some_and(|checksum| checksum == crc(salt, meta).to_le_bytes())
@@ -146,9 +146,9 @@ mod tests {
         let (mut out, header) = sample();
         let checksum = finish(&mut out, &header, 42);
         assert_eq!(BlockHeader::decode(&out, 42), Some((header, checksum)));
-        assert!(BlockHeader::meta_holds(&out, &out[HEADER..], 42));
+        assert!(BlockHeader::meta_matches(&out, &out[HEADER..], 42));
         assert_eq!(BlockHeader::decode(&out, 43), None);
-        assert!(!BlockHeader::meta_holds(&out, &out[HEADER..], 43));
+        assert!(!BlockHeader::meta_matches(&out, &out[HEADER..], 43));
         assert_eq!(BlockHeader::decode(&out[..63], 42), None);
     }
 
@@ -160,7 +160,7 @@ mod tests {
             let mut bad = out.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
             let header_ok = BlockHeader::decode(&bad, 42).is_some();
-            let meta_ok = BlockHeader::meta_holds(&bad, &bad[HEADER..], 42);
+            let meta_ok = BlockHeader::meta_matches(&bad, &bad[HEADER..], 42);
             assert!(!header_ok || !meta_ok, "bit {bit}");
         }
     }

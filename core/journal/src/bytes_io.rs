@@ -131,11 +131,11 @@ impl<'a> Reader<'a> {
 
 /// A seeded pseudorandom generator (SplitMix64) for salts and store identities. Not for secrets.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Draw(u64);
+pub(crate) struct Rng(u64);
 
-impl Draw {
-    pub(crate) fn new(seed: u64) -> Draw {
-        Draw(seed)
+impl Rng {
+    pub(crate) fn new(seed: u64) -> Rng {
+        Rng(seed)
     }
 
     pub(crate) fn next(&mut self) -> u64 {

@@ -20,8 +20,8 @@ mod walk;
 
 use crate::bytes_io::{Reader, crc};
 
-pub(crate) use header::{Header, Moment};
-pub(crate) use item::{Held, Item, Items, put_segments};
+pub(crate) use header::{Header, LogPosition};
+pub(crate) use item::{HeldSegment, Item, Items, put_segments};
 pub(crate) use walk::Walk;
 
 /// The size of a section's header: its length and checksum.
@@ -47,10 +47,10 @@ pub(crate) fn sections<'a>(header: &Header, mut bytes: &'a [u8]) -> Option<Vec<&
     }
 
     while !bytes.is_empty() {
-        let mut r = Reader::new(bytes);
-        let length = r.u32().ok()? as usize;
-        let expected = r.u32().ok()?;
-        let items = r.take(length).ok()?;
+        let mut reader = Reader::new(bytes);
+        let length = reader.u32().ok()? as usize;
+        let expected = reader.u32().ok()?;
+        let items = reader.take(length).ok()?;
         sum = crc(sum, items);
         if sum != expected {
             return None;

@@ -4,8 +4,10 @@
 //! Must not know: the content of a checkpoint, how segments are allocated and freed.
 
 use crate::block::UNIT;
-use crate::bytes_io::Draw;
-use crate::checkpoint::{Header, Held, Moment, SECTION_HEADER, Walk, finish_section, put_segments};
+use crate::bytes_io::Rng;
+use crate::checkpoint::{
+    Header, HeldSegment, LogPosition, SECTION_HEADER, Walk, finish_section, put_segments,
+};
 use crate::index::Index;
 use crate::io::{Dir, DiskOp, FileName, IoError, IoErrorKind, IoResult, Slot};
 use bytes::Bytes;
@@ -79,15 +81,17 @@ pub(crate) struct Summary {
 
 impl Summary {
     pub(crate) fn new(
-        &Header { number, moment, .. }: &Header,
+        &Header {
+            number, position, ..
+        }: &Header,
         slot: Slot,
         held: SortedSet<u32>,
     ) -> Summary {
         Summary {
             number,
             slot,
-            segment: moment.place.segment,
-            block: moment.block,
+            segment: position.place.segment,
+            block: position.block,
             held,
         }
     }
@@ -140,10 +144,10 @@ impl Job {
             let Some(info) = segments.get(&id) else {
                 continue;
             };
-            held.push(Held {
+            held.push(HeldSegment {
                 id,
                 salt: info.salt,
-                end: info.end.min(self.header.moment.block + 1),
+                end: info.end.min(self.header.position.block + 1),
                 listed: 0,
                 whole: self.walk.held(id),
             });
@@ -158,7 +162,7 @@ impl Job {
 #[derive(Debug, Default)]
 pub(crate) struct Checkpointer {
     rules: Checkpoints,
-    draw: Draw,
+    rng: Rng,
     newest: Option<Summary>,
     /// Which of the two checkpoint files exist.
     exist: [bool; 2],
@@ -190,7 +194,7 @@ impl Checkpointer {
     ) -> Checkpointer {
         Checkpointer {
             rules,
-            draw: Draw::new(seed),
+            rng: Rng::new(seed),
             number: newest.as_ref().map_or(0, |newest| newest.number),
             newest,
             exist,
@@ -320,7 +324,7 @@ impl Checkpointer {
     }
 
     /// Begins a checkpoint in the file of the older one, so that the newest stays intact if this one is never finished.
-    pub(crate) fn begin(&mut self, moment: Moment, index: &mut Index, now_us: u64) {
+    pub(crate) fn begin(&mut self, position: LogPosition, index: &mut Index, now_us: u64) {
         let slot = self
             .newest
             .as_ref()
@@ -332,7 +336,7 @@ impl Checkpointer {
         self.begun_us = now_us;
 
         let number = self.number;
-        let salt = self.draw.next() as u32;
+        let salt = self.rng.next() as u32;
         self.job = Some(Job {
             slot,
             stage: if self.exist[slot as usize] {
@@ -341,12 +345,12 @@ impl Checkpointer {
                 Stage::Create
             },
             running: false,
-            walk: Walk::new(index, moment.place),
+            walk: Walk::new(index, position.place),
             header: Header {
-                moment,
+                position,
                 number,
                 salt,
-                seen: moment.block,
+                seen: position.block,
                 next_queue: 0,
                 length: 0,
                 sum: salt,
@@ -376,11 +380,11 @@ impl Checkpointer {
             Stage::SyncDir => DiskOp::SyncDir { dir: Dir::Root },
             Stage::Slices => {
                 let mut section = vec![0; SECTION_HEADER];
-                if !job.walk.done() {
+                if !job.walk.is_done() {
                     job.walk
                         .slice(index, &mut section, self.rules.slice_entries.max(1));
                 }
-                if job.walk.done() {
+                if job.walk.is_done() {
                     job.end_walk(index, segments, next_block, &mut section);
                 }
 
@@ -448,7 +452,7 @@ impl Checkpointer {
                 self.exist[job.slot as usize] = true;
                 Stage::Slices
             }
-            Stage::Slices if !job.walk.done() => Stage::Slices,
+            Stage::Slices if !job.walk.is_done() => Stage::Slices,
             Stage::Slices => Stage::Sync,
             Stage::Sync => Stage::Header,
             Stage::Header => {

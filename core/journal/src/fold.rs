@@ -17,8 +17,8 @@ use crate::bytes_io::Malformed;
 use crate::index::{BatchSpan, Index, Place};
 use crate::page::Paged;
 use crate::record::transactions::Work;
-use crate::record::{Record, Records, Where};
-use crate::transactions::Refused;
+use crate::record::{BatchContent, Record, Records};
+use crate::transactions::ApplyError;
 use checkpoint::Listed;
 use packhorse_model::{Map, QueueId};
 use packhorse_store::Remember;
@@ -63,8 +63,8 @@ impl Fold {
         let mut bodies = Vec::new();
 
         while let Some(record) = records.next()? {
-            let mut add = |body: Where| {
-                let Where::Body {
+            let mut add = |body: BatchContent| {
+                let BatchContent::Body {
                     offset,
                     length,
                     crc,
@@ -101,7 +101,7 @@ impl Fold {
 
     /// Like [`Fold::apply_with`], for a fold without pages.
     #[cfg(test)]
-    pub(crate) fn apply(&mut self, meta: &[u8], content: Place) -> Result<(), Refused> {
+    pub(crate) fn apply(&mut self, meta: &[u8], content: Place) -> Result<(), ApplyError> {
         self.apply_with(meta, content, &mut |_| None)
     }
 
@@ -111,7 +111,7 @@ impl Fold {
         meta: &[u8],
         content: Place,
         read: ReadPage<'_>,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), ApplyError> {
         let mut records = Records::new(meta);
         let mut batch = BatchSpan::new(content);
         while let Some(record) = records.next()? {
@@ -125,7 +125,7 @@ impl Fold {
         record: Record<'_>,
         batch: &mut BatchSpan,
         read: ReadPage<'_>,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), ApplyError> {
         match record {
             Record::Enqueue { volatile: true, .. } => return Ok(()),
             Record::Start { jump, before } => return self.restart(before, jump, read),

@@ -49,14 +49,14 @@ impl LogHead {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<LogHead> {
-        let mut r = Reader::new(bytes.strip_prefix(MAGIC)?);
+        let mut reader = Reader::new(bytes.strip_prefix(MAGIC)?);
         let head = LogHead {
-            store: r.take(16).ok()?.try_into().ok()?,
-            block: r.u64().ok()?,
-            segment: r.u32().ok()?,
+            store: reader.take(16).ok()?.try_into().ok()?,
+            block: reader.u64().ok()?,
+            segment: reader.u32().ok()?,
         };
 
-        if r.u32().ok()? != crc(0, &bytes[..LogHead::BYTES - 4]) {
+        if reader.u32().ok()? != crc(0, &bytes[..LogHead::BYTES - 4]) {
             return None;
         }
         Some(head)

@@ -25,7 +25,7 @@ use crate::lanes::Lanes;
 use crate::page::Paged;
 use crate::record::{Record, Records};
 use crate::tally::Tally;
-use crate::transactions::{Refused, Transactions};
+use crate::transactions::{ApplyError, Transactions};
 use crate::values::Values;
 use bytes::Bytes;
 use packhorse_model::{
@@ -130,7 +130,7 @@ const VOLATILE: u32 = 1 << 31;
 
 impl Entry {
     /// Returns whether the content is the file of a large message.
-    pub(crate) fn large(&self) -> bool {
+    pub(crate) fn is_large(&self) -> bool {
         self.place.segment == LARGE
     }
 
@@ -149,7 +149,7 @@ impl Entry {
         self.length |= VOLATILE;
     }
 
-    pub(crate) fn volatile(&self) -> bool {
+    pub(crate) fn is_volatile(&self) -> bool {
         self.length & VOLATILE != 0
     }
 
@@ -259,7 +259,7 @@ pub(crate) struct Suspect {
 
 /// A queue's definition, sequence reservation and dispatch marks.
 #[derive(Clone, Debug)]
-pub(crate) struct Facts {
+pub(crate) struct QueueFacts {
     pub(crate) name: QueueName,
     pub(crate) settings: Arc<QueueSettings>,
     /// The first sequence of this run.
@@ -390,7 +390,7 @@ impl Index {
         meta: &[u8],
         content: Place,
         unlinks: &mut Vec<LargeId>,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), ApplyError> {
         let mut records = Records::new(meta);
         let mut batch = BatchSpan::new(content);
         let mut slice = self.slice;
@@ -411,7 +411,7 @@ impl Index {
         batch: &mut BatchSpan,
         slice: &mut usize,
         unlinks: &mut Vec<LargeId>,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), ApplyError> {
         match record {
             Record::Batch { content } => batch.advance(content)?,
             Record::Enqueue {
@@ -624,7 +624,7 @@ impl Index {
             self.next_queue = self.next_queue.max(id.serial() + 1);
         }
 
-        let facts = Facts {
+        let facts = QueueFacts {
             name,
             settings: settings.into(),
             next: 0,
@@ -635,7 +635,7 @@ impl Index {
     }
 
     /// Deletes a queue with its entries, its handovers and its parts of transactions.
-    fn delete_queue(&mut self, id: QueueId, unlinks: &mut Vec<LargeId>) -> Result<(), Refused> {
+    fn delete_queue(&mut self, id: QueueId, unlinks: &mut Vec<LargeId>) -> Result<(), ApplyError> {
         self.catch_up_for_deduplication(unlinks)?;
         self.lanes.on_queue_deleted(id);
         let ended = self.transactions.on_queue_deleted(id);
@@ -651,7 +651,7 @@ impl Index {
         &mut self,
         key: EntryKey,
         unlinks: &mut Vec<LargeId>,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), ApplyError> {
         self.catch_up_for_entries(key.queue, once((key.sequence, key.sequence)), unlinks)
     }
 
@@ -703,7 +703,7 @@ impl Index {
                     {
                         release(&mut self.references, id, unlinks);
                     }
-                    if !entry.large() {
+                    if !entry.is_large() {
                         self.live
                             .take(entry.place.segment, 1, entry.without_flags().length.into());
                     }
@@ -784,7 +784,7 @@ impl Index {
         note.large = old_note.and_then(|note| note.large);
 
         if let Some(moved) = &mut self.moved
-            && !entry.volatile()
+            && !entry.is_volatile()
         {
             moved.push((from, entry.stored(Some(&note))));
         }
@@ -799,7 +799,7 @@ impl Index {
             return;
         };
 
-        if !entry.volatile() {
+        if !entry.is_volatile() {
             queue.facts.reserved = queue.facts.reserved.max(to.sequence.saturating_add(1));
         }
         self.pager.insert(
@@ -826,7 +826,12 @@ impl Index {
     }
 
     /// Adds a queue without entries, replacing one with the same id.
-    pub(crate) fn restore_queue(&mut self, id: QueueId, mut facts: Facts, origins: Runs<Bytes>) {
+    pub(crate) fn restore_queue(
+        &mut self,
+        id: QueueId,
+        mut facts: QueueFacts,
+        origins: Runs<Bytes>,
+    ) {
         // Share one allocation among queues with equal settings.
         if facts.settings == self.recent_settings {
             facts.settings = self.recent_settings.clone();

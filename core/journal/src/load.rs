@@ -107,7 +107,7 @@ impl LoadJob {
     }
 
     /// Returns whether all reads are complete.
-    pub(crate) fn done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.pending_reads == 0
     }
 
@@ -364,7 +364,7 @@ mod tests {
         for entries in [vec![], vec![entry(1, 1, 0, b"")]] {
             let n = entries.len();
             let (job, ops) = LoadJob::new(0, load(), entries);
-            assert!(ops.is_empty() && job.done());
+            assert!(ops.is_empty() && job.is_done());
             assert_eq!(answer(job), (vec![Some(Vec::new()); n], 0));
         }
     }

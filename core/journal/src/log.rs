@@ -29,7 +29,7 @@ use crate::record::Encoded;
 use crate::scrub::{ScrubCursor, ScrubDamage, ScrubStep};
 use crate::snapshot::Snapshot;
 use crate::space::{Space, SpaceMonitor};
-use crate::supply::{Part, Segment, Supply};
+use crate::supply::{Segment, Supply, SupplyTask};
 use blocks::Writer;
 use bytes::Bytes;
 use compaction::{CompactionContext, Compactor, Progress};
@@ -57,7 +57,7 @@ enum Work {
     Block {
         number: u64,
     },
-    Supply(Part),
+    Supply(SupplyTask),
     Checkpoint,
     Compaction,
     Large {
@@ -80,7 +80,7 @@ struct Running {
 }
 
 /// The state that recovery hands to a new log.
-pub(crate) struct Beginning {
+pub(crate) struct InitialState {
     pub(crate) store: [u8; 16],
     pub(crate) run: u32,
     pub(crate) started_at_ms: u64,
@@ -148,22 +148,22 @@ pub struct Log {
 
 /// Requests of shards.
 impl Log {
-    pub(crate) fn new(begin: Beginning) -> Log {
-        let segment_bytes = begin.supply.segment_bytes();
+    pub(crate) fn new(initial: InitialState) -> Log {
+        let segment_bytes = initial.supply.segment_bytes();
         Log {
-            writer: Writer::new(&begin),
-            shards: Shards::new(begin.recovered, begin.pages),
-            index: begin.index,
-            segments: Segments::new(begin.active, begin.segments),
-            supply: begin.supply,
+            writer: Writer::new(&initial),
+            shards: Shards::new(initial.recovered, initial.pages),
+            index: initial.index,
+            segments: Segments::new(initial.active, initial.segments),
+            supply: initial.supply,
             large: LargeFiles::default(),
             reads: Reads::default(),
             loads: Loads::default(),
             refresher: Refresher::default(),
-            space: DiskSpace::new(begin.monitor, begin.attic),
-            compactor: Compactor::new(begin.compaction_allowance, segment_bytes),
-            reclaimer: Reclaimer::new(&begin.checkpoints, segment_bytes, begin.now.mono_us),
-            checkpoints: begin.checkpoints,
+            space: DiskSpace::new(initial.monitor, initial.attic),
+            compactor: Compactor::new(initial.compaction_allowance, segment_bytes),
+            reclaimer: Reclaimer::new(&initial.checkpoints, segment_bytes, initial.now.mono_us),
+            checkpoints: initial.checkpoints,
             retention: Retention::default(),
             running: Vec::new(),
             last_io: 0,
@@ -336,7 +336,7 @@ impl Log {
         let now_us = now.mono_us;
         let outcome = match work {
             Work::Block { number } => result.map(|_| self.on_flushed(number, now_us)),
-            Work::Supply(part) => self.on_supply_io(part, result, now_us),
+            Work::Supply(task) => self.on_supply_io(task, result, now_us),
             Work::Checkpoint => self.on_checkpoint_io(result, now_us),
             Work::Compaction => self.on_compaction_io(result, now_us),
             Work::Large { id, is_unlink } => self.on_large_io(id, is_unlink, result, now_us),
@@ -759,9 +759,9 @@ impl Log {
 
         // A stream of large messages must not keep the reserve from being refilled.
         if self.space.is_monitored()
-            && let Some((part, op)) = self.supply.next_urgent_io(now_us)
+            && let Some((task, op)) = self.supply.next_urgent_io(now_us)
         {
-            return Some((Work::Supply(part), op));
+            return Some((Work::Supply(task), op));
         }
 
         if let Some((id, op)) = self.large.next_io(&self.writer.store(), now_us) {
@@ -774,8 +774,8 @@ impl Log {
             return Some((Work::Remove, DiskOp::Unlink { name }));
         }
 
-        if let Some((part, op)) = self.supply.next_io(now_us) {
-            return Some((Work::Supply(part), op));
+        if let Some((task, op)) = self.supply.next_io(now_us) {
+            return Some((Work::Supply(task), op));
         }
 
         let progress = self.with_compactor(|compactor, cx| compactor.advance(cx, now_us));
@@ -787,9 +787,14 @@ impl Log {
             .map(|op| (Work::Checkpoint, op))
     }
 
-    fn on_supply_io(&mut self, part: Part, result: IoResult, now_us: u64) -> Result<(), IoError> {
-        let outcome = self.supply.on_io(part, result, now_us);
-        if part == Part::Recycling {
+    fn on_supply_io(
+        &mut self,
+        task: SupplyTask,
+        result: IoResult,
+        now_us: u64,
+    ) -> Result<(), IoError> {
+        let outcome = self.supply.on_io(task, result, now_us);
+        if task == SupplyTask::Recycling {
             self.review_soon(now_us);
         }
 
@@ -853,8 +858,9 @@ impl Log {
 
         // Wait for the index, because a checkpoint covers whole blocks. Wait for due pages too, or the checkpoint would copy the entries that are about to be paged.
         if is_due && !self.index.is_behind() && !self.pages_due() && !self.supply.is_reclaiming() {
-            let moment = self.writer.moment(self.segments.active().end(), now);
-            self.checkpoints.begin(moment, &mut self.index, now.mono_us);
+            let position = self.writer.position(self.segments.active().end(), now);
+            self.checkpoints
+                .begin(position, &mut self.index, now.mono_us);
         }
 
         let next_block = self.writer.last_block() + 1;

@@ -166,7 +166,7 @@ impl Page {
             extent,
             members: Members::new(entries.iter().map(|entry| entry.sequence)),
             usage: item::encode_usage(&usage),
-            volatile: entries[0].volatile(),
+            volatile: entries[0].is_volatile(),
             stale: false,
             levels,
             summaries: item::encode_summaries(&summaries).into(),

@@ -11,7 +11,7 @@ use crate::bytes_io::{
 };
 use crate::index::Entry;
 use crate::page::Extent;
-use crate::transactions::{IdKey, Numbering};
+use crate::transactions::{IdKey, ProducerRecord};
 use bytes::Bytes;
 use packhorse_model::{
     ContentFormat, DeadLetter, DuplicateId, EntryKey, Head, HeadFlags, LaneId, LargeId, OnFull,
@@ -19,7 +19,7 @@ use packhorse_model::{
     planted,
 };
 use packhorse_store::{Batch, LaneOp, Meta, Op, Stored};
-use transactions::{Content, Transactional, within};
+use transactions::{Content, TxnRecord, read_content};
 
 /// Record codes. Reserved for later: Schedule 4, Damage 6.
 pub(crate) mod code {
@@ -180,7 +180,7 @@ impl Encoded {
 
 /// How the previous run ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum RunEnd {
     /// No message is blamed: the log's last block is [`stop_meta`], or the process was killed.
     Stop,
     /// The process crashed, at or after this broker time in ms.
@@ -196,10 +196,10 @@ pub(crate) fn stop_meta() -> Vec<u8> {
 
 /// Returns the metadata of the Start block of `run`. It records how the previous run ended, and reserves `jump` more
 /// sequence numbers for every queue.
-pub(crate) fn start_meta(run: u32, jump: u64, before: End) -> Vec<u8> {
+pub(crate) fn start_meta(run: u32, jump: u64, before: RunEnd) -> Vec<u8> {
     let (crashed, at_ms) = match before {
-        End::Stop => (0, 0),
-        End::Crash(at_ms) => (1, at_ms),
+        RunEnd::Stop => (0, 0),
+        RunEnd::Crash(at_ms) => (1, at_ms),
     };
     let mut out = begin_batch(0, 0);
     put_record(&mut out, code::META, meta::START, |out| {
@@ -229,7 +229,11 @@ pub(crate) fn copies_meta(entries: &[(QueueId, Entry)], pages: &[(QueueId, Exten
         };
         let length = entry.without_flags().length;
 
-        let start = open(&mut out, code::ENQUEUE, flag_if(entry.volatile(), VOLATILE));
+        let start = open(
+            &mut out,
+            code::ENQUEUE,
+            flag_if(entry.is_volatile(), VOLATILE),
+        );
         put_key(&mut out, key);
         put_head(&mut out, &entry.head);
         put_u32s(&mut out, &[offset, length, entry.crc, 0]);
@@ -531,7 +535,7 @@ pub(crate) fn put_overlay(out: &mut Vec<u8>, overlay: &Overlay) {
 
 /// The location of an enqueued message's content: a range of its batch's content, or a large-message file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Where {
+pub(crate) enum BatchContent {
     Body { offset: u32, length: u32, crc: u32 },
     Large { id: LargeId, length: u64 },
 }
@@ -547,7 +551,7 @@ pub(crate) enum Record<'a> {
         queue: QueueId,
         sequence: Sequence,
         head: Head,
-        content: Where,
+        content: BatchContent,
         volatile: bool,
     },
     Acknowledge {
@@ -601,25 +605,25 @@ pub(crate) enum Record<'a> {
     },
     Start {
         jump: u64,
-        before: End,
+        before: RunEnd,
     },
     Stop,
-    Producer(Numbering),
+    Producer(ProducerRecord),
     DuplicateId {
         key: IdKey,
         at_ms: u64,
     },
-    Transaction(Box<Transactional>),
+    Transaction(Box<TxnRecord>),
     Reinsert {
         entry: EntryKey,
         head: Head,
-        content: Where,
+        content: BatchContent,
     },
     Lane(Box<(LaneId, LaneOp)>),
     Value(Box<Meta>),
     /// An index page. Only checkpoints give it an effect.
     Page {
-        content: Where,
+        content: BatchContent,
     },
 }
 
@@ -716,14 +720,16 @@ impl<'a> Records<'a> {
 }
 
 fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
-    let mut r = Reader::new(body);
+    let mut reader = Reader::new(body);
     Ok(match code {
-        code::BATCH => Record::Batch { content: r.u32()? },
+        code::BATCH => Record::Batch {
+            content: reader.u32()?,
+        },
         code::ENQUEUE | code::REINSERT => {
-            let queue = QueueId(r.u64()?);
-            let sequence = r.u64()?;
-            let head = head(&mut r)?;
-            let content = within(&mut r, flags & LARGE != 0)?;
+            let queue = QueueId(reader.u64()?);
+            let sequence = reader.u64()?;
+            let head = read_head(&mut reader)?;
+            let content = read_content(&mut reader, flags & LARGE != 0)?;
             if code == code::REINSERT {
                 return Ok(Record::Reinsert {
                     entry: EntryKey { queue, sequence },
@@ -740,52 +746,55 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
             }
         }
         code::ACKNOWLEDGE => Record::Acknowledge {
-            queue: QueueId(r.u64()?),
-            ranges: Ranges::new(r)?,
+            queue: QueueId(reader.u64()?),
+            ranges: Ranges::new(reader)?,
         },
         code::REDELIVER => Record::Redeliver {
-            entry: key(&mut r)?,
-            deliveries: r.u32()?,
-            attempts: r.u32()?,
+            entry: read_key(&mut reader)?,
+            deliveries: reader.u32()?,
+            attempts: reader.u32()?,
             overlay: if flags & OVERLAY != 0 {
-                Some(Box::new(overlay(&mut r)?))
+                Some(Box::new(read_overlay(&mut reader)?))
             } else {
                 None
             },
         },
         code::RELOCATE => Record::Relocate {
-            from: key(&mut r)?,
-            to: key(&mut r)?,
-            head: head(&mut r)?,
-            deliveries: r.u32()?,
-            attempts: r.u32()?,
-            overlay: Box::new(overlay(&mut r)?),
+            from: read_key(&mut reader)?,
+            to: read_key(&mut reader)?,
+            head: read_head(&mut reader)?,
+            deliveries: reader.u32()?,
+            attempts: reader.u32()?,
+            overlay: Box::new(read_overlay(&mut reader)?),
         },
         code::DISPATCH_MARK if flags & CLEARS_MARKS != 0 => Record::ClearMarks {
-            queue: QueueId(r.u64()?),
+            queue: QueueId(reader.u64()?),
         },
         code::DISPATCH_MARK => Record::DispatchMark {
-            queue: QueueId(r.u64()?),
-            first: r.u64()?,
-            count: r.u32()?,
+            queue: QueueId(reader.u64()?),
+            first: reader.u64()?,
+            count: reader.u32()?,
         },
         code::EXACT_MARK => Record::ExactMark {
-            queue: QueueId(r.u64()?),
-            first: r.u64()?,
-            last: r.u64()?,
-            at_ms: r.u64()?,
+            queue: QueueId(reader.u64()?),
+            first: reader.u64()?,
+            last: reader.u64()?,
+            at_ms: reader.u64()?,
         },
-        code::META => decode_meta(flags, r)?,
+        code::META => decode_meta(flags, reader)?,
         code::PRODUCER => {
-            let key = (QueueId(r.u64()?), ProducerId(transactions::id(&mut r)?));
-            let floor = r.u64()?;
-            let at_ms = r.u64()?;
+            let key = (
+                QueueId(reader.u64()?),
+                ProducerId(transactions::read_id(&mut reader)?),
+            );
+            let floor = reader.u64()?;
+            let at_ms = reader.u64()?;
             let stored = if flags & STORED == 0 {
                 None
             } else {
-                Some(r.u64()?)
+                Some(reader.u64()?)
             };
-            Record::Producer(Numbering {
+            Record::Producer(ProducerRecord {
                 key,
                 floor,
                 stored,
@@ -793,51 +802,56 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
             })
         }
         code::DUPLICATE_ID => {
-            let key = (QueueId(r.u64()?), DuplicateId(transactions::id(&mut r)?));
+            let key = (
+                QueueId(reader.u64()?),
+                DuplicateId(transactions::read_id(&mut reader)?),
+            );
             Record::DuplicateId {
                 key,
-                at_ms: r.u64()?,
+                at_ms: reader.u64()?,
             }
         }
-        code::LANE_OPEN..=code::LANE_FORGET => Record::Lane(lanes::lane(code, flags, &mut r)?),
+        code::LANE_OPEN..=code::LANE_FORGET => {
+            Record::Lane(lanes::read_lane(code, flags, &mut reader)?)
+        }
         code::PAGE => {
-            let _queue = r.u64()?;
+            let _queue = reader.u64()?;
             Record::Page {
-                content: within(&mut r, false)?,
+                content: read_content(&mut reader, false)?,
             }
         }
-        code::VALUE => Record::Value(lanes::value(flags, &mut r)?),
+        code::VALUE => Record::Value(lanes::read_value(flags, &mut reader)?),
         code::COMMIT..=code::FORGET | code::TX_DROP => {
-            Record::Transaction(transactions::decode(code, flags, &mut r)?)
+            Record::Transaction(transactions::decode(code, flags, &mut reader)?)
         }
         _ => return Err(Malformed),
     })
 }
 
 /// Decodes a Meta record, whose flags byte holds its `kind`.
-fn decode_meta(kind: u8, mut r: Reader<'_>) -> Result<Record<'_>, Malformed> {
+fn decode_meta(kind: u8, mut reader: Reader<'_>) -> Result<Record<'_>, Malformed> {
     Ok(match kind {
         meta::QUEUE_CREATE => Record::QueueCreate {
-            id: QueueId(r.u64()?),
-            reserved: r.u64()?,
-            name: name(r.text()?)?,
-            settings: settings(&mut r)?,
+            id: QueueId(reader.u64()?),
+            reserved: reader.u64()?,
+            name: read_name(reader.text()?)?,
+            settings: read_settings(&mut reader)?,
         },
         meta::QUEUE_CHANGE => Record::QueueChange {
-            id: QueueId(r.u64()?),
-            settings: settings(&mut r)?,
+            id: QueueId(reader.u64()?),
+            settings: read_settings(&mut reader)?,
         },
         meta::QUEUE_DELETE => Record::QueueDelete {
-            id: QueueId(r.u64()?),
+            id: QueueId(reader.u64()?),
         },
         meta::RESERVE => Record::Reserve {
-            queue: QueueId(r.u64()?),
-            up_to: r.u64()?,
+            queue: QueueId(reader.u64()?),
+            up_to: reader.u64()?,
         },
         meta::START => {
-            let _run = r.u64()?;
-            let jump = r.u64()?;
-            let before = read_run_end(&mut r)?;
+            let _run = reader.u64()?;
+            let jump = reader.u64()?;
+            let before = read_run_end(&mut reader)?;
             Record::Start { jump, before }
         }
         meta::STOP => Record::Stop,
@@ -845,40 +859,40 @@ fn decode_meta(kind: u8, mut r: Reader<'_>) -> Result<Record<'_>, Malformed> {
     })
 }
 
-fn read_run_end(r: &mut Reader<'_>) -> Result<End, Malformed> {
+fn read_run_end(reader: &mut Reader<'_>) -> Result<RunEnd, Malformed> {
     // Version 1 did not record how the previous run ended.
-    if r.is_empty() {
-        return Ok(End::Crash(0));
+    if reader.is_empty() {
+        return Ok(RunEnd::Crash(0));
     }
 
-    let crashed = r.u64()? != 0;
-    let at_ms = r.u64()?;
+    let crashed = reader.u64()? != 0;
+    let at_ms = reader.u64()?;
     Ok(if crashed {
-        End::Crash(at_ms)
+        RunEnd::Crash(at_ms)
     } else {
-        End::Stop
+        RunEnd::Stop
     })
 }
 
-pub(crate) fn name(text: &str) -> Result<QueueName, Malformed> {
+pub(crate) fn read_name(text: &str) -> Result<QueueName, Malformed> {
     QueueName::new(text).map_err(|_| Malformed)
 }
 
-pub(crate) fn key(r: &mut Reader<'_>) -> Result<EntryKey, Malformed> {
+pub(crate) fn read_key(reader: &mut Reader<'_>) -> Result<EntryKey, Malformed> {
     Ok(EntryKey {
-        queue: QueueId(r.u64()?),
-        sequence: r.u64()?,
+        queue: QueueId(reader.u64()?),
+        sequence: reader.u64()?,
     })
 }
 
-pub(crate) fn head(r: &mut Reader<'_>) -> Result<Head, Malformed> {
-    let arrived_ms = r.u64()?;
-    let ttl_ms = r.u32()?;
-    let message_format = r.u32()?;
-    let priority = r.u8()?;
-    let flags = r.u8()?;
-    let format = r.u8()?;
-    let _padding = r.take(5)?;
+pub(crate) fn read_head(reader: &mut Reader<'_>) -> Result<Head, Malformed> {
+    let arrived_ms = reader.u64()?;
+    let ttl_ms = reader.u32()?;
+    let message_format = reader.u32()?;
+    let priority = reader.u8()?;
+    let flags = reader.u8()?;
+    let format = reader.u8()?;
+    let _padding = reader.take(5)?;
 
     let format = ContentFormat::from_code(format).ok_or(Malformed)?;
     Ok(Head {
@@ -891,25 +905,25 @@ pub(crate) fn head(r: &mut Reader<'_>) -> Result<Head, Malformed> {
     })
 }
 
-pub(crate) fn settings(r: &mut Reader<'_>) -> Result<QueueSettings, Malformed> {
-    let bits = r.u8()?;
+pub(crate) fn read_settings(reader: &mut Reader<'_>) -> Result<QueueSettings, Malformed> {
+    let bits = reader.u8()?;
     if bits & !(DURABLE | LIMITED) != 0 {
         return Err(Malformed);
     }
 
-    let delivery_limit = r.u32()?;
-    let dead_letter = match r.text()? {
+    let delivery_limit = reader.u32()?;
+    let dead_letter = match reader.text()? {
         "" => None,
-        text => Some(name(text)?),
+        text => Some(read_name(text)?),
     };
     let limits = if bits & LIMITED == 0 {
         QueueLimits::default()
     } else {
         let limit = |value| (value != NO_LIMIT).then_some(value);
         QueueLimits {
-            max_messages: limit(r.u64()?),
-            max_bytes: limit(r.u64()?),
-            on_full: match r.u8()? {
+            max_messages: limit(reader.u64()?),
+            max_bytes: limit(reader.u64()?),
+            on_full: match reader.u8()? {
                 0 => OnFull::Block,
                 1 => OnFull::Reject,
                 2 => OnFull::DropOldest,
@@ -926,9 +940,9 @@ pub(crate) fn settings(r: &mut Reader<'_>) -> Result<QueueSettings, Malformed> {
     })
 }
 
-pub(crate) fn overlay(r: &mut Reader<'_>) -> Result<Overlay, Malformed> {
-    let annotations = Bytes::copy_from_slice(r.bytes()?);
-    let dead_letter = match r.u8()? {
+pub(crate) fn read_overlay(reader: &mut Reader<'_>) -> Result<Overlay, Malformed> {
+    let annotations = Bytes::copy_from_slice(reader.bytes()?);
+    let dead_letter = match reader.u8()? {
         0 => None,
         reason => Some(Box::new(DeadLetter {
             reason: match reason & !LEAVING {
@@ -940,10 +954,10 @@ pub(crate) fn overlay(r: &mut Reader<'_>) -> Result<Overlay, Malformed> {
                 6 => Reason::Expired,
                 _ => return Err(Malformed),
             },
-            detail: r.text()?.into(),
-            address: name(r.text()?)?,
-            sequence: r.u64()?,
-            deliveries: r.u32()?,
+            detail: reader.text()?.into(),
+            address: read_name(reader.text()?)?,
+            sequence: reader.u64()?,
+            deliveries: reader.u32()?,
             leaving: reason & LEAVING != 0,
         })),
     };

@@ -17,8 +17,8 @@ mod tests;
 mod verify;
 
 use crate::block::{self, BlockHeader, HEADER, UNIT};
-use crate::bytes_io::Draw;
-use crate::checkpoint::{self, Header, Held, Moment};
+use crate::bytes_io::Rng;
+use crate::checkpoint::{self, Header, HeldSegment, LogPosition};
 use crate::checkpointer::{Checkpointer, SegmentInfo, Summary};
 use crate::compaction::COLD_END;
 use crate::error::JournalError;
@@ -26,14 +26,14 @@ use crate::fold::Fold;
 use crate::head::LogHead;
 use crate::index::{Index, Place};
 use crate::io::{BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError};
-use crate::log::{Beginning, Log};
+use crate::log::{InitialState, Log};
 use crate::options::Options;
 use crate::page::{Extent, Paging};
-use crate::record::{End, start_meta};
+use crate::record::{RunEnd, start_meta};
 use crate::segment::{SegmentHeader, decode_store, encode_store};
 use crate::space::{SpaceMonitor, check_segment_bytes, fit_to_volume};
 use crate::supply::{Segment, Supply};
-use crate::transactions::Refused;
+use crate::transactions::ApplyError;
 use bytes::Bytes;
 use files::Files;
 use packhorse_model::{LargeId, Now, SortedMap, sort_by_key};
@@ -158,8 +158,8 @@ pub fn recover_after(
         inner: disk,
         misnamed: SortedMap::new(),
     };
-    let mut draw = Draw::new(options.seed);
-    let store = find_store(&mut disk, &mut draw, predecessor)?;
+    let mut rng = Rng::new(options.seed);
+    let store = find_store(&mut disk, &mut rng, predecessor)?;
 
     // An earlier process may have died between creating a file and syncing its name. Recovery relies only on durable
     // names.
@@ -191,7 +191,7 @@ pub fn recover_after(
 
     // Apply this run's Start record in memory first, because that can still reveal damage.
     let inherited_runs = predecessor.map_or(0, |store| store.run as u32);
-    let checkpoint_run = covered.map_or(0, |header| header.moment.run);
+    let checkpoint_run = covered.map_or(0, |header| header.position.run);
     let run = found.run.max(checkpoint_run).max(inherited_runs) + 1;
     let started_at_ms = match time {
         Some((broker_ms, wall_ms)) => {
@@ -202,13 +202,13 @@ pub fn recover_after(
         None => predecessor.map_or(0, |store| store.broker_ms),
     };
     let previous_end = if stopped || exit == UncleanExit::Kill {
-        End::Stop
+        RunEnd::Stop
     } else {
-        End::Crash(time.map_or(0, |(broker_ms, _)| broker_ms))
+        RunEnd::Crash(time.map_or(0, |(broker_ms, _)| broker_ms))
     };
     let meta = start_meta(run, RESERVE, previous_end);
     apply_start(&mut disk, &mut fold, &meta, safeguards.paged)
-        .map_err(|refused| apply_error(refused, found.next_id, 0, number, &fold))?;
+        .map_err(|error| apply_error(error, found.next_id, 0, number, &fold))?;
     verify::check_large_files(&mut disk, &fold, store, safeguards.verify_large_files)?;
 
     // Everything is verified. Only from here on may a file be reused or deleted.
@@ -220,7 +220,7 @@ pub fn recover_after(
     let mut supply = Supply::new(
         store,
         run,
-        draw.next(),
+        rng.next(),
         options.segment_bytes,
         options.spare_segments,
         found.next_id,
@@ -239,17 +239,17 @@ pub fn recover_after(
         supply.adopt_spare(*name, *size);
     }
 
-    let is_used = |segment: &Found| {
+    let is_used = |segment: &FoundSegment| {
         let id = segment.header.id;
         segment.blocks
             || segment.cold
             || corrected.iter().any(|(segment, _)| *segment == id)
             || held.iter().any(|held| held.id == id)
-            || covered.is_some_and(|header| header.moment.place.segment == id)
+            || covered.is_some_and(|header| header.position.place.segment == id)
     };
     // An empty cut stays until this start's cut replaces it.
     let is_recycled_early =
-        |segment: &Found| volume.is_some() && !is_used(segment) && !segment.header.cut;
+        |segment: &FoundSegment| volume.is_some() && !is_used(segment) && !segment.header.cut;
     if let Some(monitor) = &monitor {
         for segment in &found.segments {
             if is_recycled_early(segment) {
@@ -366,7 +366,7 @@ pub fn recover_after(
         orphans,
     };
 
-    let seed = draw.next();
+    let seed = rng.next();
     let checkpoints = Checkpointer::new(
         options.checkpoints,
         seed,
@@ -377,7 +377,7 @@ pub fn recover_after(
         now.mono_us,
     );
 
-    let mut log = Log::new(Beginning {
+    let mut log = Log::new(InitialState {
         store,
         run,
         started_at_ms,
@@ -405,7 +405,7 @@ fn apply_start(
     fold: &mut Fold,
     meta: &[u8],
     accepts_pages: bool,
-) -> Result<(), Refused> {
+) -> Result<(), ApplyError> {
     let read = &mut |extent| disk.read_page(extent);
     fold.apply_with(meta, Place::default(), read)?;
     if !accepts_pages {
@@ -462,7 +462,7 @@ struct Replay {
     summary: Option<Summary>,
     found: Files,
     /// The segments that the checkpoint refers to.
-    held: Vec<Held>,
+    held: Vec<HeldSegment>,
     /// The header of the checkpoint that the replay began with.
     covered: Option<Header>,
     /// The position in `found.segments` of the first segment that was replayed.
@@ -487,13 +487,13 @@ fn replay(
     checkpoint_files.check_coverage(&found, summary.as_ref())?;
 
     let (mut fold, held, covered) = match newest {
-        Some(Newest {
+        Some(LoadedCheckpoint {
             fold, held, header, ..
         }) => (fold, held, Some(header)),
         None => (Fold::new(remember), Vec::new(), None),
     };
 
-    let is_held = |segment: &&Found| {
+    let is_held = |segment: &&FoundSegment| {
         summary
             .as_ref()
             .is_some_and(|summary| summary.held.contains(&segment.header.id))
@@ -507,7 +507,7 @@ fn replay(
     let is_small = held_bytes <= checked_bytes;
     for segment in &held {
         let has_covered_blocks =
-            covered.is_some_and(|header| segment.id <= header.moment.place.segment);
+            covered.is_some_and(|header| segment.id <= header.position.place.segment);
         find_listed(
             disk,
             &found.segments,
@@ -522,9 +522,9 @@ fn replay(
     let tail_at = covered.map_or(0, |header| {
         found
             .segments
-            .partition_point(|segment| segment.header.id < header.moment.place.segment)
+            .partition_point(|segment| segment.header.id < header.position.place.segment)
     });
-    if let Some(Moment { place, .. }) = covered.map(|header| header.moment)
+    if let Some(LogPosition { place, .. }) = covered.map(|header| header.position)
         && found
             .segments
             .get(tail_at)
@@ -547,13 +547,13 @@ fn replay(
     scan.run()?;
     let Scan { fold, end, .. } = scan;
 
-    if let Some(Moment { place, block, .. }) = covered.map(|header| header.moment)
+    if let Some(LogPosition { place, block, .. }) = covered.map(|header| header.position)
         && end.ends[0].offset > u64::from(place.offset)
         && held.iter().all(|held| held.id != place.segment)
     {
         // The next checkpoint may list messages in this segment, and a start then reads it from its beginning. Report damage now.
         let salt = found.segments[tail_at].header.salt;
-        let segment = Held {
+        let segment = HeldSegment {
             id: place.segment,
             salt,
             end: block + 1,
@@ -651,7 +651,7 @@ impl Disk<'_> {
 /// Reads the store's identity, or creates a store in an empty directory.
 fn find_store(
     disk: &mut Disk<'_>,
-    draw: &mut Draw,
+    rng: &mut Rng,
     predecessor: Option<Predecessor>,
 ) -> Result<[u8; 16], JournalError> {
     for dir in Dir::ALL {
@@ -680,8 +680,8 @@ fn find_store(
     }
 
     let mut store = [0; 16];
-    store[..8].copy_from_slice(&draw.next().to_le_bytes());
-    store[8..].copy_from_slice(&draw.next().to_le_bytes());
+    store[..8].copy_from_slice(&rng.next().to_le_bytes());
+    store[8..].copy_from_slice(&rng.next().to_le_bytes());
     let store = predecessor.map_or(store, |store| store.broker.0);
 
     // Write under a temporary name, so that a crash never leaves a partial STORE file.
@@ -704,16 +704,16 @@ fn find_store(
 }
 
 /// The checkpoint that a start begins with.
-struct Newest {
+struct LoadedCheckpoint {
     header: Header,
     summary: Summary,
-    held: Vec<Held>,
+    held: Vec<HeldSegment>,
     fold: Fold,
 }
 
 /// The state of the two checkpoint files.
 struct CheckpointFiles {
-    newest: Option<Newest>,
+    newest: Option<LoadedCheckpoint>,
     /// Which of the files exist.
     exist: [bool; 2],
 }
@@ -752,7 +752,7 @@ impl CheckpointFiles {
             match Header::decode(&bytes) {
                 None => {}
                 Some(Err(version)) => return Err(other(format!("format {version}"))),
-                Some(Ok(header)) if header.moment.store != store => {
+                Some(Ok(header)) if header.position.store != store => {
                     return Err(other("a checkpoint of another store".into()));
                 }
                 Some(Ok(header)) => headers.push((header, slot, size)),
@@ -779,7 +779,7 @@ impl CheckpointFiles {
             if let Ok(held) = fold.load(header.next_queue, &sections) {
                 let summary =
                     Summary::new(&header, slot, held.iter().map(|held| held.id).collect());
-                found.newest = Some(Newest {
+                found.newest = Some(LoadedCheckpoint {
                     header,
                     summary,
                     held,
@@ -847,8 +847,8 @@ fn read_all(
 /// segment must be readable.
 fn find_listed(
     disk: &mut Disk<'_>,
-    segments: &[Found],
-    held: &Held,
+    segments: &[FoundSegment],
+    held: &HeldSegment,
     has_covered_blocks: bool,
     always_read: bool,
     fold: &mut Fold,
@@ -907,7 +907,7 @@ fn find_listed(
         }
 
         let meta = window.bytes(disk, name, offset + HEADER as u64, header.meta)?;
-        if !BlockHeader::meta_holds(&bytes, &meta, salt)
+        if !BlockHeader::meta_matches(&bytes, &meta, salt)
             || offset + u64::from(header.length) > segment.size
         {
             return damage(
@@ -940,7 +940,7 @@ fn find_listed(
 
 /// A segment with a valid header.
 #[derive(Clone, Copy, Debug)]
-struct Found {
+struct FoundSegment {
     header: SegmentHeader,
     size: u64,
     /// Its first block has a valid header and belongs to the log.

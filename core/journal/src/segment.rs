@@ -82,19 +82,19 @@ impl SegmentHeader {
     }
 
     fn parse(bytes: &[u8]) -> Option<HeaderState> {
-        let mut r = Reader::new(bytes);
-        let magic = r.take(8).ok()?;
-        let version = r.u32().ok()?;
-        let flags = r.u32().ok()?;
-        let store: [u8; 16] = r.take(16).ok()?.try_into().ok()?;
-        let id = r.u32().ok()?;
-        let salt = r.u32().ok()?;
-        let run = r.u32().ok()?;
-        let unit = r.u32().ok()?;
-        let first = r.u64().ok()?;
-        let size = r.u64().ok()?;
-        let covers = r.u64().ok()?;
-        let checksum = r.u32().ok()?;
+        let mut reader = Reader::new(bytes);
+        let magic = reader.take(8).ok()?;
+        let version = reader.u32().ok()?;
+        let flags = reader.u32().ok()?;
+        let store: [u8; 16] = reader.take(16).ok()?.try_into().ok()?;
+        let id = reader.u32().ok()?;
+        let salt = reader.u32().ok()?;
+        let run = reader.u32().ok()?;
+        let unit = reader.u32().ok()?;
+        let first = reader.u64().ok()?;
+        let size = reader.u64().ok()?;
+        let covers = reader.u64().ok()?;
+        let checksum = reader.u32().ok()?;
 
         if magic != SEGMENT_MAGIC || checksum != crc(0, &bytes[..CHECKSUMMED_BYTES]) {
             return None;
@@ -129,19 +129,19 @@ pub(crate) fn encode_store(uuid: [u8; 16]) -> Vec<u8> {
 
 /// Decodes the STORE file. Returns the store's identity, or a description of what was found instead.
 pub(crate) fn decode_store(bytes: &[u8]) -> Result<[u8; 16], String> {
-    let mut r = Reader::new(bytes);
-    let magic = r.take(8);
+    let mut reader = Reader::new(bytes);
+    let magic = reader.take(8);
     if magic != Ok(&STORE_MAGIC[..]) {
         return Err("no Packhorse store".into());
     }
 
-    let version = r.u32().map_err(|_| "a truncated header")?;
+    let version = reader.u32().map_err(|_| "a truncated header")?;
     if !READS.contains(&version) {
         return Err(format!("format {version}"));
     }
 
-    let uuid = r.take(16).map_err(|_| "a truncated header")?;
-    let checksum = r.u32().map_err(|_| "a truncated header")?;
+    let uuid = reader.take(16).map_err(|_| "a truncated header")?;
+    let checksum = reader.u32().map_err(|_| "a truncated header")?;
     if checksum != crc(0, &bytes[..28]) {
         return Err("a header with an invalid checksum".into());
     }

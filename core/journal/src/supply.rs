@@ -8,7 +8,7 @@
 mod reserve;
 
 use crate::block::UNIT;
-use crate::bytes_io::{Draw, ZEROS, zeros};
+use crate::bytes_io::{Rng, ZEROS, zeros};
 use crate::index::Place;
 use crate::io::{Dir, DiskOp, FileName, IoError, IoErrorKind, IoResult};
 use crate::segment::SegmentHeader;
@@ -108,7 +108,7 @@ enum Fill {
 
 /// Which job an operation belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Part {
+pub(crate) enum SupplyTask {
     Next,
     Fill,
     Recycling,
@@ -120,7 +120,7 @@ pub(crate) enum Part {
 pub(crate) struct Supply {
     store: [u8; 16],
     run: u32,
-    draw: Draw,
+    rng: Rng,
     segment_bytes: u64,
     spares: u32,
     next_id: u32,
@@ -154,7 +154,7 @@ impl Supply {
         Supply {
             store,
             run,
-            draw: Draw::new(seed),
+            rng: Rng::new(seed),
             segment_bytes,
             spares,
             next_id,
@@ -271,7 +271,7 @@ impl Supply {
         }
 
         // The header and the file's name become durable before the segment takes a block. Otherwise a crash could lose the file, with confirmed blocks in it.
-        let salt = self.draw.next() as u32;
+        let salt = self.rng.next() as u32;
         let header = SegmentHeader {
             store: self.store,
             id,
@@ -378,22 +378,22 @@ impl Supply {
     }
 
     /// Returns the next disk operation, if any.
-    pub(crate) fn next_io(&mut self, now_us: u64) -> Option<(Part, DiskOp)> {
+    pub(crate) fn next_io(&mut self, now_us: u64) -> Option<(SupplyTask, DiskOp)> {
         self.next_urgent_io(now_us)
-            .or_else(|| self.fill_io(now_us).map(|op| (Part::Fill, op)))
+            .or_else(|| self.fill_io(now_us).map(|op| (SupplyTask::Fill, op)))
     }
 
     /// Like [`Supply::next_io`], without pre-writing.
-    pub(crate) fn next_urgent_io(&mut self, now_us: u64) -> Option<(Part, DiskOp)> {
+    pub(crate) fn next_urgent_io(&mut self, now_us: u64) -> Option<(SupplyTask, DiskOp)> {
         if let Next::Making { job, .. } | Next::Full { job, .. } = &mut self.next
             && let Some(op) = job.start()
         {
-            return Some((Part::Next, op));
+            return Some((SupplyTask::Next, op));
         }
         if let Some(op) = self.recycling.start() {
-            return Some((Part::Recycling, op));
+            return Some((SupplyTask::Recycling, op));
         }
-        self.allocate_io(now_us).map(|op| (Part::Reserve, op))
+        self.allocate_io(now_us).map(|op| (SupplyTask::Reserve, op))
     }
 
     fn has_spare_to_fill(&self) -> bool {
@@ -471,15 +471,15 @@ impl Supply {
     /// Takes the result of an operation. An error ends the log.
     pub(crate) fn on_io(
         &mut self,
-        part: Part,
+        task: SupplyTask,
         result: IoResult,
         now_us: u64,
     ) -> Result<(), IoError> {
-        match part {
-            Part::Next => self.on_next_segment_io(result, now_us),
-            Part::Fill => self.on_fill_io(result, now_us),
-            Part::Reserve => self.on_reserve_io(result, now_us),
-            Part::Recycling => {
+        match task {
+            SupplyTask::Next => self.on_next_segment_io(result, now_us),
+            SupplyTask::Fill => self.on_fill_io(result, now_us),
+            SupplyTask::Reserve => self.on_reserve_io(result, now_us),
+            SupplyTask::Recycling => {
                 self.recycling.running = false;
                 result?;
                 if self.recycling.steps.is_empty() {
@@ -665,8 +665,8 @@ mod tests {
         let mut now = from_us;
         let mut done = Vec::new();
         loop {
-            while let Some((part, op)) = supply.next_io(now) {
-                supply.on_io(part, Ok(IoDone::Done), now).unwrap();
+            while let Some((task, op)) = supply.next_io(now) {
+                supply.on_io(task, Ok(IoDone::Done), now).unwrap();
                 done.push((now, op));
             }
             match supply.next_deadline() {
@@ -713,9 +713,9 @@ mod tests {
     fn pre_writing_takes_a_third_of_a_slow_disk_at_most() {
         let mut supply = supply(8 << 20, 1);
         run(&mut supply, 0, 0);
-        let (part, _) = supply.next_io(FILL_PACE_US).expect("the second write");
+        let (task, _) = supply.next_io(FILL_PACE_US).expect("the second write");
         supply
-            .on_io(part, Ok(IoDone::Done), FILL_PACE_US + 10_000)
+            .on_io(task, Ok(IoDone::Done), FILL_PACE_US + 10_000)
             .unwrap();
         assert_eq!(supply.next_deadline(), Some(FILL_PACE_US + 30_000));
     }
@@ -726,10 +726,10 @@ mod tests {
         supply.prepare(UNIT, 5, 0);
         supply.prepare(UNIT, 5, 0);
         let mut kinds = Vec::new();
-        while let Some((part, op)) = supply.next_io(0) {
+        while let Some((task, op)) = supply.next_io(0) {
             assert!(supply.next_io(0).is_none(), "one step after another");
             assert!(supply.take(UNIT).is_none(), "it is not ready yet");
-            supply.on_io(part, Ok(IoDone::Done), 0).unwrap();
+            supply.on_io(task, Ok(IoDone::Done), 0).unwrap();
             kinds.push(op.verb());
         }
         assert_eq!(kinds, ["create", "write", "sync"]);
@@ -751,23 +751,23 @@ mod tests {
         };
         let mut supply = supply(1 << 20, 0);
         supply.prepare(UNIT, 5, 0);
-        let (part, _) = supply.next_io(0).unwrap();
+        let (task, _) = supply.next_io(0).unwrap();
         supply
-            .on_io(part, error(IoErrorKind::NoSpace), 100)
+            .on_io(task, error(IoErrorKind::NoSpace), 100)
             .unwrap();
-        let (part, op) = supply.next_io(100).unwrap();
+        let (task, op) = supply.next_io(100).unwrap();
         assert!(matches!(
             op,
             DiskOp::Unlink {
                 name: FileName::Segment(1)
             }
         ));
-        supply.on_io(part, Ok(IoDone::Done), 100).unwrap();
+        supply.on_io(task, Ok(IoDone::Done), 100).unwrap();
         supply.prepare(UNIT, 5, 101);
         assert!(supply.next_io(101).is_none(), "not at once");
         let at = supply.next_deadline().unwrap();
         supply.prepare(UNIT, 5, at);
-        let (part, op) = supply.next_io(at).unwrap();
+        let (task, op) = supply.next_io(at).unwrap();
         assert!(matches!(
             op,
             DiskOp::Create {
@@ -775,7 +775,7 @@ mod tests {
                 ..
             }
         ));
-        assert!(supply.on_io(part, error(IoErrorKind::Other), at).is_err());
+        assert!(supply.on_io(task, error(IoErrorKind::Other), at).is_err());
     }
 
     #[test]

@@ -10,7 +10,7 @@ mod sessions;
 
 use crate::bytes_io::Malformed;
 use crate::index::{Place, Stored};
-use crate::record::Where;
+use crate::record::BatchContent;
 use crate::record::transactions::{Commit, Part as Recorded, Prepare, Work};
 use crate::watched::Watched;
 use aged::Aged;
@@ -27,7 +27,7 @@ pub(crate) type IdKey = (QueueId, DuplicateId);
 
 /// Why a record cannot be applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Refused {
+pub(crate) enum ApplyError {
     /// This version cannot decode it.
     Malformed,
     /// It depends on something that is missing. The text says what.
@@ -40,16 +40,16 @@ pub(crate) enum Refused {
     },
 }
 
-impl From<Malformed> for Refused {
-    fn from(_: Malformed) -> Refused {
-        Refused::Malformed
+impl From<Malformed> for ApplyError {
+    fn from(_: Malformed) -> ApplyError {
+        ApplyError::Malformed
     }
 }
 
 /// A transaction's operation, with the absolute location of the message that it adds.
 pub(crate) type StoredWork = Work<Stored>;
 
-impl Work<Where> {
+impl Work<BatchContent> {
     /// Resolves the location of the content, for a batch whose content begins at `batch`.
     #[inline]
     pub(crate) fn at(self, batch: Place) -> Result<StoredWork, Malformed> {
@@ -88,12 +88,12 @@ impl Work<Where> {
     }
 }
 
-impl Where {
+impl BatchContent {
     /// Resolves the location, for a batch whose content begins at `batch`.
     #[inline]
     pub(crate) fn at(self, batch: Place) -> Result<Stored, Malformed> {
         Ok(match self {
-            Where::Body {
+            BatchContent::Body {
                 offset,
                 length,
                 crc,
@@ -108,13 +108,16 @@ impl Where {
                     crc,
                 }
             }
-            Where::Large { id, length } => Stored::Large { id, length },
+            BatchContent::Large { id, length } => Stored::Large { id, length },
         })
     }
 }
 
 /// Resolves the locations in a list of operations, for a batch whose content begins at `batch`.
-pub(crate) fn placed(works: Vec<Work<Where>>, batch: Place) -> Result<Vec<StoredWork>, Malformed> {
+pub(crate) fn resolve_locations(
+    works: Vec<Work<BatchContent>>,
+    batch: Place,
+) -> Result<Vec<StoredWork>, Malformed> {
     works.into_iter().map(|work| work.at(batch)).collect()
 }
 
@@ -179,7 +182,7 @@ impl Open {
 
 /// The properties of a branch that never change.
 #[derive(Debug, PartialEq)]
-pub(crate) struct Facts {
+pub(crate) struct BranchFacts {
     pub(crate) xid: Xid,
     pub(crate) client: Arc<str>,
     pub(crate) wall_ms: i64,
@@ -189,7 +192,7 @@ pub(crate) struct Facts {
 /// A branch that is in doubt, or that an operator has decided and that is not yet forgotten.
 #[derive(Clone, Debug)]
 pub(crate) struct Branch {
-    pub(crate) facts: Arc<Facts>,
+    pub(crate) facts: Arc<BranchFacts>,
     pub(crate) parts: SortedMap<QueueId, Part>,
     pub(crate) lost: Vec<LostPart>,
     /// The number of its operations on non-persistent messages.
@@ -224,7 +227,7 @@ pub(crate) enum Resolution {
 
 /// The content of a record about a numbered producer.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Numbering {
+pub(crate) struct ProducerRecord {
     pub(crate) key: ProducerKey,
     pub(crate) floor: u64,
     pub(crate) stored: Option<u64>,
@@ -267,7 +270,7 @@ impl Transactions {
     }
 
     /// Adds a record of operations that are written ahead of their commit or prepare.
-    pub(crate) fn ahead(&mut self, txn: TxnId, queue: QueueId, works: Vec<StoredWork>) {
+    pub(crate) fn write_ahead(&mut self, txn: TxnId, queue: QueueId, works: Vec<StoredWork>) {
         let key = (txn, queue);
         if self.open.get(&key).is_none() {
             self.open.insert(key, Open::default());
@@ -288,7 +291,7 @@ impl Transactions {
         &mut self,
         commit: Commit,
         exists: impl Fn(QueueId) -> bool,
-    ) -> Result<(Vec<Committed>, Vec<EndedPart>), Refused> {
+    ) -> Result<(Vec<Committed>, Vec<EndedPart>), ApplyError> {
         let Commit {
             txn,
             parts,
@@ -322,7 +325,7 @@ impl Transactions {
         prepare: Prepare,
         batch: Place,
         exists: impl Fn(QueueId) -> bool,
-    ) -> Result<Vec<EndedPart>, Refused> {
+    ) -> Result<Vec<EndedPart>, ApplyError> {
         let Prepare {
             txn,
             xid,
@@ -332,7 +335,7 @@ impl Transactions {
             at_ms,
         } = prepare;
         if let Some(before) = self.by_xid.get(&xid) {
-            return Err(Refused::Missing(format!(
+            return Err(ApplyError::Missing(format!(
                 "branch {xid} is already prepared as transaction {before}"
             )));
         }
@@ -348,13 +351,16 @@ impl Transactions {
             let inline = recorded.works.iter().filter(|work| work.counts()).count() as u64;
             volatile += total.saturating_sub(recorded.ahead.ops + inline);
 
-            part.push(placed(std::mem::take(&mut recorded.works), batch)?);
+            part.push(resolve_locations(
+                std::mem::take(&mut recorded.works),
+                batch,
+            )?);
             if queue_exists && !part.is_empty() {
                 kept.insert(recorded.queue, part);
             }
         }
 
-        let facts = Arc::new(Facts {
+        let facts = Arc::new(BranchFacts {
             xid,
             client,
             wall_ms,
@@ -380,7 +386,7 @@ impl Transactions {
         part: &Recorded,
         what: &str,
         exists: bool,
-    ) -> Result<Part, Refused> {
+    ) -> Result<Part, ApplyError> {
         let key = (txn, part.queue);
         let found = self
             .open
@@ -389,7 +395,7 @@ impl Transactions {
         let expected = (part.ahead.records, part.ahead.ops);
         // Deleting a queue has also deleted the operations written ahead in it.
         if found != expected && exists {
-            return Err(Refused::Missing(format!(
+            return Err(ApplyError::Missing(format!(
                 "the {what} of transaction {txn} expects {} earlier records with {} operations in queue {}, but found \
                  {} with {}",
                 expected.0, expected.1, part.queue, found.0, found.1
@@ -456,7 +462,7 @@ impl Transactions {
     }
 
     /// Applies the transaction manager's decision of a branch. Returns the branch's parts.
-    pub(crate) fn decide(&mut self, decide: Decide) -> Result<Vec<EndedPart>, Refused> {
+    pub(crate) fn decide(&mut self, decide: Decide) -> Result<Vec<EndedPart>, ApplyError> {
         let Decide {
             xid,
             commit,
@@ -477,7 +483,7 @@ impl Transactions {
     }
 
     /// Applies an operator's decision of a branch or of one part. Returns the parts that it decides.
-    pub(crate) fn heuristic(&mut self, heuristic: Heuristic) -> Result<Vec<EndedPart>, Refused> {
+    pub(crate) fn heuristic(&mut self, heuristic: Heuristic) -> Result<Vec<EndedPart>, ApplyError> {
         let txn = self.in_doubt(&heuristic.xid, "heuristic decision")?;
         let Some(branch) = self.branches.get_mut(&txn) else {
             return Ok(Vec::new());
@@ -515,7 +521,7 @@ impl Transactions {
     }
 
     /// Drops all state of a branch that is decided.
-    pub(crate) fn forget(&mut self, xid: &Xid) -> Result<(), Refused> {
+    pub(crate) fn forget(&mut self, xid: &Xid) -> Result<(), ApplyError> {
         self.completed.remove(xid);
         let Some(txn) = self.by_xid.get(xid) else {
             return Ok(());
@@ -525,7 +531,7 @@ impl Transactions {
             .get(txn)
             .is_some_and(|branch| branch.decided.is_none())
         {
-            return Err(Refused::Missing(format!(
+            return Err(ApplyError::Missing(format!(
                 "a record forgets branch {xid}, which has no recorded decision"
             )));
         }
@@ -571,7 +577,7 @@ impl Transactions {
     }
 
     /// Finds the undecided branch with this XID. `what` names the record in the error.
-    fn in_doubt(&self, xid: &Xid, what: &str) -> Result<TxnId, Refused> {
+    fn in_doubt(&self, xid: &Xid, what: &str) -> Result<TxnId, ApplyError> {
         if let Some(txn) = self.by_xid.get(xid)
             && let Some(branch) = self.branches.get(txn)
             && branch.decided.is_none()
@@ -579,7 +585,7 @@ impl Transactions {
             return Ok(*txn);
         }
 
-        Err(Refused::Missing(format!(
+        Err(ApplyError::Missing(format!(
             "a {what} refers to branch {xid}, which is not in doubt"
         )))
     }
@@ -618,7 +624,7 @@ impl Transactions {
                 } => {
                     let key = (queue, producer);
                     self.record_producer(
-                        Numbering {
+                        ProducerRecord {
                             key,
                             floor,
                             stored: Some(number),
@@ -635,8 +641,8 @@ impl Transactions {
 
     /// Records a producer's floor and number if its queue `exists`. Expires old producers in any case.
     #[cold]
-    pub(crate) fn record_producer(&mut self, numbering: Numbering, exists: bool) {
-        let Numbering {
+    pub(crate) fn record_producer(&mut self, numbering: ProducerRecord, exists: bool) {
+        let ProducerRecord {
             key,
             floor,
             stored,
@@ -711,12 +717,16 @@ fn ended_parts(
 }
 
 /// The sequence of the message that a commit adds at this index.
-pub(crate) fn number(queue: QueueId, numbers: Option<Numbers>, index: u32) -> Result<u64, Refused> {
+pub(crate) fn committed_sequence(
+    queue: QueueId,
+    numbers: Option<Numbers>,
+    index: u32,
+) -> Result<u64, ApplyError> {
     let number = numbers
         .filter(|numbers| index < numbers.count)
         .and_then(|numbers| numbers.first.checked_add(u64::from(index)));
     number.ok_or_else(|| {
-        Refused::Missing(format!(
+        ApplyError::Missing(format!(
             "a commit has no sequence number for its message {index} in queue {queue}: {numbers:?}"
         ))
     })

@@ -136,18 +136,18 @@ impl<K: Ord + Clone, V: Clone> Watched<K, V> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bytes_io::Draw;
+    use crate::bytes_io::Rng;
 
     #[test]
     fn a_snapshot_returns_the_state_at_its_beginning() {
-        let mut draw = Draw::new(5);
+        let mut rng = Rng::new(5);
         let mut saved = 0;
         for _ in 0..500 {
             let mut map: Watched<u64, u64> = Watched::default();
-            let change = |map: &mut Watched<u64, u64>, draw: &mut Draw| {
-                let key = draw.next() % 20;
-                let value = draw.next();
-                match draw.next() % 4 {
+            let change = |map: &mut Watched<u64, u64>, rng: &mut Rng| {
+                let key = rng.next() % 20;
+                let value = rng.next();
+                match rng.next() % 4 {
                     0 | 1 => map.insert(key, value),
                     2 => drop(map.remove(&key)),
                     _ => {
@@ -158,15 +158,15 @@ mod tests {
                 }
             };
             // Take two snapshots, because the second must return the same entries again. The first may end early.
-            for ended in [draw.next().is_multiple_of(4), false] {
-                for _ in 0..draw.next() % 30 {
-                    change(&mut map, &mut draw);
+            for ended in [rng.next().is_multiple_of(4), false] {
+                for _ in 0..rng.next() % 30 {
+                    change(&mut map, &mut rng);
                 }
                 map.watch(true);
                 let expected: SortedMap<u64, u64> = map.iter().map(|(k, v)| (*k, *v)).collect();
                 let mut returned = SortedMap::new();
                 loop {
-                    let mut budget = (draw.next() % 5) as usize;
+                    let mut budget = (rng.next() % 5) as usize;
                     let mut all = false;
                     while budget > 0 && !all {
                         match map.next_in_snapshot(&mut budget) {
@@ -179,8 +179,8 @@ mod tests {
                     if all || ended {
                         break;
                     }
-                    for _ in 0..draw.next() % 4 {
-                        change(&mut map, &mut draw);
+                    for _ in 0..rng.next() % 4 {
+                        change(&mut map, &mut rng);
                     }
                     saved += map.watch.as_ref().map_or(0, |watch| watch.saved.len());
                 }

@@ -7,14 +7,14 @@ use crate::segment::{READS, VERSION};
 
 const MAGIC: &[u8; 8] = b"phCHECKP";
 /// The number of header bytes that the CRC covers.
-pub(super) const SUMMED: usize = 136;
+pub(super) const CHECKSUMMED_BYTES: usize = 136;
 
 /// Header flag: the covered block records a graceful shutdown.
 const STOPPED: u64 = 1;
 
 /// The position of the log when a checkpoint begins, up to which the checkpoint replaces it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Moment {
+pub(crate) struct LogPosition {
     pub(crate) store: [u8; 16],
     /// The number of the current run.
     pub(crate) run: u32,
@@ -34,7 +34,7 @@ pub(crate) struct Moment {
 /// else is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
-    pub(crate) moment: Moment,
+    pub(crate) position: LogPosition,
     /// The checkpoint's number. A store numbers its checkpoints consecutively.
     pub(crate) number: u64,
     pub(crate) salt: u32,
@@ -53,25 +53,25 @@ impl Header {
         out.extend_from_slice(MAGIC);
         put_u32(&mut out, VERSION);
         put_u32(&mut out, 0);
-        out.extend_from_slice(&self.moment.store);
+        out.extend_from_slice(&self.position.store);
         put_u64(&mut out, self.number);
         put_u32(&mut out, self.salt);
-        put_u32(&mut out, self.moment.run);
-        put_u64(&mut out, self.moment.block);
+        put_u32(&mut out, self.position.run);
+        put_u64(&mut out, self.position.block);
         put_u64(&mut out, self.seen);
-        put_u32(&mut out, self.moment.place.segment);
-        put_u32(&mut out, self.moment.place.offset);
-        put_u64(&mut out, self.moment.broker_ms);
-        put_u64(&mut out, self.moment.wall_ms as u64);
+        put_u32(&mut out, self.position.place.segment);
+        put_u32(&mut out, self.position.place.offset);
+        put_u64(&mut out, self.position.broker_ms);
+        put_u64(&mut out, self.position.wall_ms as u64);
         put_u64(&mut out, self.next_queue);
         put_u64(&mut out, self.length);
-        put_u32(&mut out, self.moment.chain);
+        put_u32(&mut out, self.position.chain);
         put_u32(&mut out, self.sum);
-        put_u64(&mut out, if self.moment.stopped { STOPPED } else { 0 });
+        put_u64(&mut out, if self.position.stopped { STOPPED } else { 0 });
         put_u64(&mut out, 0);
         put_u64(&mut out, 0);
 
-        debug_assert_eq!(out.len(), SUMMED);
+        debug_assert_eq!(out.len(), CHECKSUMMED_BYTES);
         let sum = crc(0, &out);
         put_u32(&mut out, sum);
         pad_to(&mut out, UNIT as usize);
@@ -80,37 +80,37 @@ impl Header {
 
     /// Decodes a header. Returns `None` if it is corrupt, and its version as the error if that is unsupported.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Result<Header, u32>> {
-        let mut r = Reader::new(bytes);
-        let magic = r.take(8).ok()?;
-        let version = r.u32().ok()?;
-        let _reserved = r.u32().ok()?;
-        let store = r.take(16).ok()?.try_into().ok()?;
-        let number = r.u64().ok()?;
-        let salt = r.u32().ok()?;
-        let run = r.u32().ok()?;
-        let block = r.u64().ok()?;
-        let seen = r.u64().ok()?;
+        let mut reader = Reader::new(bytes);
+        let magic = reader.take(8).ok()?;
+        let version = reader.u32().ok()?;
+        let _reserved = reader.u32().ok()?;
+        let store = reader.take(16).ok()?.try_into().ok()?;
+        let number = reader.u64().ok()?;
+        let salt = reader.u32().ok()?;
+        let run = reader.u32().ok()?;
+        let block = reader.u64().ok()?;
+        let seen = reader.u64().ok()?;
         let place = Place {
-            segment: r.u32().ok()?,
-            offset: r.u32().ok()?,
+            segment: reader.u32().ok()?,
+            offset: reader.u32().ok()?,
         };
-        let broker_ms = r.u64().ok()?;
-        let wall_ms = r.u64().ok()? as i64;
-        let next_queue = r.u64().ok()?;
-        let length = r.u64().ok()?;
-        let chain = r.u32().ok()?;
-        let sum = r.u32().ok()?;
-        let stopped = r.u64().ok()? & STOPPED != 0;
-        let _reserved = r.take(16).ok()?;
+        let broker_ms = reader.u64().ok()?;
+        let wall_ms = reader.u64().ok()? as i64;
+        let next_queue = reader.u64().ok()?;
+        let length = reader.u64().ok()?;
+        let chain = reader.u32().ok()?;
+        let sum = reader.u32().ok()?;
+        let stopped = reader.u64().ok()? & STOPPED != 0;
+        let _reserved = reader.take(16).ok()?;
 
-        if magic != MAGIC || r.u32().ok()? != crc(0, bytes.get(..SUMMED)?) {
+        if magic != MAGIC || reader.u32().ok()? != crc(0, bytes.get(..CHECKSUMMED_BYTES)?) {
             return None;
         }
         if !READS.contains(&version) {
             return Some(Err(version));
         }
 
-        let moment = Moment {
+        let position = LogPosition {
             store,
             run,
             block,
@@ -121,7 +121,7 @@ impl Header {
             stopped,
         };
         Some(Ok(Header {
-            moment,
+            position,
             number,
             salt,
             seen,

@@ -2,7 +2,7 @@
 
 use super::transactions;
 use crate::bytes_io::{Malformed, Reader, put_u32, put_u32s, put_u64, put_u64s};
-use crate::index::{Facts, Marks, Note, Place, Stored, Suspect};
+use crate::index::{Marks, Note, Place, QueueFacts, Stored, Suspect};
 use crate::page::{self, Page, Paged};
 use crate::record::{self, Ranges, Records, close, flag_if, open, put_overlay};
 use crate::transactions::{Branch, IdKey, Outcome, ProducerKey, Session, StoredWork};
@@ -28,7 +28,7 @@ const SUSPECT: u8 = 8;
 
 /// A segment that the checkpoint refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Held {
+pub(crate) struct HeldSegment {
     pub(crate) id: u32,
     pub(crate) salt: u32,
     /// The first block number beyond the segment.
@@ -44,7 +44,7 @@ pub(crate) struct Held {
 pub(crate) enum Item<'a> {
     Queue {
         id: QueueId,
-        facts: Facts,
+        facts: QueueFacts,
     },
     /// Entries that are live, and described by their Enqueue in the log. Formats 1 to 6 only, like `Numbers`.
     Listed {
@@ -68,7 +68,7 @@ pub(crate) enum Item<'a> {
         key: EntryKey,
         stored: Stored,
     },
-    Segment(Held),
+    Segment(HeldSegment),
     Page {
         queue: QueueId,
         page: Page,
@@ -134,20 +134,20 @@ impl<'a> Items<'a> {
 }
 
 fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Item<'_>, Malformed> {
-    let mut r = Reader::new(body);
-    let queue = |r: &mut Reader<'_>| r.u64().map(QueueId);
+    let mut reader = Reader::new(body);
+    let queue = |reader: &mut Reader<'_>| reader.u64().map(QueueId);
     Ok(match code {
         code::QUEUE => {
-            let id = queue(&mut r)?;
-            let next = r.u64()?;
-            let reserved = r.u64()?;
-            let name = record::name(r.text()?)?;
-            let settings = record::settings(&mut r)?;
+            let id = queue(&mut reader)?;
+            let next = reader.u64()?;
+            let reserved = reader.u64()?;
+            let name = record::read_name(reader.text()?)?;
+            let settings = record::read_settings(&mut reader)?;
             let mut marks = Marks::default();
-            marks.ranges.extend(Ranges::new(r)?);
+            marks.ranges.extend(Ranges::new(reader)?);
             Item::Queue {
                 id,
-                facts: Facts {
+                facts: QueueFacts {
                     name,
                     settings: settings.into(),
                     next,
@@ -157,87 +157,87 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Item<'_>, Malformed> {
             }
         }
         code::LISTED => Item::Listed {
-            queue: queue(&mut r)?,
-            ranges: Ranges::new(r)?,
+            queue: queue(&mut reader)?,
+            ranges: Ranges::new(reader)?,
         },
         code::ENTRY => {
-            let key = record::key(&mut r)?;
-            let stored = stored(&mut r, flags & LARGE != 0)?;
-            let head = record::head(&mut r)?;
+            let key = record::read_key(&mut reader)?;
+            let stored = read_stored(&mut reader, flags & LARGE != 0)?;
+            let head = record::read_head(&mut reader)?;
             Item::Entry {
                 key,
                 head,
                 stored,
-                note: read_note(&mut r, flags)?,
+                note: read_note(&mut reader, flags)?,
             }
         }
         code::PAGE => Item::Page {
-            queue: queue(&mut r)?,
-            page: Page::decode(&mut r)?,
+            queue: queue(&mut reader)?,
+            page: Page::decode(&mut reader)?,
         },
         code::ENTRIES => Item::Entries {
-            queue: queue(&mut r)?,
-            entries: page::decode(r.bytes()?, |_| true)?,
+            queue: queue(&mut reader)?,
+            entries: page::decode(reader.bytes()?, |_| true)?,
         },
         code::NUMBERS => Item::Numbers {
-            key: record::key(&mut r)?,
-            note: read_note(&mut r, flags)?,
+            key: record::read_key(&mut reader)?,
+            note: read_note(&mut reader, flags)?,
         },
         code::MOVED => Item::Moved {
-            key: record::key(&mut r)?,
-            stored: stored(&mut r, flags & LARGE != 0)?,
+            key: record::read_key(&mut reader)?,
+            stored: read_stored(&mut reader, flags & LARGE != 0)?,
         },
         code::SEGMENT => {
-            let id = r.u32()?;
-            let salt = r.u32()?;
-            Item::Segment(Held {
+            let id = reader.u32()?;
+            let salt = reader.u32()?;
+            Item::Segment(HeldSegment {
                 id,
                 salt,
-                end: r.u64()?,
-                listed: r.u64()?,
-                whole: r.u64()?,
+                end: reader.u64()?,
+                listed: reader.u64()?,
+                whole: reader.u64()?,
             })
         }
         code::ORIGINS => Item::Origins {
-            queue: queue(&mut r)?,
-            runs: record::lanes::origins(&mut r)?,
+            queue: queue(&mut reader)?,
+            runs: record::lanes::read_origins(&mut reader)?,
         },
         record::code::LANE_OPEN..=record::code::LANE_FORGET => {
-            Item::Lane(record::lanes::lane(code, flags, &mut r)?)
+            Item::Lane(record::lanes::read_lane(code, flags, &mut reader)?)
         }
-        record::code::VALUE => Item::Value(record::lanes::value(flags, &mut r)?),
+        record::code::VALUE => Item::Value(record::lanes::read_value(flags, &mut reader)?),
         transactions::code::BRANCH..=transactions::code::DUPLICATE_ID => {
-            transactions::decode(code, flags, r)?
+            transactions::decode(code, flags, reader)?
         }
         _ => return Err(Malformed),
     })
 }
 
-pub(super) fn stored(r: &mut Reader<'_>, large: bool) -> Result<Stored, Malformed> {
+pub(super) fn read_stored(reader: &mut Reader<'_>, large: bool) -> Result<Stored, Malformed> {
     Ok(if large {
         Stored::Large {
-            id: LargeId(r.u64()?),
-            length: r.u64()?,
+            id: LargeId(reader.u64()?),
+            length: reader.u64()?,
         }
     } else {
         Stored::Body {
             place: Place {
-                segment: r.u32()?,
-                offset: r.u32()?,
+                segment: reader.u32()?,
+                offset: reader.u32()?,
             },
-            length: r.u32()?,
-            crc: r.u32()?,
+            length: reader.u32()?,
+            crc: reader.u32()?,
         }
     })
 }
 
-fn read_note(r: &mut Reader<'_>, flags: u8) -> Result<Note, Malformed> {
-    let deliveries = r.u32()?;
-    let attempts = r.u32()?;
+fn read_note(reader: &mut Reader<'_>, flags: u8) -> Result<Note, Malformed> {
+    let deliveries = reader.u32()?;
+    let attempts = reader.u32()?;
     let suspect = if flags & SUSPECT != 0 {
-        let crashes = r.u32()?;
-        let marked = r.u32()?;
-        let at_ms = r.u64()?;
+        let crashes = reader.u32()?;
+        let marked = reader.u32()?;
+        let at_ms = reader.u64()?;
         Some(Box::new(Suspect {
             blame: Blame(crashes),
             marked_ms: if marked != 0 { Some(at_ms) } else { None },
@@ -246,7 +246,7 @@ fn read_note(r: &mut Reader<'_>, flags: u8) -> Result<Note, Malformed> {
         None
     };
     let overlay = if flags & OVERLAY != 0 {
-        Some(Box::new(record::overlay(r)?))
+        Some(Box::new(record::read_overlay(reader)?))
     } else {
         None
     };
@@ -290,8 +290,8 @@ pub(super) fn flags(stored: Option<&Stored>, note: Option<&Note>) -> u8 {
 }
 
 /// Writes the table of segments, which ends a checkpoint.
-pub(crate) fn put_segments(out: &mut Vec<u8>, held: impl Iterator<Item = Held>) {
-    for Held {
+pub(crate) fn put_segments(out: &mut Vec<u8>, held: impl Iterator<Item = HeldSegment>) {
+    for HeldSegment {
         id,
         salt,
         end,

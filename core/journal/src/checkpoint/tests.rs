@@ -5,13 +5,13 @@ mod lanes;
 mod pages;
 mod transactions;
 
-use super::header::SUMMED;
+use super::header::CHECKSUMMED_BYTES;
 use super::*;
-use crate::bytes_io::Draw;
+use crate::bytes_io::Rng;
 use crate::fold::Fold;
 use crate::index::{Index, Place};
 use crate::page::Paging;
-use crate::record::{Encoded, End, start_meta};
+use crate::record::{Encoded, RunEnd, start_meta};
 use bytes::Bytes;
 use packhorse_model::{
     ContentFormat, DeadLetter, EntryKey, Head, HeadFlags, LargeId, Overlay, QueueId, QueueLimits,
@@ -48,7 +48,7 @@ type Block = (Vec<u8>, Place);
 
 /// Generates random blocks with all kinds of operations, four blocks per segment.
 struct History {
-    draw: Draw,
+    rng: Rng,
     next: BTreeMap<u64, u64>,
     live: Vec<EntryKey>,
     queues: u64,
@@ -58,13 +58,13 @@ struct History {
 
 impl History {
     fn below(&mut self, n: u64) -> u64 {
-        self.draw.next() % n
+        self.rng.next() % n
     }
 
     fn new_key(&mut self, queue: QueueId) -> EntryKey {
         let next = self.next.get_mut(&queue.0).expect("it is a queue");
         // Gaps are legal.
-        *next += 1 + self.draw.next() % 3 / 2;
+        *next += 1 + self.rng.next() % 3 / 2;
         EntryKey {
             queue,
             sequence: *next,
@@ -78,7 +78,7 @@ impl History {
 
     fn head(&mut self) -> Head {
         Head {
-            arrived_ms: self.draw.next(),
+            arrived_ms: self.rng.next(),
             ttl_ms: 1,
             message_format: 0,
             priority: [4, 4, 0, 9][self.below(4) as usize],
@@ -88,7 +88,7 @@ impl History {
     }
 
     fn overlay(&mut self) -> Box<Overlay> {
-        let annotations = Bytes::from(vec![self.draw.next() as u8; 5]);
+        let annotations = Bytes::from(vec![self.rng.next() as u8; 5]);
         let dead_letter = (self.below(2) == 0).then(|| {
             Box::new(DeadLetter {
                 reason: Reason::Rejected,
@@ -129,7 +129,7 @@ impl History {
                 queue: QueueId(1),
                 sequence: 1,
             },
-            n => self.live[self.draw.next() as usize % n as usize],
+            n => self.live[self.rng.next() as usize % n as usize],
         };
         match what {
             0..40 => {
@@ -139,7 +139,7 @@ impl History {
                 let volatile = self.below(8) == 0;
                 let content = match self.below(8) {
                     0 => Content::Large {
-                        id: LargeId(self.draw.next()),
+                        id: LargeId(self.rng.next()),
                         length: 5,
                     },
                     n => Content::Body(batch.copy_body(&vec![n as u8; n as usize])),
@@ -214,7 +214,7 @@ impl History {
             }),
             94..=98 if self.below(2) == 0 => self.numbered(batch),
             94..96 => {
-                let up_to = self.draw.next() % (5 * RESERVE);
+                let up_to = self.rng.next() % (5 * RESERVE);
                 batch.push(Op::Reserve {
                     queue: entry.queue,
                     up_to,
@@ -275,15 +275,15 @@ fn take(
 ) -> (Vec<u8>, Walk) {
     let mut walk = Walk::new(index, boundary);
     let mut out = Vec::new();
-    while !walk.done() {
+    while !walk.is_done() {
         walk.slice(index, &mut out, most);
-        if !walk.done() {
+        if !walk.is_done() {
             between(index);
         }
     }
     walk.moved(index, &mut out);
     index.watch(false);
-    let held = walk.segments().map(|id| Held {
+    let held = walk.segments().map(|id| HeldSegment {
         id,
         salt: 7,
         end: 1,
@@ -335,7 +335,7 @@ fn facts(fold: Fold, file: &PageFile, queues: u64) -> (Vec<Vec<Recovered>>, Vec<
 
 /// Returns the Start record of a run that follows a crash.
 fn start(run: u32) -> Vec<u8> {
-    start_meta(run, RESERVE, End::Crash(CRASH_MS))
+    start_meta(run, RESERVE, RunEnd::Crash(CRASH_MS))
 }
 
 #[test]
@@ -352,7 +352,7 @@ fn a_checkpoint_plus_later_blocks_equals_the_whole_log() {
     let mut compacted = 0;
     for seed in 0..1400 {
         let mut history = History {
-            draw: Draw::new(seed),
+            rng: Rng::new(seed),
             with_lanes: seed >= 640,
             ..empty()
         };
@@ -365,7 +365,7 @@ fn a_checkpoint_plus_later_blocks_equals_the_whole_log() {
                 let is_killed = seed >= 1100;
                 (
                     if is_killed {
-                        start_meta(*run, RESERVE, End::Stop)
+                        start_meta(*run, RESERVE, RunEnd::Stop)
                     } else {
                         start(*run)
                     },
@@ -382,7 +382,7 @@ fn a_checkpoint_plus_later_blocks_equals_the_whole_log() {
             before.apply(meta, *content).unwrap();
         }
         // The index applies transactions in slices, some of which fall between the checkpoint's slices.
-        let mut slices = Draw::new(seed + 1);
+        let mut slices = Rng::new(seed + 1);
         let mut index = Index::new(2);
         index.set_slice(1 + (slices.next() % 3) as usize);
         let mut file = PageFile::default();
@@ -548,7 +548,7 @@ fn a_long_queue_costs_a_few_bytes() {
 fn empty() -> History {
     let transactions = transactions::Transactions::default();
     History {
-        draw: Draw::new(0),
+        rng: Rng::new(0),
         next: BTreeMap::new(),
         live: Vec::new(),
         queues: 0,
@@ -562,7 +562,7 @@ fn header() -> Header {
         segment: 6,
         offset: 7,
     };
-    let moment = Moment {
+    let position = LogPosition {
         store: [3; 16],
         run: 3,
         block: 4,
@@ -573,7 +573,7 @@ fn header() -> Header {
         stopped: true,
     };
     Header {
-        moment,
+        position,
         number: 1,
         salt: 2,
         seen: 8,
@@ -588,16 +588,16 @@ fn a_header_is_read_back_and_each_flipped_bit_is_noticed() {
     let bytes = header().encode();
     assert_eq!(bytes.len(), 4096);
     assert_eq!(Header::decode(&bytes), Some(Ok(header())));
-    for bit in 0..(SUMMED + 4) * 8 {
+    for bit in 0..(CHECKSUMMED_BYTES + 4) * 8 {
         let mut bad = bytes.clone();
         bad[bit / 8] ^= 1 << (bit % 8);
         assert_eq!(Header::decode(&bad), None, "bit {bit}");
     }
-    assert_eq!(Header::decode(&bytes[..SUMMED]), None);
+    assert_eq!(Header::decode(&bytes[..CHECKSUMMED_BYTES]), None);
     let mut other = bytes;
     other[8] = 9;
-    let sum = crc(0, &other[..SUMMED]);
-    other[SUMMED..SUMMED + 4].copy_from_slice(&sum.to_le_bytes());
+    let sum = crc(0, &other[..CHECKSUMMED_BYTES]);
+    other[CHECKSUMMED_BYTES..CHECKSUMMED_BYTES + 4].copy_from_slice(&sum.to_le_bytes());
     assert_eq!(Header::decode(&other), Some(Err(9)));
 }
 
@@ -634,7 +634,7 @@ fn incomplete_or_reordered_sections_are_rejected() {
 fn a_large_branch_is_written_in_slices_while_it_completes() {
     let mut index = Index::new(1);
     let mut history = History {
-        draw: Draw::new(1),
+        rng: Rng::new(1),
         ..empty()
     };
     let queue = QueueId(1);
@@ -722,7 +722,7 @@ fn a_large_branch_is_written_in_slices_while_it_completes() {
     let mut told = 0;
     let mut slices = 0;
     let mut ended = false;
-    while !walk.done() {
+    while !walk.is_done() {
         let mut section = Vec::new();
         walk.slice(&mut index, &mut section, 8192);
         assert!(

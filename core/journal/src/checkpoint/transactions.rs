@@ -1,7 +1,7 @@
 //! The checkpoint items for transactions. They reflect the moment at which the checkpoint began, because the effect of
 //! a transaction record depends on the state before it.
 
-use super::item::{Item, put_stored, stored};
+use super::item::{Item, put_stored, read_stored};
 use super::walk::SLICE_BYTES;
 use crate::bytes_io::{Malformed, Reader, put_bytes, put_u32, put_u64, put_u64s};
 use crate::index::Stored;
@@ -10,7 +10,7 @@ use crate::record::transactions::{
 };
 use crate::record::{Ranges, close, open, put_ranges};
 use crate::tally::Tally;
-use crate::transactions::{Branch, Facts, Outcome, Session, StoredWork, Transactions};
+use crate::transactions::{Branch, BranchFacts, Outcome, Session, StoredWork, Transactions};
 use packhorse_model::{ClientSession, DuplicateId, Overlay, ProducerId, QueueId, SortedMap, TxnId};
 use packhorse_store::LostPart;
 use std::collections::VecDeque;
@@ -36,29 +36,33 @@ const BRANCH_COST: usize = 8;
 /// The approximate size of an encoded operation, in bytes.
 const OPERATION_BYTES: usize = 48;
 
-pub(super) fn decode<'a>(code: u8, flags: u8, mut r: Reader<'a>) -> Result<Item<'a>, Malformed> {
-    let r = &mut r;
+pub(super) fn decode<'a>(
+    code: u8,
+    flags: u8,
+    mut reader: Reader<'a>,
+) -> Result<Item<'a>, Malformed> {
+    let reader = &mut reader;
     Ok(match code {
         code::BRANCH => {
-            let txn = transactions::txn(r)?;
-            let at_ms = r.u64()?;
-            let wall_ms = r.u64()? as i64;
-            let volatile = r.u64()?;
-            let xid = transactions::xid(r)?;
-            let client = r.text()?.into();
-            let lost = (0..r.u32()?)
-                .map(|_| read_lost_part(r))
+            let txn = transactions::read_txn(reader)?;
+            let at_ms = reader.u64()?;
+            let wall_ms = reader.u64()? as i64;
+            let volatile = reader.u64()?;
+            let xid = transactions::read_xid(reader)?;
+            let client = reader.text()?.into();
+            let lost = (0..reader.u32()?)
+                .map(|_| read_lost_part(reader))
                 .collect::<Result<Vec<_>, _>>()?;
             let decided = if flags & DECIDED == 0 {
                 None
             } else {
-                Some(Box::new(transactions::heuristic(
-                    r,
+                Some(Box::new(transactions::read_heuristic(
+                    reader,
                     flags & COMMITTED != 0,
                 )?))
             };
 
-            let facts = Arc::new(Facts {
+            let facts = Arc::new(BranchFacts {
                 xid,
                 client,
                 wall_ms,
@@ -76,14 +80,14 @@ pub(super) fn decode<'a>(code: u8, flags: u8, mut r: Reader<'a>) -> Result<Item<
             }
         }
         code::AHEAD => Item::Ahead {
-            txn: transactions::txn(r)?,
-            queue: QueueId(r.u64()?),
-            records: r.u32()?,
+            txn: transactions::read_txn(reader)?,
+            queue: QueueId(reader.u64()?),
+            records: reader.u32()?,
         },
         code::OPERATIONS => {
-            let txn = transactions::txn(r)?;
-            let queue = QueueId(r.u64()?);
-            let works = transactions::works(r, stored)?;
+            let txn = transactions::read_txn(reader)?;
+            let queue = QueueId(reader.u64()?);
+            let works = transactions::read_works(reader, read_stored)?;
             Item::Operations {
                 txn,
                 queue,
@@ -92,9 +96,9 @@ pub(super) fn decode<'a>(code: u8, flags: u8, mut r: Reader<'a>) -> Result<Item<
             }
         }
         code::COMPLETED => {
-            let at_ms = r.u64()?;
-            let order = r.u64()?;
-            let xid = transactions::xid(r)?;
+            let at_ms = reader.u64()?;
+            let order = reader.u64()?;
+            let xid = transactions::read_xid(reader)?;
             Item::Completed {
                 xid,
                 outcome: Outcome {
@@ -105,21 +109,27 @@ pub(super) fn decode<'a>(code: u8, flags: u8, mut r: Reader<'a>) -> Result<Item<
             }
         }
         code::SESSION => Item::Session {
-            id: ClientSession(transactions::id(r)?),
-            session: read_session(r)?,
+            id: ClientSession(transactions::read_id(reader)?),
+            session: read_session(reader)?,
         },
         code::PRODUCER => {
-            let key = (QueueId(r.u64()?), ProducerId(transactions::id(r)?));
+            let key = (
+                QueueId(reader.u64()?),
+                ProducerId(transactions::read_id(reader)?),
+            );
             Item::Producer {
                 key,
-                producer: read_session(r)?,
+                producer: read_session(reader)?,
             }
         }
         code::DUPLICATE_ID => {
-            let key = (QueueId(r.u64()?), DuplicateId(transactions::id(r)?));
+            let key = (
+                QueueId(reader.u64()?),
+                DuplicateId(transactions::read_id(reader)?),
+            );
             Item::DuplicateId {
                 key,
-                at_ms: r.u64()?,
+                at_ms: reader.u64()?,
             }
         }
         _ => return Err(Malformed),
@@ -127,21 +137,21 @@ pub(super) fn decode<'a>(code: u8, flags: u8, mut r: Reader<'a>) -> Result<Item<
 }
 
 /// Reads the numbers of a session or a producer, which end its item.
-fn read_session(r: &mut Reader<'_>) -> Result<Session, Malformed> {
+fn read_session(reader: &mut Reader<'_>) -> Result<Session, Malformed> {
     Ok(Session {
-        floor: r.u64()?,
-        used_ms: r.u64()?,
-        runs: Ranges::new(r.clone())?.collect(),
+        floor: reader.u64()?,
+        used_ms: reader.u64()?,
+        runs: Ranges::new(reader.clone())?.collect(),
     })
 }
 
-fn read_lost_part(r: &mut Reader<'_>) -> Result<LostPart, Malformed> {
-    let queue = QueueId(r.u64()?);
-    let wall_ms = r.u64()? as i64;
+fn read_lost_part(reader: &mut Reader<'_>) -> Result<LostPart, Malformed> {
+    let queue = QueueId(reader.u64()?);
+    let wall_ms = reader.u64()? as i64;
     Ok(LostPart {
         queue,
-        who: r.text()?.into(),
-        reason: r.text()?.into(),
+        who: reader.text()?.into(),
+        reason: reader.text()?.into(),
         wall_ms,
     })
 }

@@ -4,7 +4,7 @@ use super::item::{code, flags, put_note, put_stored};
 use super::lanes::{put_lane_items, put_origins_item};
 use super::transactions::TransactionWriter;
 use crate::bytes_io::{put_bytes, put_u64, put_u64s};
-use crate::index::{Entry, Facts, Index, Note, Place, Stored};
+use crate::index::{Entry, Index, Note, Place, QueueFacts, Stored};
 use crate::page::{Encoder, PageKey};
 use crate::record::lanes::put_value;
 use crate::record::{close, open, put_head, put_key, put_ranges, put_settings};
@@ -74,7 +74,7 @@ impl Walk {
     }
 
     /// Returns whether the whole index has been written.
-    pub(crate) fn done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         matches!(self.cursor, Cursor::Done)
     }
 
@@ -144,7 +144,7 @@ impl Walk {
     fn write_queue(&mut self, index: &mut Index, id: QueueId, out: &mut Vec<u8>) {
         let queue = index.queue(id).expect("ids are those of queues");
         queue.normalize_marks();
-        let Facts {
+        let QueueFacts {
             name,
             settings,
             next,
@@ -223,16 +223,16 @@ impl Walk {
             let note = queue.note(entry.sequence);
             *budget = budget.saturating_sub(if note.is_some() { NOTE_COST } else { 1 });
             // Volatile entries do not survive a start, and the replay restores those stored beyond the boundary.
-            if entry.volatile() || (!entry.large() && entry.place > self.boundary) {
+            if entry.is_volatile() || (!entry.is_large() && entry.place > self.boundary) {
                 continue;
             }
 
-            if !entry.large() {
+            if !entry.is_large() {
                 self.referenced.add(entry.place.segment, 1);
             }
             match note {
                 // The encoding of pages cannot hold these entries, so each gets its own item.
-                Some(note) if entry.large() || note.suspect.is_some() => {
+                Some(note) if entry.is_large() || note.suspect.is_some() => {
                     put_entries(out, id, &std::mem::take(&mut encoder));
                     put_entry(out, id, entry, note);
                 }

@@ -2,11 +2,11 @@
 
 use super::Fold;
 use crate::bytes_io::Malformed;
-use crate::checkpoint::{Held, Item, Items};
+use crate::checkpoint::{HeldSegment, Item, Items};
 use crate::index::{BatchSpan, Note, Place, Stored};
 use crate::page::Paged;
-use crate::record::transactions::{Commit, Transactional, Work};
-use crate::record::{Record, Records, Where};
+use crate::record::transactions::{Commit, TxnRecord, Work};
+use crate::record::{BatchContent, Record, Records};
 use crate::transactions::Open;
 use packhorse_model::{EntryKey, Head, Map, QueueId, Sequence, SortedMap};
 use packhorse_store::Runs;
@@ -46,7 +46,7 @@ impl Fold {
         &mut self,
         next_queue: u64,
         sections: &[&[u8]],
-    ) -> Result<Vec<Held>, Malformed> {
+    ) -> Result<Vec<HeldSegment>, Malformed> {
         self.index.restore_next_queue(next_queue);
         let mut held = Vec::new();
         for section in sections {
@@ -64,7 +64,7 @@ impl Fold {
         Ok(held)
     }
 
-    fn load_item(&mut self, item: Item<'_>, held: &mut Vec<Held>) -> Result<(), Malformed> {
+    fn load_item(&mut self, item: Item<'_>, held: &mut Vec<HeldSegment>) -> Result<(), Malformed> {
         let index = &mut self.index;
         match item {
             // A queue's item must precede those of its contents.
@@ -167,7 +167,7 @@ impl Fold {
                     found += u64::from(self.fill_entry(key, head, content, batch.start)?);
                 }
                 Record::Transaction(record) => {
-                    if let Transactional::Commit(commit) = &*record {
+                    if let TxnRecord::Commit(commit) = &*record {
                         found += self.fill_commit(commit, batch)?;
                     }
                 }
@@ -209,10 +209,10 @@ impl Fold {
         &mut self,
         key: EntryKey,
         head: Head,
-        content: Where,
+        content: BatchContent,
         batch: Place,
     ) -> Result<bool, Malformed> {
-        if !self.listed.contains(key) || matches!(content, Where::Large { .. }) {
+        if !self.listed.contains(key) || matches!(content, BatchContent::Large { .. }) {
             return Ok(false);
         }
 

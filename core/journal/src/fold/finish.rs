@@ -1,10 +1,10 @@
 //! Ends a replay: fills the live index, and lists what each shard recovers.
 
 use super::Fold;
-use crate::index::{Facts, Index, QueueIndex};
+use crate::index::{Index, QueueFacts, QueueIndex};
 use crate::page::Paged;
 use crate::record::transactions::Work;
-use crate::transactions::{self, Branch, Session, StoredWork};
+use crate::transactions::{Branch, BranchFacts, Session, StoredWork};
 use packhorse_model::{QueueId, TxnId};
 use packhorse_store::{
     Figures, Recovered, RecoveredBranch, RecoveredOp, RecoveredPage, RecoveredProducer,
@@ -13,7 +13,7 @@ use packhorse_store::{
 use std::mem::take;
 
 pub(super) fn recovered_queue(id: QueueId, queue: &QueueIndex) -> Recovered {
-    let Facts {
+    let QueueFacts {
         name,
         settings,
         next,
@@ -314,7 +314,7 @@ fn recovered_work(work: &StoredWork, survived: &mut Figures) -> RecoveredWork {
 }
 
 fn recovered_branch(txn: TxnId, branch: &Branch, parts: Vec<(QueueId, Figures)>) -> Recovered {
-    let transactions::Facts {
+    let BranchFacts {
         xid,
         client,
         wall_ms,

@@ -3,7 +3,7 @@
 use super::Fold;
 use crate::index::{Index, Place, Stored};
 use crate::page::{Extent, Page, Paged};
-use crate::transactions::Refused;
+use crate::transactions::ApplyError;
 use bytes::Bytes;
 use packhorse_model::{EntryKey, Map, QueueId, QueueName, Sequence};
 
@@ -13,8 +13,8 @@ const MAX_DECODED: usize = 1024;
 /// Returns the unverified bytes of a page, or `None` if they cannot be read.
 pub(crate) type ReadPage<'a> = &'a mut dyn FnMut(Extent) -> Option<Bytes>;
 
-pub(super) fn damage(page: &Page, queue: &QueueName) -> Refused {
-    Refused::Page {
+pub(super) fn damage(page: &Page, queue: &QueueName) -> ApplyError {
+    ApplyError::Page {
         place: page.extent.place,
         queue: queue.clone(),
         what: page.describe_damage(queue),
@@ -25,7 +25,7 @@ pub(super) fn read_entries(
     page: &Page,
     queue: &QueueName,
     read: ReadPage<'_>,
-) -> Result<Vec<Paged>, Refused> {
+) -> Result<Vec<Paged>, ApplyError> {
     read(page.extent)
         .and_then(|bytes| page.read(&bytes).ok())
         .ok_or_else(|| damage(page, queue))
@@ -42,7 +42,7 @@ impl PagedBodies {
         index: &Index,
         key: EntryKey,
         read: ReadPage<'_>,
-    ) -> Result<Option<Stored>, Refused> {
+    ) -> Result<Option<Stored>, ApplyError> {
         let Some(queue) = index.get(key.queue) else {
             return Ok(None);
         };
@@ -78,7 +78,7 @@ impl Fold {
     }
 
     /// Reads all pages, so that [`Fold::finish`] lists their entries too. They stay paged in the index.
-    pub(crate) fn list_pages(&mut self, read: ReadPage<'_>) -> Result<(), Refused> {
+    pub(crate) fn list_pages(&mut self, read: ReadPage<'_>) -> Result<(), ApplyError> {
         for (id, queue) in self.index.queues() {
             for page in queue.pages.iter() {
                 let entries = read_entries(page, &queue.facts.name, read)?;

@@ -5,8 +5,8 @@ use super::pages::damage;
 use super::{Fold, ReadPage};
 use crate::index::{Contents, Note, QueueIndex};
 use crate::page::{PageKey, Paged};
-use crate::record::End;
-use crate::transactions::Refused;
+use crate::record::RunEnd;
+use crate::transactions::ApplyError;
 use packhorse_model::{Sequence, SortedSet};
 
 /// Sorted, disjoint, inclusive ranges of sequences that may have been dispatched.
@@ -22,10 +22,10 @@ impl Fold {
     /// Ends the previous run, and reserves `jump` sequences in each queue for the next.
     pub(super) fn restart(
         &mut self,
-        end: End,
+        end: RunEnd,
         jump: u64,
         read: ReadPage<'_>,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), ApplyError> {
         self.index.end_transactions();
         for id in self.index.queue_ids() {
             let moving = self.index.lanes.moving(id);
@@ -52,18 +52,18 @@ impl Fold {
 /// marked entries. Afterwards no page is stale.
 fn restart_pages(
     queue: &mut QueueIndex,
-    end: End,
+    end: RunEnd,
     marks: &MarkedRanges,
     moving: &SortedSet<Sequence>,
     read: ReadPage<'_>,
-) -> Result<Vec<Paged>, Refused> {
+) -> Result<Vec<Paged>, ApplyError> {
     let name = queue.facts.name.clone();
     let mut unpaged = Vec::new();
     let Some(Contents { pages, held, .. }) = queue.contents() else {
         return Ok(unpaged);
     };
 
-    let suspected = if end == End::Stop { &[] } else { marks };
+    let suspected = if end == RunEnd::Stop { &[] } else { marks };
     let must_leave_page = |first, last| {
         [&*held, moving]
             .iter()
@@ -100,7 +100,7 @@ fn restart_pages(
 /// Updates the entries in memory. An entry that is unmarked and has no note does not change.
 fn restart_entries(
     contents: &mut Contents,
-    end: End,
+    end: RunEnd,
     marks: &MarkedRanges,
     moving: &SortedSet<Sequence>,
 ) {
@@ -137,7 +137,7 @@ fn restart_entries(
     });
 }
 
-fn restart_entry(note: &mut Note, is_marked: bool, end: End) {
+fn restart_entry(note: &mut Note, is_marked: bool, end: RunEnd) {
     // A suspect is dispatched only under an exact mark, never under the mark of a range.
     let may_have_been_delivered = match &note.suspect {
         Some(suspect) => suspect.marked_ms.is_some(),
@@ -149,10 +149,10 @@ fn restart_entry(note: &mut Note, is_marked: bool, end: End) {
 
     match (end, &mut note.suspect) {
         // No message can have caused a graceful shutdown.
-        (End::Stop, suspect) => *suspect = None,
-        (End::Crash(_), None) if !is_marked => {}
-        (End::Crash(_), suspect @ None) => *suspect = Some(Box::default()),
-        (End::Crash(at_ms), Some(suspect)) => {
+        (RunEnd::Stop, suspect) => *suspect = None,
+        (RunEnd::Crash(_), None) if !is_marked => {}
+        (RunEnd::Crash(_), suspect @ None) => *suspect = Some(Box::default()),
+        (RunEnd::Crash(at_ms), Some(suspect)) => {
             suspect.blame = suspect.blame.after_crash(suspect.marked_ms.take(), at_ms);
         }
     }

@@ -4,7 +4,7 @@ use super::finish::recovered_queue;
 use super::{Fold, ReadPage};
 use crate::index::{Note, QueueIndex, Stored};
 use crate::page::Paged;
-use crate::transactions::{Refused, StoredWork};
+use crate::transactions::{ApplyError, StoredWork};
 use packhorse_model::{LargeId, QueueId, QueueName, Sequence, SortedMap, TxnId, Xid};
 use packhorse_store::{Recovered, RecoveredOp};
 
@@ -102,7 +102,7 @@ impl Fold {
         from: Sequence,
         limit: usize,
         read: ReadPage<'_>,
-    ) -> Result<Vec<Paged>, Refused> {
+    ) -> Result<Vec<Paged>, ApplyError> {
         let queue = self.queue(id);
         let pages: Vec<_> = queue
             .pages

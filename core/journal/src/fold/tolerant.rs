@@ -3,9 +3,9 @@
 use super::{Fold, ReadPage};
 use crate::index::{BatchSpan, Place};
 use crate::page::Paged;
-use crate::record::transactions::{Part, Transactional};
+use crate::record::transactions::{Part, TxnRecord};
 use crate::record::{Record, Records};
-use crate::transactions::Refused;
+use crate::transactions::ApplyError;
 use packhorse_model::{Map, QueueId, QueueName, QueueSettings, Sequence, SortedSet, TxnId};
 use packhorse_store::Numbers;
 
@@ -100,13 +100,13 @@ fn committed_sequences(record: &Record<'_>) -> Vec<(QueueId, Numbers)> {
         return Vec::new();
     };
     match &**record {
-        Transactional::Commit(commit) => commit
+        TxnRecord::Commit(commit) => commit
             .parts
             .iter()
             .filter_map(|part| Some((part.queue, part.numbers?)))
             .collect(),
-        Transactional::Decide(decide) => decide.numbers.clone(),
-        Transactional::Heuristic(heuristic) => heuristic.numbers.clone(),
+        TxnRecord::Decide(decide) => decide.numbers.clone(),
+        TxnRecord::Heuristic(heuristic) => heuristic.numbers.clone(),
         _ => Vec::new(),
     }
 }
@@ -120,7 +120,7 @@ impl Fold {
         content: Place,
         read: ReadPage<'_>,
         tolerance: &mut Tolerance,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), ApplyError> {
         let mut records = Records::new(meta);
         let mut batch = BatchSpan::new(content);
         while let Some(mut record) = records.next()? {
@@ -149,7 +149,7 @@ impl Fold {
             }
 
             match self.replay(record, &mut batch, read) {
-                Err(Refused::Missing(what)) => tolerance
+                Err(ApplyError::Missing(what)) => tolerance
                     .problems
                     .push(format!("a record cannot be applied: {what}")),
                 result => result?,
@@ -180,7 +180,7 @@ impl Fold {
         meta: &[u8],
         content: Place,
         tolerance: &mut Tolerance,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), ApplyError> {
         let mut records = Records::new(meta);
         while let Some(record) = records.next()? {
             let Record::Enqueue {
@@ -215,7 +215,11 @@ impl Fold {
         Ok(())
     }
 
-    fn define_if_missing(&mut self, id: QueueId, tolerance: &mut Tolerance) -> Result<(), Refused> {
+    fn define_if_missing(
+        &mut self,
+        id: QueueId,
+        tolerance: &mut Tolerance,
+    ) -> Result<(), ApplyError> {
         if !id.is_transient() && !self.has_queue(id) && !tolerance.deleted.contains(&id) {
             tolerance.undefined.insert(id);
             let name = substitute_name(id);
@@ -237,7 +241,7 @@ impl Fold {
         id: QueueId,
         numbers: Option<Numbers>,
         tolerance: &mut Tolerance,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), ApplyError> {
         if tolerance.gaps > 0 {
             self.define_if_missing(id, tolerance)?;
         }
@@ -251,29 +255,29 @@ impl Fold {
 
     fn admit_transaction(
         &mut self,
-        record: &mut Transactional,
+        record: &mut TxnRecord,
         tolerance: &mut Tolerance,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), ApplyError> {
         let (txn, parts, what) = match record {
-            Transactional::TxOps(ops) => {
+            TxnRecord::TxOps(ops) => {
                 // The record that discarded the earlier operations may be lost.
                 if ops.record == 0 && tolerance.gaps > 0 {
                     self.index.transactions.drop_open(&(ops.txn, ops.queue));
                 }
                 return self.admit(ops.queue, None, tolerance);
             }
-            Transactional::Decide(decide) => {
+            TxnRecord::Decide(decide) => {
                 for (queue, numbers) in decide.numbers.iter() {
                     tolerance.on_added(*queue, *numbers);
                 }
                 return Ok(());
             }
-            Transactional::Commit(commit) => (
+            TxnRecord::Commit(commit) => (
                 commit.txn,
                 &mut commit.parts,
                 format!("committed transaction {}", commit.txn),
             ),
-            Transactional::Prepare(prepare) => (
+            TxnRecord::Prepare(prepare) => (
                 prepare.txn,
                 &mut prepare.parts,
                 format!("branch {}", prepare.xid),

@@ -9,7 +9,7 @@
 
 use super::{Index, QueueIndex};
 use crate::record::transactions::Work;
-use crate::transactions::{Part, Refused, Resolution, StoredWork};
+use crate::transactions::{ApplyError, Part, Resolution, StoredWork};
 use packhorse_model::{LargeId, QueueId, Sequence};
 use packhorse_store::{Numbers, Redelivery};
 use std::collections::VecDeque;
@@ -78,7 +78,7 @@ impl Index {
         &mut self,
         mut limit: usize,
         unlinks: &mut Vec<LargeId>,
-    ) -> Result<usize, Refused> {
+    ) -> Result<usize, ApplyError> {
         while limit > 0
             && let Some(mut task) = self.backlog.pop_front()
         {
@@ -108,9 +108,9 @@ impl Index {
                 self.backlog.push_front(task);
             }
 
-            if let Err(refused) = result {
+            if let Err(error) = result {
                 self.backlog.clear();
-                return Err(refused);
+                return Err(error);
             }
         }
         Ok(limit)
@@ -123,7 +123,7 @@ impl Index {
         queue: QueueId,
         mut ranges: impl Iterator<Item = (Sequence, Sequence)>,
         unlinks: &mut Vec<LargeId>,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), ApplyError> {
         if self.is_behind() && ranges.any(|(first, last)| self.is_pending_for(queue, first, last)) {
             self.catch_up(usize::MAX, unlinks)?;
         }
@@ -137,7 +137,7 @@ impl Index {
     pub(super) fn catch_up_for_deduplication(
         &mut self,
         unlinks: &mut Vec<LargeId>,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), ApplyError> {
         if self.backlog.iter().any(|task| task.numbered) {
             self.catch_up(usize::MAX, unlinks)?;
         }
@@ -179,7 +179,7 @@ impl Index {
         works: &[StoredWork],
         resolution: Resolution,
         unlinks: &mut Vec<LargeId>,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), ApplyError> {
         match resolution {
             Resolution::Commit { numbers, at_ms: _ } => {
                 self.release_held(id, works);

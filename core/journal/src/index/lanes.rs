@@ -2,7 +2,7 @@
 
 use super::{Index, Stored};
 use crate::page::Paged;
-use crate::transactions::Refused;
+use crate::transactions::ApplyError;
 use packhorse_model::{EntryKey, Head, LaneId, LargeId};
 use packhorse_store::LaneOp;
 
@@ -23,7 +23,7 @@ impl Index {
         head: Head,
         stored: Stored,
         unlinks: &mut Vec<LargeId>,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), ApplyError> {
         // A commit may still have to remove the key's previous entry.
         if self.is_behind_in(key.queue) {
             self.catch_up(usize::MAX, unlinks)?;

@@ -72,8 +72,8 @@ impl Lookup {
     fn accepts(&self, queue: &QueueIndex, entry: &Entry) -> bool {
         self.level.is_none_or(|level| level == entry.head.level())
             && match self.request {
-                Request::Bodies(_) => !entry.large() && !queue.held.contains(&entry.sequence),
-                Request::Export(_) => !entry.large(),
+                Request::Bodies(_) => !entry.is_large() && !queue.held.contains(&entry.sequence),
+                Request::Export(_) => !entry.is_large(),
                 Request::Entries(_) => true,
             }
     }

@@ -189,7 +189,7 @@ impl QueueIndex {
                 .note(entry.sequence)
                 .is_none_or(|note| note.is_pageable(max_bytes))
             {
-                let entries = &mut by_volatility[usize::from(entry.volatile())];
+                let entries = &mut by_volatility[usize::from(entry.is_volatile())];
                 entries.push(*entry);
                 if entries.len() == max_entries {
                     break;

@@ -1,6 +1,6 @@
 //! One queue's part of the index. Most queues are empty, so only those with entries have [`Contents`].
 
-use super::{Entry, Facts, Note};
+use super::{Entry, Note, QueueFacts};
 use crate::line::Line;
 use crate::page::{Paged, Pages};
 use bytes::Bytes;
@@ -14,7 +14,7 @@ const MAX_SPARES: usize = 256;
 /// Dereferences to its contents. A mutable borrow allocates them if there are none.
 #[derive(Debug)]
 pub(crate) struct QueueIndex {
-    pub(crate) facts: Facts,
+    pub(crate) facts: QueueFacts,
     contents: Option<Box<Contents>>,
     /// Entries to be added before the queue is considered for a page; 0 while it is a candidate.
     pub(super) until_candidate: usize,
@@ -92,7 +92,7 @@ impl DerefMut for QueueIndex {
 }
 
 impl QueueIndex {
-    pub(super) fn new(facts: Facts, origins: Runs<Bytes>) -> QueueIndex {
+    pub(super) fn new(facts: QueueFacts, origins: Runs<Bytes>) -> QueueIndex {
         let contents = if origins.is_empty() {
             None
         } else {

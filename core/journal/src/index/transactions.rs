@@ -3,9 +3,10 @@
 
 use super::{Index, Place, Stored, refer, release};
 use crate::page::Paged;
-use crate::record::transactions::{Transactional, Work};
+use crate::record::transactions::{TxnRecord, Work};
 use crate::transactions::{
-    EndedPart, Part, Refused, Resolution, StoredWork, Transactions, number, placed,
+    ApplyError, EndedPart, Part, Resolution, StoredWork, Transactions, committed_sequence,
+    resolve_locations,
 };
 use packhorse_model::{LargeId, QueueId};
 use packhorse_store::Numbers;
@@ -16,26 +17,26 @@ impl Index {
     #[cold]
     pub(super) fn apply_transaction(
         &mut self,
-        record: Transactional,
+        record: TxnRecord,
         batch: Place,
         unlinks: &mut Vec<LargeId>,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), ApplyError> {
         let ended = match record {
-            Transactional::TxOps(ops) => {
+            TxnRecord::TxOps(ops) => {
                 // Operations that arrive after their queue was deleted are dropped, like messages.
-                let works = placed(ops.works, batch)?;
+                let works = resolve_locations(ops.works, batch)?;
                 self.count_as_live(&works);
                 if self.queues.contains_key(&ops.queue) {
-                    self.transactions.ahead(ops.txn, ops.queue, works);
+                    self.transactions.write_ahead(ops.txn, ops.queue, works);
                 } else {
                     self.drop_works(&works, unlinks);
                 }
                 Vec::new()
             }
-            Transactional::TxDrop { txn, queue } => {
+            TxnRecord::TxDrop { txn, queue } => {
                 Vec::from_iter(self.transactions.drop_open(&(txn, queue)))
             }
-            Transactional::Commit(commit) => {
+            TxnRecord::Commit(commit) => {
                 let at_ms = commit.at_ms;
                 let (committed, ended) = self
                     .transactions
@@ -44,7 +45,7 @@ impl Index {
                 for (ahead, recorded) in committed {
                     let queue = recorded.queue;
                     let numbers = recorded.numbers;
-                    let works = placed(recorded.works, batch)?;
+                    let works = resolve_locations(recorded.works, batch)?;
                     self.count_as_live(&works);
                     self.defer(queue, ahead, Resolution::Commit { numbers, at_ms });
                     let mut inline = Part::default();
@@ -53,7 +54,7 @@ impl Index {
                 }
                 ended
             }
-            Transactional::Prepare(prepare) => {
+            TxnRecord::Prepare(prepare) => {
                 for part in &prepare.parts {
                     let works = part
                         .works
@@ -82,9 +83,9 @@ impl Index {
                 }
                 Vec::new()
             }
-            Transactional::Decide(decide) => self.transactions.decide(decide)?,
-            Transactional::Heuristic(heuristic) => self.transactions.heuristic(heuristic)?,
-            Transactional::Forget { xid } => return self.transactions.forget(&xid),
+            TxnRecord::Decide(decide) => self.transactions.decide(decide)?,
+            TxnRecord::Heuristic(heuristic) => self.transactions.heuristic(heuristic)?,
+            TxnRecord::Forget { xid } => return self.transactions.forget(&xid),
         };
         self.defer_ended(ended);
         Ok(())
@@ -128,7 +129,7 @@ impl Index {
         works: &[StoredWork],
         numbers: Option<Numbers>,
         unlinks: &mut Vec<LargeId>,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), ApplyError> {
         let Some(queue) = self.queues.get_mut(&id) else {
             self.drop_works(works, unlinks);
             return Ok(());
@@ -144,7 +145,7 @@ impl Index {
                 continue;
             };
 
-            let sequence = number(id, numbers, index)?;
+            let sequence = committed_sequence(id, numbers, index)?;
             let Paged { entry, note } = Paged::new(sequence, head, content, None);
             self.pager.insert(id, queue, entry);
             if let Some(note) = note {

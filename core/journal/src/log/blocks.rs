@@ -3,11 +3,11 @@
 //! A block takes all waiting batches, up to 1 MiB. A second block begins during a flush only if much is waiting or the
 //! flush is slow, because splitting the waiting batches makes two half-empty flushes. Blocks become durable in order.
 
-use super::Beginning;
+use super::InitialState;
 use super::pages::PageBatch;
 use super::shards::Shards;
 use crate::block::{self, BlockHeader, HEADER};
-use crate::checkpoint::Moment;
+use crate::checkpoint::LogPosition;
 use crate::index::Place;
 use crate::record::{Encoded, Record, Records, stop_meta};
 use crate::supply::Segment;
@@ -112,16 +112,16 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(begin: &Beginning) -> Writer {
+    pub(super) fn new(initial: &InitialState) -> Writer {
         Writer {
-            store: begin.store,
-            run: begin.run,
-            clock: BrokerClock::new(begin.started_at_ms, begin.now.mono_us),
-            last_block: begin.next_block - 1,
-            chain: begin.chain,
-            durable_block: begin.next_block - 1,
-            durable_end: begin.active.end(),
-            last_flush_us: begin.now.mono_us,
+            store: initial.store,
+            run: initial.run,
+            clock: BrokerClock::new(initial.started_at_ms, initial.now.mono_us),
+            last_block: initial.next_block - 1,
+            chain: initial.chain,
+            durable_block: initial.next_block - 1,
+            durable_end: initial.active.end(),
+            last_flush_us: initial.now.mono_us,
             usual_flush_us: 500,
             ..Writer::default()
         }
@@ -168,8 +168,8 @@ impl Writer {
     }
 
     /// Describes the log up to the last block, which ends at `place`, for a checkpoint.
-    pub(super) fn moment(&self, place: Place, now: Now) -> Moment {
-        Moment {
+    pub(super) fn position(&self, place: Place, now: Now) -> LogPosition {
+        LogPosition {
             store: self.store,
             run: self.run,
             block: self.last_block,

@@ -119,7 +119,7 @@ impl Loads {
         cx: &mut LoadContext<'_>,
     ) {
         let (job, ops) = LoadJob::new(shard, load, entries);
-        if job.done() {
+        if job.is_done() {
             return cx.shards.send(shard, job.finish());
         }
 

@@ -126,23 +126,23 @@ pub(crate) fn decode(
     bytes: &[u8],
     wanted: impl Fn(&Entry) -> bool,
 ) -> Result<Vec<Paged>, Malformed> {
-    let mut r = Reader::new(bytes);
+    let mut reader = Reader::new(bytes);
     let mut entries = Vec::new();
     let mut entry = ORIGIN;
     let mut overlay = Overlay::default();
 
-    while !r.is_empty() {
-        let flags = r.u8()?;
-        advance(&mut entry, flags, &mut r)?;
+    while !reader.is_empty() {
+        let flags = reader.u8()?;
+        advance(&mut entry, flags, &mut reader)?;
         let counts = if flags & COUNTS == 0 {
             None
         } else {
-            Some((r.varint32()?, r.varint32()?))
+            Some((reader.varint32()?, reader.varint32()?))
         };
         if flags & OVERLAY != 0 {
-            overlay = record::overlay(&mut r)?;
+            overlay = record::read_overlay(&mut reader)?;
         } else if flags & SIMILAR_OVERLAY != 0 {
-            let sequence: Sequence = r.varint()?;
+            let sequence: Sequence = reader.varint()?;
             if let Some(letter) = &mut overlay.dead_letter {
                 letter.sequence = sequence;
             }
@@ -170,30 +170,33 @@ pub(crate) fn decode(
 
 /// Turns the previous entry into the next one.
 #[inline]
-fn advance(entry: &mut Entry, flags: u8, r: &mut Reader<'_>) -> Result<(), Malformed> {
+fn advance(entry: &mut Entry, flags: u8, reader: &mut Reader<'_>) -> Result<(), Malformed> {
     if flags >= 2 * SIMILAR_OVERLAY {
         return Err(Malformed);
     }
 
-    entry.sequence = entry.sequence.checked_add(r.varint()?).ok_or(Malformed)?;
+    entry.sequence = entry
+        .sequence
+        .checked_add(reader.varint()?)
+        .ok_or(Malformed)?;
     entry.head.arrived_ms = entry
         .head
         .arrived_ms
-        .wrapping_add_signed(unzigzag(r.varint()?));
-    entry.place.offset = end_of(entry).wrapping_add(unzigzag(r.varint()?) as u32);
-    entry.length = r.varint32()?;
-    entry.crc = r.u32()?;
+        .wrapping_add_signed(unzigzag(reader.varint()?));
+    entry.place.offset = end_of(entry).wrapping_add(unzigzag(reader.varint()?) as u32);
+    entry.length = reader.varint32()?;
+    entry.crc = reader.u32()?;
 
     if flags & SEGMENT != 0 {
-        entry.place.segment = r.varint32()?;
+        entry.place.segment = reader.varint32()?;
     }
     if flags & HEAD != 0 {
         let head = &mut entry.head;
-        head.ttl_ms = r.varint32()?;
-        head.message_format = r.varint32()?;
-        head.priority = r.u8()?;
-        head.flags = HeadFlags(r.u8()?);
-        head.format = ContentFormat::from_code(r.u8()?).ok_or(Malformed)?;
+        head.ttl_ms = reader.varint32()?;
+        head.message_format = reader.varint32()?;
+        head.priority = reader.u8()?;
+        head.flags = HeadFlags(reader.u8()?);
+        head.format = ContentFormat::from_code(reader.u8()?).ok_or(Malformed)?;
     }
     Ok(())
 }

@@ -24,23 +24,23 @@ pub(super) fn encode_usage(usage: &[Usage]) -> Box<[u8]> {
     out[..].into()
 }
 
-fn read_usage(r: &mut Reader<'_>) -> Result<Usage, Malformed> {
+fn read_usage(reader: &mut Reader<'_>) -> Result<Usage, Malformed> {
     Ok(Usage {
-        segment: r.varint32()?,
-        bodies: r.varint32()?,
-        bytes: r.varint()?,
+        segment: reader.varint32()?,
+        bodies: reader.varint32()?,
+        bytes: reader.varint()?,
     })
 }
 
 impl Page {
     /// What the page's bodies keep alive in each segment.
     pub(crate) fn usage(&self) -> impl Iterator<Item = Usage> {
-        let mut r = Reader::new(&self.usage);
+        let mut reader = Reader::new(&self.usage);
         std::iter::from_fn(move || {
-            if r.is_empty() {
+            if reader.is_empty() {
                 return None;
             }
-            Some(read_usage(&mut r).expect("this process has encoded it"))
+            Some(read_usage(&mut reader).expect("this process has encoded it"))
         })
     }
 
@@ -58,25 +58,25 @@ impl Page {
             .put(out);
     }
 
-    pub(crate) fn decode(r: &mut Reader<'_>) -> Result<Page, Malformed> {
+    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Page, Malformed> {
         let extent = Extent {
             place: Place {
-                segment: r.u32()?,
-                offset: r.u32()?,
+                segment: reader.u32()?,
+                offset: reader.u32()?,
             },
-            length: r.u32()?,
-            crc: r.u32()?,
+            length: reader.u32()?,
+            crc: reader.u32()?,
         };
-        let stale = r.u8()? != 0;
-        let members = Members::decode(r)?;
-        let summaries = r.bytes()?;
+        let stale = reader.u8()? != 0;
+        let members = Members::decode(reader)?;
+        let summaries = reader.bytes()?;
         let levels = decode_summaries(summaries)?
             .iter()
             .fold(0, |levels, summary| levels | 1 << summary.level);
-        let usage = (0..r.varint()?)
-            .map(|_| read_usage(r))
+        let usage = (0..reader.varint()?)
+            .map(|_| read_usage(reader))
             .collect::<Result<Vec<_>, _>>()?;
-        let changes = Changes::decode(r)?;
+        let changes = Changes::decode(reader)?;
         let changes = if changes.marks.is_empty() && changes.returns.is_empty() {
             None
         } else {
@@ -120,24 +120,24 @@ impl Changes {
         }
     }
 
-    fn decode(r: &mut Reader<'_>) -> Result<Changes, Malformed> {
+    fn decode(reader: &mut Reader<'_>) -> Result<Changes, Malformed> {
         let mut changes = Changes::default();
-        for _ in 0..r.varint()? {
+        for _ in 0..reader.varint()? {
             changes.marks.push(Mark {
-                first: r.varint()?,
-                last: r.varint()?,
-                times: r.varint32()?,
+                first: reader.varint()?,
+                last: reader.varint()?,
+                times: reader.varint32()?,
             });
         }
 
-        for _ in 0..r.varint()? {
-            let sequence = r.varint()?;
-            let deliveries = r.varint32()?;
-            let attempts = r.varint32()?;
-            let overlay = if r.varint()? == 0 {
+        for _ in 0..reader.varint()? {
+            let sequence = reader.varint()?;
+            let deliveries = reader.varint32()?;
+            let attempts = reader.varint32()?;
+            let overlay = if reader.varint()? == 0 {
                 None
             } else {
-                Some(Box::new(record::overlay(r)?))
+                Some(Box::new(record::read_overlay(reader)?))
             };
             changes.returns.insert(
                 sequence,
@@ -179,25 +179,28 @@ pub(super) fn encode_summaries(summaries: &[Summary]) -> Vec<u8> {
 }
 
 pub(super) fn decode_summaries(bytes: &[u8]) -> Result<Vec<Summary>, Malformed> {
-    let mut r = Reader::new(bytes);
+    let mut reader = Reader::new(bytes);
     let mut summaries = Vec::with_capacity(1);
-    while !r.is_empty() {
-        let level = r.u8()?;
+    while !reader.is_empty() {
+        let level = reader.u8()?;
         if level > 9 {
             return Err(Malformed);
         }
 
         let mut summary = Summary::new(level);
-        summary.first = r.varint()?;
-        summary.last = summary.first.checked_add(r.varint()?).ok_or(Malformed)?;
-        summary.count = r.varint()?;
-        summary.bytes = r.varint()?;
-        summary.arrived_ms = r.varint()?;
-        summary.expires_ms = r.varint()?.wrapping_sub(1);
-        summary.delayed = r.varint()?;
+        summary.first = reader.varint()?;
+        summary.last = summary
+            .first
+            .checked_add(reader.varint()?)
+            .ok_or(Malformed)?;
+        summary.count = reader.varint()?;
+        summary.bytes = reader.varint()?;
+        summary.arrived_ms = reader.varint()?;
+        summary.expires_ms = reader.varint()?.wrapping_sub(1);
+        summary.delayed = reader.varint()?;
         if summary.delayed > 0 {
-            summary.first_due_ms = r.varint()?;
-            summary.last_due_ms = r.varint()?;
+            summary.first_due_ms = reader.varint()?;
+            summary.last_due_ms = reader.varint()?;
         }
         summaries.push(summary);
     }

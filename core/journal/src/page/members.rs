@@ -182,23 +182,23 @@ impl Members {
     }
 
     /// Reads a set that is not empty.
-    pub(super) fn decode(r: &mut Reader<'_>) -> Result<Members, Malformed> {
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Members, Malformed> {
         let mut words = Vec::new();
         let mut next = 0;
-        for _ in 0..r.varint()? {
-            let word = r
+        for _ in 0..reader.varint()? {
+            let word = reader
                 .varint()?
                 .checked_add(next)
                 .filter(|word| *word < u64::MAX / 64)
                 .ok_or(Malformed)?;
-            words.push((word, r.u64()?));
+            words.push((word, reader.u64()?));
             next = word + 1;
         }
 
         let members = if words.is_empty() {
             Members {
-                first: r.varint()?,
-                len: r.varint32()? as usize,
+                first: reader.varint()?,
+                len: reader.varint32()? as usize,
                 words: Box::default(),
             }
         } else {

@@ -1,7 +1,7 @@
 //! Tests the components of a page against simple models.
 
 use super::*;
-use crate::bytes_io::{Draw, Reader};
+use crate::bytes_io::{Reader, Rng};
 use packhorse_model::{ContentFormat, DeadLetter, Head, HeadFlags, Overlay, Reason};
 use std::collections::BTreeSet;
 
@@ -28,8 +28,8 @@ pub(crate) fn entry(sequence: Sequence) -> Entry {
     }
 }
 
-fn random_entries(draw: &mut Draw) -> Vec<Paged> {
-    let mut pick = || [0, 0, 1, u64::MAX, draw.next()][draw.next() as usize % 5];
+fn random_entries(rng: &mut Rng) -> Vec<Paged> {
+    let mut pick = || [0, 0, 1, u64::MAX, rng.next()][rng.next() as usize % 5];
     let entries = (0..40).map(|n| {
         let ttl_ms = pick() as u32;
         let message_format = pick() as u32;
@@ -104,9 +104,9 @@ fn write(entries: &[Paged]) -> (Page, Vec<u8>) {
 
 #[test]
 fn pages_are_read_back_and_damaged_ones_are_refused_without_a_panic() {
-    let mut draw = Draw::new(1);
+    let mut rng = Rng::new(1);
     for _ in 0..300 {
-        let entries = random_entries(&mut draw);
+        let entries = random_entries(&mut rng);
         let (mut page, mut bytes) = write(&entries);
         assert_eq!(
             format!("{:?}", page.read(&bytes).unwrap()),
@@ -129,8 +129,8 @@ fn pages_are_read_back_and_damaged_ones_are_refused_without_a_panic() {
         );
         for _ in 0..9 {
             for target in [&mut bytes, &mut item] {
-                let at = draw.next() as usize % target.len();
-                target[at] ^= draw.next() as u8 | 1;
+                let at = rng.next() as usize % target.len();
+                target[at] ^= rng.next() as u8 | 1;
             }
             assert!(page.read(&bytes).is_err());
             drop(decode(&bytes, |_| true));
@@ -155,10 +155,10 @@ fn an_ordinary_entry_takes_ten_bytes() {
 
 #[test]
 fn members_behave_like_a_set() {
-    let mut draw = Draw::new(2);
+    let mut rng = Rng::new(2);
     for round in 0..200 {
         let mut model: BTreeSet<u64> = (round..400)
-            .filter(|_| draw.next().is_multiple_of(1 + round % 3))
+            .filter(|_| rng.next().is_multiple_of(1 + round % 3))
             .collect();
         let mut members = Members::new(model.iter().copied());
         while let (Some(&lowest), Some(&highest)) = (model.first(), model.last()) {
@@ -173,11 +173,11 @@ fn members_behave_like_a_set() {
                     .eq(model.iter().copied())
             );
             assert_eq!(members.has_gaps(), members.ranges().count() > 1);
-            let first = [lowest, draw.next() % 410][draw.next() as usize % 2];
-            let last = if draw.next().is_multiple_of(20) {
+            let first = [lowest, rng.next() % 410][rng.next() as usize % 2];
+            let last = if rng.next().is_multiple_of(20) {
                 u64::MAX
             } else {
-                first + draw.next() % 70
+                first + rng.next() % 70
             };
             assert_eq!(members.next(first), model.range(first..).next().copied());
             assert_eq!(

@@ -50,10 +50,10 @@ pub(crate) fn put_lane(out: &mut Vec<u8>, id: LaneId, op: &LaneOp) {
 }
 
 #[inline(never)]
-pub(crate) fn lane(
+pub(crate) fn read_lane(
     code: u8,
     flags: u8,
-    r: &mut Reader<'_>,
+    reader: &mut Reader<'_>,
 ) -> Result<Box<(LaneId, LaneOp)>, Malformed> {
     let role = if flags & TARGET == 0 {
         LaneRole::Source
@@ -61,21 +61,21 @@ pub(crate) fn lane(
         LaneRole::Target
     };
     let id = LaneId {
-        queue: QueueId(r.u64()?),
+        queue: QueueId(reader.u64()?),
         role,
-        peer: BrokerId(transactions::id(r)?),
-        peer_queue: QueueId(r.u64()?),
+        peer: BrokerId(transactions::read_id(reader)?),
+        peer_queue: QueueId(reader.u64()?),
     };
-    let epoch = r.u64()?;
+    let epoch = reader.u64()?;
 
     let op = match code {
         code::LANE_OPEN => LaneOp::Open {
             epoch,
-            label: owned(r)?,
+            label: read_owned(reader)?,
         },
         code::LANE_LEAVE => {
-            let state = |r: &mut Reader<'_>| {
-                Ok(if r.u8()? == 0 {
+            let state = |reader: &mut Reader<'_>| {
+                Ok(if reader.u8()? == 0 {
                     Handover::Moving
                 } else {
                     Handover::InDoubt
@@ -83,18 +83,18 @@ pub(crate) fn lane(
             };
             LaneOp::Leave {
                 epoch,
-                floor: r.u64()?,
-                handovers: runs(r, state)?,
+                floor: reader.u64()?,
+                handovers: read_runs(reader, state)?,
             }
         }
         code::LANE_RELEASE => LaneOp::Release {
             epoch,
-            numbers: r.u64()?..r.u64()?,
+            numbers: reader.u64()?..reader.u64()?,
         },
         code::LANE_ARRIVE => LaneOp::Arrive {
             epoch,
-            floor: r.u64()?,
-            origins: origins(r)?,
+            floor: reader.u64()?,
+            origins: read_origins(reader)?,
         },
         code::LANE_CLOSE => LaneOp::Close { up_to: epoch },
         code::LANE_FORGET => LaneOp::Forget,
@@ -118,11 +118,11 @@ pub(crate) fn put_origins(out: &mut Vec<u8>, origins: &[OriginRun]) {
     }
 }
 
-pub(crate) fn origins(r: &mut Reader<'_>) -> Result<Vec<OriginRun>, Malformed> {
+pub(crate) fn read_origins(reader: &mut Reader<'_>) -> Result<Vec<OriginRun>, Malformed> {
     let mut route = Bytes::new();
-    runs(r, |r| {
-        if r.u8()? != 0 {
-            route = owned(r)?;
+    read_runs(reader, |reader| {
+        if reader.u8()? != 0 {
+            route = read_owned(reader)?;
         }
         Ok(route.clone())
     })
@@ -139,11 +139,11 @@ pub(crate) fn put_value(out: &mut Vec<u8>, meta: &Meta) {
 }
 
 #[cold]
-pub(crate) fn value(flags: u8, r: &mut Reader<'_>) -> Result<Box<Meta>, Malformed> {
-    let kind = r.u8()?;
-    let key = owned(r)?;
+pub(crate) fn read_value(flags: u8, reader: &mut Reader<'_>) -> Result<Box<Meta>, Malformed> {
+    let kind = reader.u8()?;
+    let key = read_owned(reader)?;
     let value = if flags & DELETED == 0 {
-        Some(owned(r)?)
+        Some(read_owned(reader)?)
     } else {
         None
     };
@@ -156,25 +156,25 @@ fn put_run<T>(out: &mut Vec<u8>, run: &Run<T>) {
     put_varint(out, run.value);
 }
 
-fn runs<T>(
-    r: &mut Reader<'_>,
+fn read_runs<T>(
+    reader: &mut Reader<'_>,
     mut tag: impl FnMut(&mut Reader<'_>) -> Result<T, Malformed>,
 ) -> Result<Vec<Run<T>>, Malformed> {
-    let runs = (0..r.u32()?).map(|_| {
-        let first = r.varint()?;
-        let count = r.varint()?;
-        let value = r.varint()?;
+    let runs = (0..reader.u32()?).map(|_| {
+        let first = reader.varint()?;
+        let count = reader.varint()?;
+        let value = reader.varint()?;
         first.checked_add(count).ok_or(Malformed)?;
         Ok(Run {
             first,
             count,
             value,
-            tag: tag(r)?,
+            tag: tag(reader)?,
         })
     });
     runs.collect()
 }
 
-fn owned(r: &mut Reader<'_>) -> Result<Bytes, Malformed> {
-    r.bytes().map(Bytes::copy_from_slice)
+fn read_owned(reader: &mut Reader<'_>) -> Result<Bytes, Malformed> {
+    reader.bytes().map(Bytes::copy_from_slice)
 }

@@ -158,7 +158,7 @@ fn decoded(encoded: &Encoded) -> Vec<String> {
                 volatile,
             } => {
                 let body = match stored {
-                    Where::Body {
+                    BatchContent::Body {
                         offset,
                         length,
                         crc: sum,
@@ -167,7 +167,7 @@ fn decoded(encoded: &Encoded) -> Vec<String> {
                         assert_eq!(crc(0, body), sum);
                         String::from_utf8(body.to_vec()).unwrap()
                     }
-                    Where::Large { id, length } => format!("large {id:?} {length}"),
+                    BatchContent::Large { id, length } => format!("large {id:?} {length}"),
                 };
                 assert_eq!(head, sample_head());
                 format!("enqueue {queue}/{sequence} {body} {volatile}")
@@ -278,7 +278,7 @@ fn limits_round_trip_and_settings_of_earlier_versions_have_none() {
             let mut out = Vec::new();
             put_settings(&mut out, &told);
             let mut reader = Reader::new(&out);
-            assert_eq!(settings(&mut reader).ok(), Some(told));
+            assert_eq!(read_settings(&mut reader).ok(), Some(told));
             assert!(reader.is_empty());
             assert_eq!(
                 out.len() == 9,
@@ -287,11 +287,11 @@ fn limits_round_trip_and_settings_of_earlier_versions_have_none() {
             );
             // An unknown flag and an unknown overflow policy are refused.
             out[0] |= 4;
-            assert!(settings(&mut Reader::new(&out)).is_err());
+            assert!(read_settings(&mut Reader::new(&out)).is_err());
             out[0] = LIMITED;
             if out.len() > 9 {
                 *out.last_mut().unwrap() = 3;
-                assert!(settings(&mut Reader::new(&out)).is_err());
+                assert!(read_settings(&mut Reader::new(&out)).is_err());
             }
         }
     }
@@ -308,14 +308,14 @@ fn starts_and_stops_round_trip_and_a_version_1_start_implies_a_crash() {
         last
     }
     assert!(matches!(read(&stop_meta()), Some(Record::Stop)));
-    for end in [End::Stop, End::Crash(0), End::Crash(u64::MAX)] {
+    for end in [RunEnd::Stop, RunEnd::Crash(0), RunEnd::Crash(u64::MAX)] {
         let meta = start_meta(7, 8, end);
         assert!(
             matches!(read(&meta), Some(Record::Start { jump: 8, before }) if before == end),
             "{end:?}"
         );
     }
-    let mut old = start_meta(7, 8, End::Stop);
+    let mut old = start_meta(7, 8, RunEnd::Stop);
     old.truncate(old.len() - 16);
     let at = old.len() - 20;
     old[at..at + 4].copy_from_slice(&24u32.to_le_bytes());
@@ -323,7 +323,7 @@ fn starts_and_stops_round_trip_and_a_version_1_start_implies_a_crash() {
         read(&old),
         Some(Record::Start {
             jump: 8,
-            before: End::Crash(0)
+            before: RunEnd::Crash(0)
         })
     ));
 }
@@ -346,15 +346,15 @@ fn acknowledgements_cost_a_few_bytes_each() {
 
 /// Decodes many copies of `whole` with random byte changes and truncations. Returns how many were refused.
 pub(super) fn read_damaged(whole: &[u8], seed: u64, mut seen: impl FnMut(Record<'_>)) -> u32 {
-    let mut draw = crate::bytes_io::Draw::new(seed);
+    let mut rng = crate::bytes_io::Rng::new(seed);
     let mut refused = 0;
     for _ in 0..20_000 {
         let mut bad = whole.to_vec();
-        for _ in 0..=draw.next() % 4 {
-            let at = (draw.next() % bad.len() as u64) as usize;
-            bad[at] = draw.next() as u8;
+        for _ in 0..=rng.next() % 4 {
+            let at = (rng.next() % bad.len() as u64) as usize;
+            bad[at] = rng.next() as u8;
         }
-        bad.truncate((draw.next() % (2 * bad.len() as u64)) as usize);
+        bad.truncate((rng.next() % (2 * bad.len() as u64)) as usize);
         let mut records = Records::new(&bad);
         loop {
             match records.next() {
@@ -367,12 +367,12 @@ pub(super) fn read_damaged(whole: &[u8], seed: u64, mut seen: impl FnMut(Record<
             }
         }
     }
-    refused
+    error
 }
 
 #[test]
 fn changed_bytes_never_make_the_reader_panic() {
-    let refused = read_damaged(&Encoded::new(all()).meta, 1, |record| {
+    let error = read_damaged(&Encoded::new(all()).meta, 1, |record| {
         if let Record::Acknowledge { ranges, .. } = record {
             let _ = ranges.take(2000).count();
         }

@@ -3,7 +3,10 @@
 //!
 //! This module must not know what effect an operation has.
 
-use super::{Where, close, code, flag_if, head, open, overlay, put_head, put_overlay, put_record};
+use super::{
+    BatchContent, close, code, flag_if, open, put_head, put_overlay, put_record, read_head,
+    read_overlay,
+};
 use crate::bytes_io::{Malformed, Reader, crc, put_bytes, put_u32, put_u64, put_u64s};
 use bytes::Bytes;
 use packhorse_model::{
@@ -86,7 +89,7 @@ impl<C: Copy> Work<C> {
 /// A decoded transaction record. It is boxed in [`super::Record`] to keep that type small, because one is moved for
 /// each message.
 #[derive(Debug)]
-pub(crate) enum Transactional {
+pub(crate) enum TxnRecord {
     TxOps(TxOps),
     TxDrop { txn: TxnId, queue: QueueId },
     Commit(Commit),
@@ -96,13 +99,13 @@ pub(crate) enum Transactional {
     Forget { xid: Xid },
 }
 
-impl Transactional {
+impl TxnRecord {
     /// Returns the operations in the record.
-    pub(crate) fn works(&self) -> impl Iterator<Item = &Work<Where>> {
-        let (works, parts): (&[Work<Where>], &[Part]) = match self {
-            Transactional::TxOps(ops) => (&ops.works, &[]),
-            Transactional::Commit(commit) => (&[], &commit.parts),
-            Transactional::Prepare(prepare) => (&[], &prepare.parts),
+    pub(crate) fn works(&self) -> impl Iterator<Item = &Work<BatchContent>> {
+        let (works, parts): (&[Work<BatchContent>], &[Part]) = match self {
+            TxnRecord::TxOps(ops) => (&ops.works, &[]),
+            TxnRecord::Commit(commit) => (&[], &commit.parts),
+            TxnRecord::Prepare(prepare) => (&[], &prepare.parts),
             _ => (&[], &[]),
         };
         works
@@ -113,8 +116,8 @@ impl Transactional {
     /// Returns the entries of `queue` that this commit removes or this prepare holds.
     pub(crate) fn removed(&self, queue: QueueId) -> impl Iterator<Item = Sequence> {
         let (parts, is_commit): (&[Part], bool) = match self {
-            Transactional::Commit(commit) => (&commit.parts, true),
-            Transactional::Prepare(prepare) => (&prepare.parts, false),
+            TxnRecord::Commit(commit) => (&commit.parts, true),
+            TxnRecord::Prepare(prepare) => (&prepare.parts, false),
             _ => (&[], false),
         };
         let works = parts
@@ -140,7 +143,7 @@ pub(crate) struct Part {
     pub(crate) ahead: Ahead,
     pub(crate) numbers: Option<Numbers>,
     pub(crate) figures: Figures,
-    pub(crate) works: Vec<Work<Where>>,
+    pub(crate) works: Vec<Work<BatchContent>>,
 }
 
 /// See [`packhorse_store::TxOps`].
@@ -149,7 +152,7 @@ pub(crate) struct TxOps {
     pub(crate) txn: TxnId,
     pub(crate) queue: QueueId,
     pub(crate) record: u32,
-    pub(crate) works: Vec<Work<Where>>,
+    pub(crate) works: Vec<Work<BatchContent>>,
 }
 
 /// See [`packhorse_store::Commit`].
@@ -286,84 +289,86 @@ pub(super) fn put(out: &mut Vec<u8>, op: &Op, content: &Content<'_>, large: &mut
 pub(super) fn decode(
     code: u8,
     flags: u8,
-    r: &mut Reader<'_>,
-) -> Result<Box<Transactional>, Malformed> {
+    reader: &mut Reader<'_>,
+) -> Result<Box<TxnRecord>, Malformed> {
     Ok(Box::new(match code {
         code::TX_OPS => {
-            let txn = txn(r)?;
-            let queue = QueueId(r.u64()?);
-            let record = r.u32()?;
-            Transactional::TxOps(TxOps {
+            let txn = read_txn(reader)?;
+            let queue = QueueId(reader.u64()?);
+            let record = reader.u32()?;
+            TxnRecord::TxOps(TxOps {
                 txn,
                 queue,
                 record,
-                works: works(r, within)?,
+                works: read_works(reader, read_content)?,
             })
         }
-        code::TX_DROP => Transactional::TxDrop {
-            txn: txn(r)?,
-            queue: QueueId(r.u64()?),
+        code::TX_DROP => TxnRecord::TxDrop {
+            txn: read_txn(reader)?,
+            queue: QueueId(reader.u64()?),
         },
         code::COMMIT => {
-            let txn = txn(r)?;
-            let at_ms = r.u64()?;
+            let txn = read_txn(reader)?;
+            let at_ms = reader.u64()?;
             let token = if flags & TOKEN != 0 {
-                Some(token(r)?)
+                Some(read_token(reader)?)
             } else {
                 None
             };
             let xid = if flags & XID != 0 {
-                Some(xid(r)?)
+                Some(read_xid(reader)?)
             } else {
                 None
             };
-            Transactional::Commit(Commit {
+            TxnRecord::Commit(Commit {
                 txn,
-                parts: list(r, part)?,
+                parts: read_list(reader, read_part)?,
                 token,
                 xid,
                 at_ms,
             })
         }
         code::PREPARE => {
-            let txn = txn(r)?;
-            let at_ms = r.u64()?;
-            let wall_ms = r.u64()? as i64;
-            let xid = xid(r)?;
-            let client = r.text()?.into();
-            Transactional::Prepare(Prepare {
+            let txn = read_txn(reader)?;
+            let at_ms = reader.u64()?;
+            let wall_ms = reader.u64()? as i64;
+            let xid = read_xid(reader)?;
+            let client = reader.text()?.into();
+            TxnRecord::Prepare(Prepare {
                 txn,
                 xid,
                 client,
-                parts: list(r, part)?,
+                parts: read_list(reader, read_part)?,
                 wall_ms,
                 at_ms,
             })
         }
         code::DECIDE => {
-            let at_ms = r.u64()?;
-            let xid = xid(r)?;
-            let numbers = list(r, numbers_of)?;
-            Transactional::Decide(Decide {
+            let at_ms = reader.u64()?;
+            let xid = read_xid(reader)?;
+            let numbers = read_list(reader, read_numbers_of)?;
+            TxnRecord::Decide(Decide {
                 xid,
                 commit: flags & COMMIT != 0,
                 numbers,
                 at_ms,
             })
         }
-        code::HEURISTIC => Transactional::Heuristic(heuristic(r, flags & COMMIT != 0)?),
-        code::FORGET => Transactional::Forget { xid: xid(r)? },
+        code::HEURISTIC => TxnRecord::Heuristic(read_heuristic(reader, flags & COMMIT != 0)?),
+        code::FORGET => TxnRecord::Forget {
+            xid: read_xid(reader)?,
+        },
         _ => return Err(Malformed),
     }))
 }
 
 /// Reads a count followed by that many items.
-fn list<T>(
-    r: &mut Reader<'_>,
+fn read_list<T>(
+    reader: &mut Reader<'_>,
     read_item: impl Fn(&mut Reader<'_>) -> Result<T, Malformed>,
 ) -> Result<Vec<T>, Malformed> {
-    let count = r.u32()?;
-    (0..count).map(|_| read_item(r)).collect()
+    let count = reader.u32()?;
+    (0..count).map(|_| read_item(reader)).collect()
 }
 
 pub(crate) fn put_txn(out: &mut Vec<u8>, txn: TxnId) {
@@ -372,10 +377,10 @@ pub(crate) fn put_txn(out: &mut Vec<u8>, txn: TxnId) {
     put_u32(out, u32::from(txn.home.0));
 }
 
-pub(crate) fn txn(r: &mut Reader<'_>) -> Result<TxnId, Malformed> {
-    let run = r.u64()?;
-    let number = r.u64()?;
-    let home = r.u32()?;
+pub(crate) fn read_txn(reader: &mut Reader<'_>) -> Result<TxnId, Malformed> {
+    let run = reader.u64()?;
+    let number = reader.u64()?;
+    let home = reader.u32()?;
     Ok(TxnId {
         run,
         number,
@@ -389,26 +394,26 @@ pub(crate) fn put_xid(out: &mut Vec<u8>, xid: &Xid) {
     put_bytes(out, xid.qualifier());
 }
 
-pub(crate) fn xid(r: &mut Reader<'_>) -> Result<Xid, Malformed> {
-    let format_id = r.u32()? as i32;
-    let global = r.bytes()?;
-    let qualifier = r.bytes()?;
+pub(crate) fn read_xid(reader: &mut Reader<'_>) -> Result<Xid, Malformed> {
+    let format_id = reader.u32()? as i32;
+    let global = reader.bytes()?;
+    let qualifier = reader.bytes()?;
     Xid::new(format_id, global, qualifier).map_err(|_| Malformed)
 }
 
-fn token(r: &mut Reader<'_>) -> Result<Token, Malformed> {
-    let broker = BrokerId(id(r)?);
-    let session = ClientSession(id(r)?);
+fn read_token(reader: &mut Reader<'_>) -> Result<Token, Malformed> {
+    let broker = BrokerId(read_id(reader)?);
+    let session = ClientSession(read_id(reader)?);
     Ok(Token {
         broker,
         session,
-        counter: r.u64()?,
+        counter: reader.u64()?,
     })
 }
 
 /// Reads a 16-byte id.
-pub(crate) fn id(r: &mut Reader<'_>) -> Result<[u8; 16], Malformed> {
-    r.take(16)?.try_into().map_err(|_| Malformed)
+pub(crate) fn read_id(reader: &mut Reader<'_>) -> Result<[u8; 16], Malformed> {
+    reader.take(16)?.try_into().map_err(|_| Malformed)
 }
 
 fn put_part(
@@ -453,9 +458,9 @@ fn put_part(
     put_ops(out, ops, content, large);
 }
 
-fn part(r: &mut Reader<'_>) -> Result<Part, Malformed> {
-    let queue = QueueId(r.u64()?);
-    let flags = r.u8()?;
+fn read_part(reader: &mut Reader<'_>) -> Result<Part, Malformed> {
+    let queue = QueueId(reader.u64()?);
+    let flags = reader.u8()?;
     if flags & !(AHEAD | NUMBERS | FIGURES) != 0 {
         return Err(Malformed);
     }
@@ -463,22 +468,22 @@ fn part(r: &mut Reader<'_>) -> Result<Part, Malformed> {
     let ahead = match flags & AHEAD {
         0 => Ahead::default(),
         _ => Ahead {
-            records: r.u32()?,
-            ops: r.u64()?,
-            bytes: r.u64()?,
+            records: reader.u32()?,
+            ops: reader.u64()?,
+            bytes: reader.u64()?,
         },
     };
     let numbers = if flags & NUMBERS == 0 {
         None
     } else {
-        Some(numbers(r)?)
+        Some(read_numbers(reader)?)
     };
     let figures = match flags & FIGURES {
         0 => Figures::default(),
         _ => Figures {
-            adds: r.u64()?,
-            removes: r.u64()?,
-            bytes: r.u64()?,
+            adds: reader.u64()?,
+            removes: reader.u64()?,
+            bytes: reader.u64()?,
         },
     };
 
@@ -487,7 +492,7 @@ fn part(r: &mut Reader<'_>) -> Result<Part, Malformed> {
         ahead,
         numbers,
         figures,
-        works: works(r, within)?,
+        works: read_works(reader, read_content)?,
     })
 }
 
@@ -496,10 +501,10 @@ fn put_numbers(out: &mut Vec<u8>, numbers: &Numbers) {
     put_u32(out, numbers.count);
 }
 
-fn numbers(r: &mut Reader<'_>) -> Result<Numbers, Malformed> {
+fn read_numbers(reader: &mut Reader<'_>) -> Result<Numbers, Malformed> {
     Ok(Numbers {
-        first: r.u64()?,
-        count: r.u32()?,
+        first: reader.u64()?,
+        count: reader.u32()?,
     })
 }
 
@@ -511,8 +516,8 @@ fn put_numbers_of(out: &mut Vec<u8>, numbers: &[(QueueId, Numbers)]) {
     }
 }
 
-fn numbers_of(r: &mut Reader<'_>) -> Result<(QueueId, Numbers), Malformed> {
-    Ok((QueueId(r.u64()?), numbers(r)?))
+fn read_numbers_of(reader: &mut Reader<'_>) -> Result<(QueueId, Numbers), Malformed> {
+    Ok((QueueId(reader.u64()?), read_numbers(reader)?))
 }
 
 /// Encodes a heuristic decision, except for `commit`, which the caller stores as a flag.
@@ -544,11 +549,14 @@ pub(crate) fn put_heuristic(out: &mut Vec<u8>, heuristic: &Heuristic) {
     put_numbers_of(out, numbers);
 }
 
-pub(crate) fn heuristic(r: &mut Reader<'_>, commit: bool) -> Result<Heuristic, Malformed> {
-    let at_ms = r.u64()?;
-    let wall_ms = r.u64()? as i64;
-    let outcome = r.u8()?;
-    let queue = QueueId(r.u64()?);
+pub(crate) fn read_heuristic(
+    reader: &mut Reader<'_>,
+    commit: bool,
+) -> Result<Heuristic, Malformed> {
+    let at_ms = reader.u64()?;
+    let wall_ms = reader.u64()? as i64;
+    let outcome = reader.u8()?;
+    let queue = QueueId(reader.u64()?);
     let outcome = match outcome {
         1 => HeuristicOutcome::Committed,
         2 => HeuristicOutcome::RolledBack,
@@ -557,14 +565,14 @@ pub(crate) fn heuristic(r: &mut Reader<'_>, commit: bool) -> Result<Heuristic, M
         _ => return Err(Malformed),
     };
 
-    let xid = xid(r)?;
-    let who = r.text()?.into();
-    let reason = r.text()?.into();
+    let xid = read_xid(reader)?;
+    let who = reader.text()?.into();
+    let reason = reader.text()?.into();
     Ok(Heuristic {
         xid,
         outcome,
         commit,
-        numbers: list(r, numbers_of)?,
+        numbers: read_list(reader, read_numbers_of)?,
         who,
         reason,
         wall_ms,
@@ -670,22 +678,22 @@ pub(crate) fn put_id(out: &mut Vec<u8>, id: DuplicateId) {
 
 /// Reads a count followed by that many operations. `content` reads the location of an added message, given whether it
 /// is large.
-pub(crate) fn works<C>(
-    r: &mut Reader<'_>,
+pub(crate) fn read_works<C>(
+    reader: &mut Reader<'_>,
     content: impl Fn(&mut Reader<'_>, bool) -> Result<C, Malformed>,
 ) -> Result<Vec<Work<C>>, Malformed> {
-    let count = r.u32()? as usize;
+    let count = reader.u32()? as usize;
     // Bound the allocation by the input size, because the count may be corrupt.
-    let mut works = Vec::with_capacity(count.min(r.left() / REMOVE_BYTES));
+    let mut works = Vec::with_capacity(count.min(reader.left() / REMOVE_BYTES));
     for _ in 0..count {
-        works.push(match r.u8()? {
+        works.push(match reader.u8()? {
             kind @ (ADD | ADD_LARGE) => Work::Add {
-                index: r.u32()?,
-                head: head(r)?,
-                content: content(r, kind == ADD_LARGE)?,
+                index: reader.u32()?,
+                head: read_head(reader)?,
+                content: content(reader, kind == ADD_LARGE)?,
             },
             REMOVE => {
-                let (sequence, deliveries, attempts) = remove(r)?;
+                let (sequence, deliveries, attempts) = read_remove(reader)?;
                 Work::Remove {
                     sequence,
                     deliveries,
@@ -694,8 +702,8 @@ pub(crate) fn works<C>(
                 }
             }
             kind @ (RETURN | RETURN_CHANGED) => {
-                let (sequence, deliveries, attempts) = remove(r)?;
-                let redelivery = Some(Arc::new(redelivery(r, kind == RETURN_CHANGED)?));
+                let (sequence, deliveries, attempts) = read_remove(reader)?;
+                let redelivery = Some(Arc::new(read_redelivery(reader, kind == RETURN_CHANGED)?));
                 Work::Remove {
                     sequence,
                     deliveries,
@@ -703,11 +711,11 @@ pub(crate) fn works<C>(
                     redelivery,
                 }
             }
-            DUPLICATE_ID => Work::DuplicateId(DuplicateId(id(r)?)),
+            DUPLICATE_ID => Work::DuplicateId(DuplicateId(read_id(reader)?)),
             NUMBER => Work::Number {
-                producer: ProducerId(id(r)?),
-                number: r.u64()?,
-                floor: r.u64()?,
+                producer: ProducerId(read_id(reader)?),
+                number: reader.u64()?,
+                floor: reader.u64()?,
             },
             _ => return Err(Malformed),
         });
@@ -717,16 +725,16 @@ pub(crate) fn works<C>(
 
 /// Reads the sequence number, the delivery count and the attempt count of a removed entry.
 #[inline]
-fn remove(r: &mut Reader<'_>) -> Result<(Sequence, u32, u32), Malformed> {
-    let mut r = Reader::new(r.take(REMOVE_BYTES - 1)?);
-    Ok((r.u64()?, r.u32()?, r.u32()?))
+fn read_remove(reader: &mut Reader<'_>) -> Result<(Sequence, u32, u32), Malformed> {
+    let mut reader = Reader::new(reader.take(REMOVE_BYTES - 1)?);
+    Ok((reader.u64()?, reader.u32()?, reader.u32()?))
 }
 
-fn redelivery(r: &mut Reader<'_>, changed: bool) -> Result<Redelivery, Malformed> {
-    let deliveries = r.u32()?;
-    let attempts = r.u32()?;
+fn read_redelivery(reader: &mut Reader<'_>, changed: bool) -> Result<Redelivery, Malformed> {
+    let deliveries = reader.u32()?;
+    let attempts = reader.u32()?;
     let overlay = if changed {
-        Some(Box::new(overlay(r)?))
+        Some(Box::new(read_overlay(reader)?))
     } else {
         None
     };
@@ -739,17 +747,20 @@ fn redelivery(r: &mut Reader<'_>, changed: bool) -> Result<Redelivery, Malformed
 
 /// Reads the location of a message's content within its batch, or of its large-message file.
 #[inline]
-pub(super) fn within(r: &mut Reader<'_>, large: bool) -> Result<Where, Malformed> {
+pub(super) fn read_content(
+    reader: &mut Reader<'_>,
+    large: bool,
+) -> Result<BatchContent, Malformed> {
     Ok(if large {
-        Where::Large {
-            id: LargeId(r.u64()?),
-            length: r.u64()?,
+        BatchContent::Large {
+            id: LargeId(reader.u64()?),
+            length: reader.u64()?,
         }
     } else {
-        Where::Body {
-            offset: r.u32()?,
-            length: r.u32()?,
-            crc: r.u32()?,
+        BatchContent::Body {
+            offset: reader.u32()?,
+            length: reader.u32()?,
+            crc: reader.u32()?,
         }
     })
 }

@@ -7,8 +7,8 @@
 //!
 //! Must not handle blocks that are known to have been confirmed: damage there fails the start.
 
-use super::scan::{Scan, Unproved};
-use super::{Found, UNCONFIRMED_BYTES};
+use super::scan::{PendingBlock, Scan};
+use super::{FoundSegment, UNCONFIRMED_BYTES};
 use crate::block::{BlockHeader, HEADER, UNIT};
 use crate::bytes_io::crc;
 use crate::error::JournalError;
@@ -44,7 +44,7 @@ impl Scan<'_, '_> {
         at: usize,
         offset: u64,
     ) -> Result<bool, JournalError> {
-        let Found {
+        let FoundSegment {
             header: segment,
             size,
             ..
@@ -92,7 +92,7 @@ impl Scan<'_, '_> {
         if meta.len() < header.meta as usize {
             return Ok(false);
         }
-        if !BlockHeader::meta_holds(&head, &meta, segment.salt) {
+        if !BlockHeader::meta_matches(&head, &meta, segment.salt) {
             let expected = u32::from_le_bytes([head[56], head[57], head[58], head[59]]);
             match flipped_bit(segment.salt, &meta, expected) {
                 Some(in_meta) if bit.is_none() => {
@@ -104,7 +104,7 @@ impl Scan<'_, '_> {
         }
         let Some(bit) = bit else { return Ok(false) };
 
-        let block = Unproved {
+        let block = PendingBlock {
             segment: at,
             offset,
             header,

@@ -1,6 +1,6 @@
 //! Sorts the files of `journal/` and `pool/` by their headers into segments, spares and leftovers.
 
-use super::{Disk, Found, damaged, verify};
+use super::{Disk, FoundSegment, damaged, verify};
 use crate::block::{self, BlockHeader, UNIT};
 use crate::checkpointer::Summary;
 use crate::compaction::COLD_RUN;
@@ -18,7 +18,7 @@ const UNCACHED: u32 = 8;
 #[derive(Default)]
 pub(super) struct Files {
     /// Sorted by id.
-    pub(super) segments: Vec<Found>,
+    pub(super) segments: Vec<FoundSegment>,
     /// Files in the pool, whether usable or not.
     pub(super) spares: Vec<(FileName, u64)>,
     /// Files in `journal/` that were never used.
@@ -130,7 +130,7 @@ impl Files {
                 disk.misnamed.insert(to, name);
             }
 
-            files.segments.push(Found {
+            files.segments.push(FoundSegment {
                 header,
                 size,
                 blocks,

@@ -1,6 +1,6 @@
 //! Reads the log in order, and distinguishes a torn tail from damage.
 
-use super::{Disk, Found, damaged, flipped_bit};
+use super::{Disk, FoundSegment, damaged, flipped_bit};
 use crate::block::{self, BlockHeader, HEADER, UNIT};
 use crate::bytes_io::crc;
 use crate::checkpoint::Header;
@@ -10,7 +10,7 @@ use crate::head::LogHead;
 use crate::index::Place;
 use crate::io::FileName;
 use crate::record::stop_meta;
-use crate::transactions::Refused;
+use crate::transactions::ApplyError;
 use bytes::Bytes;
 use std::collections::VecDeque;
 
@@ -72,7 +72,7 @@ impl Window {
 }
 
 /// A block with a valid header and metadata, which is not yet known to have been confirmed.
-pub(super) struct Unproved {
+pub(super) struct PendingBlock {
     /// The position of the block's segment in [`Scan::segments`].
     pub(super) segment: usize,
     pub(super) offset: u64,
@@ -83,13 +83,13 @@ pub(super) struct Unproved {
 /// The state of a pass over the log.
 pub(super) struct Scan<'a, 'd> {
     pub(super) disk: &'a mut Disk<'d>,
-    pub(super) segments: &'a [Found],
+    pub(super) segments: &'a [FoundSegment],
     pub(super) window: Window,
     pub(super) fold: Fold,
     /// Blocks up to this number are known to have been confirmed.
     pub(super) durable: u64,
     /// Blocks that were read but not applied, because they may still prove to be a torn tail.
-    pub(super) unproved: VecDeque<Unproved>,
+    pub(super) pending: VecDeque<PendingBlock>,
     /// The position in `segments` and the offset at which the next block is expected.
     pub(super) stop: (usize, u64),
     pub(super) head: Option<LogHead>,
@@ -125,7 +125,7 @@ impl<'a, 'd> Scan<'a, 'd> {
     /// the log.
     pub(super) fn new(
         disk: &'a mut Disk<'d>,
-        segments: &'a [Found],
+        segments: &'a [FoundSegment],
         fold: Fold,
         checkpoint: Option<&Header>,
         head: Option<LogHead>,
@@ -138,16 +138,16 @@ impl<'a, 'd> Scan<'a, 'd> {
             .max()
             .unwrap_or(0);
 
-        let moment = checkpoint.map(|header| header.moment);
+        let position = checkpoint.map(|header| header.position);
         let stop = (
             0,
-            moment.map_or(UNIT, |moment| u64::from(moment.place.offset)),
+            position.map_or(UNIT, |position| u64::from(position.place.offset)),
         );
         let end = LogEnd {
-            number: moment.map_or(1, |moment| moment.block + 1),
-            chain: moment.map_or(0, |moment| moment.chain),
-            time: moment.map(|moment| (moment.broker_ms, moment.wall_ms)),
-            stopped: moment.is_some_and(|moment| moment.stopped),
+            number: position.map_or(1, |position| position.block + 1),
+            chain: position.map_or(0, |position| position.chain),
+            time: position.map(|position| (position.broker_ms, position.wall_ms)),
+            stopped: position.is_some_and(|position| position.stopped),
             ..LogEnd::default()
         };
         let durable = cut.max(checkpoint.map_or(0, |header| header.seen));
@@ -158,7 +158,7 @@ impl<'a, 'd> Scan<'a, 'd> {
             window: Window::default(),
             fold,
             durable,
-            unproved: VecDeque::new(),
+            pending: VecDeque::new(),
             stop,
             head,
             end,
@@ -237,14 +237,14 @@ impl<'a, 'd> Scan<'a, 'd> {
         }
 
         let meta = self.bytes(at, offset + HEADER as u64, header.meta)?;
-        if !BlockHeader::meta_holds(&bytes, &meta, segment.header.salt)
+        if !BlockHeader::meta_matches(&bytes, &meta, segment.header.salt)
             || offset + u64::from(header.length) > segment.size
         {
             return Ok(None);
         }
 
         self.window.adapt_to(&header);
-        self.unproved.push_back(Unproved {
+        self.pending.push_back(PendingBlock {
             segment: at,
             offset,
             header,
@@ -256,7 +256,7 @@ impl<'a, 'd> Scan<'a, 'd> {
         // Each header records which blocks were durable when it was built. Those cannot be torn, so they are applied without reading their bodies.
         self.durable = self.durable.max(header.durable);
         while let Some(block) = self
-            .unproved
+            .pending
             .pop_front_if(|block| block.header.number <= self.durable)
         {
             self.apply(&block)?;
@@ -264,14 +264,14 @@ impl<'a, 'd> Scan<'a, 'd> {
         Ok(Some(header.padded()))
     }
 
-    pub(super) fn apply(&mut self, block: &Unproved) -> Result<(), JournalError> {
+    pub(super) fn apply(&mut self, block: &PendingBlock) -> Result<(), JournalError> {
         let id = self.segments[block.segment].header.id;
         self.fold
             .apply_with(&block.meta, content_of(id, block), &mut |extent| {
                 self.disk.read_page(extent)
             })
-            .map_err(|refused| {
-                apply_error(refused, id, block.offset, block.header.number, &self.fold)
+            .map_err(|error| {
+                apply_error(error, id, block.offset, block.header.number, &self.fold)
             })?;
 
         self.end.time = Some((block.header.broker_ms, block.header.wall_ms));
@@ -315,7 +315,7 @@ impl<'a, 'd> Scan<'a, 'd> {
             if self.end.number >= self.limit(at) {
                 continue;
             }
-            let Found {
+            let FoundSegment {
                 header: segment,
                 size,
                 ..
@@ -342,7 +342,7 @@ impl<'a, 'd> Scan<'a, 'd> {
 
     /// Applies the last blocks, which no later header proves durable. Such a block counts if `HEAD` covers it or all its bodies are intact. The torn tail begins with the first one that does not count; returns its file and offset.
     fn apply_complete_blocks(&mut self) -> Result<Option<(String, u64)>, JournalError> {
-        while let Some(block) = self.unproved.pop_front() {
+        while let Some(block) = self.pending.pop_front() {
             if self.was_flushed(block.header.number) || self.has_intact_bodies(&block)? {
                 self.apply(&block)?;
                 continue;
@@ -350,7 +350,7 @@ impl<'a, 'd> Scan<'a, 'd> {
 
             self.end.number = block.header.number;
             self.end.chain = block.header.previous;
-            self.unproved.clear();
+            self.pending.clear();
             let name = FileName::Segment(self.segments[block.segment].header.id);
             return Ok(Some((name.to_string(), block.offset)));
         }
@@ -358,7 +358,7 @@ impl<'a, 'd> Scan<'a, 'd> {
     }
 
     /// Returns whether all bodies of a block were written. One flipped bit in a body is tolerated, because a torn write does not cause that.
-    pub(super) fn has_intact_bodies(&mut self, block: &Unproved) -> Result<bool, JournalError> {
+    pub(super) fn has_intact_bodies(&mut self, block: &PendingBlock) -> Result<bool, JournalError> {
         let id = self.segments[block.segment].header.id;
         let content = content_of(id, block);
         let bodies = Fold::bodies_of(&block.meta, content)
@@ -372,7 +372,7 @@ impl<'a, 'd> Scan<'a, 'd> {
     }
 }
 
-fn content_of(segment: u32, block: &Unproved) -> Place {
+fn content_of(segment: u32, block: &PendingBlock) -> Place {
     content_at(segment, block.offset, &block.header)
 }
 
@@ -386,21 +386,21 @@ pub(super) fn content_at(segment: u32, offset: u64, header: &BlockHeader) -> Pla
 
 /// The error for a block that cannot be applied.
 pub(super) fn apply_error(
-    refused: Refused,
+    error: ApplyError,
     segment: u32,
     offset: u64,
     block: u64,
     fold: &Fold,
 ) -> JournalError {
-    match refused {
-        Refused::Malformed => unknown_record(segment, block),
-        Refused::Missing(what) => damaged(
+    match error {
+        ApplyError::Malformed => unknown_record(segment, block),
+        ApplyError::Missing(what) => damaged(
             FileName::Segment(segment),
             offset,
             format!("block {block}: {what}"),
             fold,
         ),
-        Refused::Page { place, queue, what } => {
+        ApplyError::Page { place, queue, what } => {
             let segment = FileName::Segment(place.segment).to_string();
             JournalError::Damaged {
                 segment,

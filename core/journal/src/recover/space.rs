@@ -2,7 +2,7 @@
 //!
 //! Runs only after the log has been verified.
 
-use super::{Disk, Found};
+use super::{Disk, FoundSegment};
 use crate::block::UNIT;
 use crate::error::JournalError;
 use crate::head::LogHead;
@@ -17,7 +17,7 @@ const MIN_VOLUME_SEGMENTS: u64 = 16;
 /// Maximum size of the ballast and of each preallocated checkpoint.
 const MAX_PREALLOCATED_BYTES: u64 = 1 << 20;
 
-impl Found {
+impl FoundSegment {
     pub(super) fn is_trimmed(&self) -> bool {
         self.size % UNIT == TRIM_MARGIN
     }
@@ -71,7 +71,7 @@ pub(super) fn make_space<'a>(
     supply: &mut Supply,
     monitor: &SpaceMonitor,
     segment_bytes: u64,
-    tail: impl Iterator<Item = (&'a mut Found, (u64, bool))>,
+    tail: impl Iterator<Item = (&'a mut FoundSegment, (u64, bool))>,
 ) -> Result<(), JournalError> {
     let is_exhausted = reclaim(disk, supply)? < segment_bytes && supply.spare_count() == 0;
 

@@ -1,8 +1,8 @@
 //! Checks that distinguish lost or overwritten files from what a crash leaves. None of them changes the disk.
 
-use super::{Disk, Found, READ_BYTES, Replay, Scan, damaged, find_store, replay};
+use super::{Disk, FoundSegment, READ_BYTES, Replay, Scan, damaged, find_store, replay};
 use crate::block::{self, UNIT};
-use crate::bytes_io::Draw;
+use crate::bytes_io::Rng;
 use crate::error::JournalError;
 use crate::fold::Fold;
 use crate::head::LogHead;
@@ -32,7 +32,7 @@ pub(crate) fn replay_as_start(disk: &mut dyn BlockingDisk) -> Result<Replayed, J
         inner: disk,
         misnamed: SortedMap::new(),
     };
-    let store = find_store(&mut disk, &mut Draw::new(0), None)?;
+    let store = find_store(&mut disk, &mut Rng::new(0), None)?;
     let Replay { fold, end, .. } = replay(&mut disk, store, Remember::unexpiring(), u64::MAX)?;
     Ok(Replayed {
         fold,
@@ -122,7 +122,7 @@ pub(super) fn check_large_files(
     }
 }
 
-impl Found {
+impl FoundSegment {
     /// Returns whether something other than a start has shortened the file.
     pub(super) fn is_truncated(&self) -> bool {
         self.size < self.header.size && !self.is_trimmed()

@@ -89,7 +89,7 @@ impl Blocks {
             offset: u32::try_from(start + u64::from(header.meta)).ok()?,
         };
         let stored = self.read(source, start, header.meta);
-        let meta = if BlockHeader::meta_holds(&head, &stored, self.salt) {
+        let meta = if BlockHeader::meta_matches(&head, &stored, self.salt) {
             Some(stored)
         } else if corrected {
             // At most one bit of a block is corrected.
@@ -169,7 +169,7 @@ pub(super) fn find_salt(source: &mut Source<'_>, file: &SegmentFile) -> Option<u
             continue;
         };
         let meta = blocks.read(source, offset + HEADER as u64, header.meta);
-        if BlockHeader::meta_holds(&head, &meta, salt) {
+        if BlockHeader::meta_matches(&head, &meta, salt) {
             return Some(salt);
         }
     }

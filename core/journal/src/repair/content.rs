@@ -161,10 +161,10 @@ pub(crate) enum LargeHeader {
 impl LargeHeader {
     pub(crate) fn of(bytes: &[u8], id: LargeId, store: &[u8; 16]) -> LargeHeader {
         const STORE: std::ops::Range<usize> = 16..32;
-        const SUMMED: usize = 40;
+        const CHECKSUMMED_BYTES: usize = 40;
         let is_valid = bytes
-            .get(SUMMED..SUMMED + 4)
-            .is_some_and(|sum| sum == crc(0, &bytes[..SUMMED]).to_le_bytes());
+            .get(CHECKSUMMED_BYTES..CHECKSUMMED_BYTES + 4)
+            .is_some_and(|sum| sum == crc(0, &bytes[..CHECKSUMMED_BYTES]).to_le_bytes());
         if large::is_header_of(id, store, bytes) {
             LargeHeader::Intact
         } else if is_valid && bytes[STORE] != *store {

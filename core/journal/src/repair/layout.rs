@@ -4,7 +4,7 @@ use super::source::Source;
 use super::{Findings, blocks, is_unfinished};
 use crate::block::UNIT;
 use crate::bytes_io::crc;
-use crate::checkpoint::{self, Header, Held};
+use crate::checkpoint::{self, Header, HeldSegment};
 use crate::error::JournalError;
 use crate::fold::Fold;
 use crate::head::LogHead;
@@ -117,7 +117,7 @@ impl Layout {
         identities.extend(
             checkpoints
                 .iter()
-                .filter_map(|checkpoint| Some(checkpoint.header?.moment.store)),
+                .filter_map(|checkpoint| Some(checkpoint.header?.position.store)),
         );
         identities.extend(files.iter().filter_map(|file| Some(file.header?.store)));
         layout.store = most_frequent(identities).ok_or_else(|| {
@@ -176,8 +176,8 @@ impl Layout {
             is_blank,
         } in files
         {
-            let own =
-                header.filter(|header| header.moment.store == self.store && header.length <= size);
+            let own = header
+                .filter(|header| header.position.store == self.store && header.length <= size);
             match own.filter(|header| load(source, slot, header).is_some()) {
                 Some(header)
                     if self
@@ -194,7 +194,7 @@ impl Layout {
             let is_older = header
                 .zip(newest)
                 .is_some_and(|(header, newest)| header.number < newest.number);
-            if (is_blank || is_older) && !newest.is_some_and(|newest| newest.moment.stopped) {
+            if (is_blank || is_older) && !newest.is_some_and(|newest| newest.position.stopped) {
                 findings.warnings.push(format!(
                     "{name} is unusable: it was interrupted or is damaged"
                 ));
@@ -217,7 +217,7 @@ impl Layout {
     pub(super) fn load_checkpoint(
         &self,
         source: &mut Source<'_>,
-    ) -> Option<(Header, Fold, Vec<Held>)> {
+    ) -> Option<(Header, Fold, Vec<HeldSegment>)> {
         let (slot, header) = self.checkpoint?;
         load(source, slot, &header).map(|(fold, held)| (header, fold, held))
     }
@@ -258,13 +258,13 @@ impl Layout {
             .segments
             .values()
             .filter_map(|file| Some(file.header?.run));
-        runs.chain(self.checkpoint.map(|(_, header)| header.moment.run))
+        runs.chain(self.checkpoint.map(|(_, header)| header.position.run))
             .max()
             .unwrap_or(0)
     }
 }
 
-fn load(source: &mut Source<'_>, slot: Slot, header: &Header) -> Option<(Fold, Vec<Held>)> {
+fn load(source: &mut Source<'_>, slot: Slot, header: &Header) -> Option<(Fold, Vec<HeldSegment>)> {
     let bytes = source.read(
         FileName::Checkpoint(slot),
         UNIT,

@@ -5,16 +5,16 @@ use super::layout::{Layout, SegmentFile};
 use super::source::Source;
 use super::{Findings, Gap, Messages, Sequences};
 use crate::block::UNIT;
-use crate::checkpoint::{Header, Held};
+use crate::checkpoint::{Header, HeldSegment};
 use crate::compaction::COLD_RUN;
 use crate::error::JournalError;
 use crate::fold::Fold;
 use crate::fold::tolerant::Tolerance;
 use crate::index::Place;
 use crate::io::FileName;
-use crate::record::{End, start_meta};
+use crate::record::{RunEnd, start_meta};
 use crate::recover::Replayed;
-use crate::transactions::Refused;
+use crate::transactions::ApplyError;
 use packhorse_model::SortedSet;
 use packhorse_store::{RESERVE, Remember};
 use std::ops::Bound;
@@ -51,12 +51,12 @@ fn replay_once(
         None => (None, Fold::new(Remember::unexpiring())),
     };
 
-    let moment = checkpoint.map(|header| header.moment);
-    let start = moment.map_or(Place::default(), |moment| moment.place);
-    let mut next_block = moment.map_or(1, |moment| moment.block + 1);
-    let mut chain = moment.map_or(0, |moment| moment.chain);
-    let mut run = moment.map_or(0, |moment| moment.run);
-    let mut time = moment.map(|moment| (moment.broker_ms, moment.wall_ms));
+    let position = checkpoint.map(|header| header.position);
+    let start = position.map_or(Place::default(), |position| position.place);
+    let mut next_block = position.map_or(1, |position| position.block + 1);
+    let mut chain = position.map_or(0, |position| position.chain);
+    let mut run = position.map_or(0, |position| position.run);
+    let mut time = position.map(|position| (position.broker_ms, position.wall_ms));
     let seen = checkpoint.map_or(0, |header| header.seen);
     // The highest block that is known to have been written.
     let mut highest_written = seen.max(layout.head.map_or(0, |head| head.block));
@@ -167,17 +167,17 @@ pub(super) fn end_run(
     layout: &Layout,
 ) -> Result<(), JournalError> {
     fold.apply_with(
-        &start_meta(0, RESERVE, End::Stop),
+        &start_meta(0, RESERVE, RunEnd::Stop),
         Place::default(),
         &mut |extent| layout.read_page(source, extent),
     )
-    .map_err(|refused| failure(refused, FileName::Store))
+    .map_err(|error| failure(error, FileName::Store))
 }
 
 /// The error for what cannot be skipped: a record of a newer format, or a page that was readable a moment ago.
-pub(super) fn failure(refused: Refused, file: FileName) -> JournalError {
-    match refused {
-        Refused::Page { place, what, .. } => JournalError::Fault {
+pub(super) fn failure(error: ApplyError, file: FileName) -> JournalError {
+    match error {
+        ApplyError::Page { place, what, .. } => JournalError::Fault {
             op: "read again",
             path: FileName::Segment(place.segment).to_string(),
             error: what,
@@ -192,7 +192,7 @@ fn for_each_block(
     layout: &Layout,
     file: &SegmentFile,
     offset: u64,
-    visit: &mut dyn FnMut(&mut Source<'_>, Block) -> Result<(), Refused>,
+    visit: &mut dyn FnMut(&mut Source<'_>, Block) -> Result<(), ApplyError>,
 ) -> Result<(), JournalError> {
     let Some(salt) = file.salt(source) else {
         return Ok(());
@@ -211,7 +211,7 @@ fn for_each_block(
         .next(source)
         .filter(|block| block.header.run == COLD_RUN || block.header.number < limit)
     {
-        visit(source, block).map_err(|refused| failure(refused, file.name))?;
+        visit(source, block).map_err(|error| failure(error, file.name))?;
     }
     Ok(())
 }
@@ -220,7 +220,7 @@ fn for_each_block(
 fn find_listed(
     source: &mut Source<'_>,
     layout: &Layout,
-    held: &[Held],
+    held: &[HeldSegment],
     fold: &mut Fold,
 ) -> Result<(), JournalError> {
     for held in held.iter().filter(|held| held.listed > 0) {
@@ -292,7 +292,7 @@ fn rebuild_pages(
                 Some(meta) if block.header.run == COLD_RUN => {
                     history.apply_copies(&meta, block.content, &mut tolerance)
                 }
-                Some(meta) if block.header.number <= checkpoint.moment.block => {
+                Some(meta) if block.header.number <= checkpoint.position.block => {
                     history.apply_tolerantly(&meta, block.content, &mut |_| None, &mut tolerance)
                 }
                 _ => Ok(()),

@@ -144,13 +144,13 @@ impl Walk<'_, '_> {
                     layout.read_page(source, extent)
                 });
                 *ahead = entries
-                    .map_err(|refused| failure(refused, FileName::Store))?
+                    .map_err(|error| failure(error, FileName::Store))?
                     .into();
             }
 
             if let Some(next) = ahead.front() {
                 // A large message has no place in a segment, so its queue keeps its turn.
-                let next_place = if next.entry.large() {
+                let next_place = if next.entry.is_large() {
                     place
                 } else {
                     next.entry.place

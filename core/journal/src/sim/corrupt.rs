@@ -11,7 +11,7 @@ mod salvage;
 use super::crash_points::stores::{History, store, workload};
 use super::upgrade::{FIXTURES, plant};
 use super::{CrashMode, SimDisk};
-use crate::bytes_io::Draw;
+use crate::bytes_io::Rng;
 use crate::repair::{Findings, Inspection, Messages, Sequences, begin_copy, finish_copy};
 use crate::{BlockingDisk, FileName, JournalError, Slot};
 use contents::{Contents, Key, NOW, options};
@@ -171,7 +171,7 @@ pub fn corrupt(cases: Range<u64>) -> BTreeMap<&'static str, Outcomes> {
         let (_, original) = current.get_or_insert_with(|| (n, Original::new(n)));
         let mut disk = original.disk.clone();
         let kind = DAMAGE_KINDS[case as usize % DAMAGE_KINDS.len()];
-        let how = damage::inflict(&mut disk, &other, kind, &mut Draw::new(case));
+        let how = damage::inflict(&mut disk, &other, kind, &mut Rng::new(case));
         let outcomes = all.entry(kind).or_default();
         outcomes.compacted += u64::from(original.is_compacted);
         if let Err(error) = original.check(&disk, case.is_multiple_of(2), outcomes) {

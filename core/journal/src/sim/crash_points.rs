@@ -9,7 +9,7 @@
 pub(super) mod backups;
 pub(super) mod stores;
 
-use crate::bytes_io::Draw;
+use crate::bytes_io::Rng;
 use crate::error::JournalError;
 use crate::io::{DiskOp, FileName, IoId};
 use crate::options::Options;
@@ -184,7 +184,7 @@ struct Point<'a> {
 
 impl Point<'_> {
     fn crash(&self, disk: &SimDisk, id: IoId, op: &DiskOp, tally: &mut Tally) {
-        let mut draw = Draw::new(self.seed ^ self.n.wrapping_mul(0x1234_5678_9abc_def1));
+        let mut draw = Rng::new(self.seed ^ self.n.wrapping_mul(0x1234_5678_9abc_def1));
         let variants = [When::Before, When::During, When::After].map(|when| {
             let modes = match when {
                 When::Before => [CrashMode::Lose, CrashMode::Torn(512), CrashMode::Torn(4096)],
@@ -208,7 +208,7 @@ impl Point<'_> {
             let left = disk.crash(mode, draw.next());
             let mut case = Case {
                 point: self,
-                draw: Draw::new(draw.next()),
+                draw: Rng::new(draw.next()),
                 tally,
             };
             match case.check(left) {
@@ -229,7 +229,7 @@ impl Point<'_> {
 
 struct Case<'a> {
     point: &'a Point<'a>,
-    draw: Draw,
+    draw: Rng,
     tally: &'a mut Tally,
 }
 
@@ -378,7 +378,7 @@ fn open(
 pub struct Player {
     sim: Sim,
     handles: Vec<SimStore>,
-    pub(super) draw: Draw,
+    pub(super) draw: Rng,
     states: Vec<Model>,
     confirmed: usize,
     /// The shard and ticket of each batch, in submission order.
@@ -407,7 +407,7 @@ impl Player {
             next_large: sim.handle(ShardId(0)).run() << 32,
             next_txn: 0,
             sim,
-            draw: Draw::new(seed),
+            draw: Rng::new(seed),
             states: vec![state],
             confirmed: 0,
             tickets: Vec::new(),

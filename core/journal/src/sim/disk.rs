@@ -6,7 +6,7 @@
 
 mod volume;
 
-use crate::bytes_io::Draw;
+use crate::bytes_io::Rng;
 use crate::head::LogHead;
 use crate::io::{
     BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoErrorKind, IoId, IoResult,
@@ -129,7 +129,7 @@ struct Running {
 /// An in-memory disk with a page cache, seeded latencies, power cuts and fault injection.
 #[derive(Clone, Debug)]
 pub struct SimDisk {
-    draw: Draw,
+    draw: Rng,
     now_us: u64,
     files: BTreeMap<u64, File>,
     next_file: u64,
@@ -155,7 +155,7 @@ impl SimDisk {
     /// An empty disk.
     pub fn new(seed: u64) -> SimDisk {
         SimDisk {
-            draw: Draw::new(seed),
+            draw: Rng::new(seed),
             now_us: 0,
             files: BTreeMap::new(),
             next_file: 1,
@@ -711,9 +711,9 @@ impl SimDisk {
     /// Returns the disk as it is after a crash. No operation is running and, after a power cut, nothing is unsynced.
     #[must_use]
     pub fn crash(&self, mode: CrashMode, seed: u64) -> SimDisk {
-        let mut draw = Draw::new(seed);
+        let mut draw = Rng::new(seed);
         if mode == CrashMode::Kill {
-            let draw = Draw::new(draw.next());
+            let draw = Rng::new(draw.next());
             let crash_at = None;
             let crash_on = None;
             let crashed = false;
@@ -771,7 +771,7 @@ impl SimDisk {
     }
 }
 
-fn torn(file: &File, grain: usize, draw: &mut Draw) -> Vec<u8> {
+fn torn(file: &File, grain: usize, draw: &mut Rng) -> Vec<u8> {
     let mut data = file.synced.to_vec();
     // The file's new size may be durable without its data.
     if draw.next().is_multiple_of(2) {
@@ -1079,7 +1079,7 @@ mod tests {
         let mut kept = Vec::new();
         for seed in 0..200 {
             let mut disk = SimDisk {
-                draw: Draw::new(seed),
+                draw: Rng::new(seed),
                 ..disk()
             };
             disk.plant_trouble(Trouble {

@@ -5,7 +5,7 @@
     reason = "the handles of all shards and the test share one journal, on one thread"
 )]
 
-use crate::bytes_io::Draw;
+use crate::bytes_io::Rng;
 use crate::compaction::Compaction;
 use crate::error::JournalError;
 use crate::io::{DiskOp, IoId, Lane};
@@ -29,7 +29,7 @@ struct World {
     log: Log,
     disk: SimDisk,
     now: Now,
-    draw: Draw,
+    draw: Rng,
     shards: u16,
 }
 
@@ -85,7 +85,7 @@ impl Sim {
         match recover_with(&mut disk, options, safeguards, now, exit) {
             Ok(Recovery { log, report }) => {
                 disk.set_now_us(now.mono_us);
-                let draw = Draw::new(options.seed ^ log.run());
+                let draw = Rng::new(options.seed ^ log.run());
                 let shards = options.shards;
                 Ok((
                     Sim {

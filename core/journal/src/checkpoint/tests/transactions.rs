@@ -97,7 +97,7 @@ impl History {
                 0 => {
                     self.transactions.large += 1;
                     Stored::Large {
-                        id: LargeId(self.draw.next()),
+                        id: LargeId(self.rng.next()),
                         length: 6,
                     }
                 }

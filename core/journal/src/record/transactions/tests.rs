@@ -213,9 +213,9 @@ fn all() -> Batch {
 }
 
 /// Describes decoded operations as text, including their bodies.
-fn ops(works: &[Work<Where>], content: &[u8]) -> String {
-    let body = |from: Where| match from {
-        Where::Body {
+fn ops(works: &[Work<BatchContent>], content: &[u8]) -> String {
+    let body = |from: BatchContent| match from {
+        BatchContent::Body {
             offset,
             length,
             crc: sum,
@@ -224,7 +224,7 @@ fn ops(works: &[Work<Where>], content: &[u8]) -> String {
             assert_eq!(crc(0, body), sum);
             format!("{:?}", std::str::from_utf8(body).unwrap())
         }
-        Where::Large { id, length } => format!("file {} {length}", id.0),
+        BatchContent::Large { id, length } => format!("file {} {length}", id.0),
     };
     let each = works.iter().map(|work| match work.clone() {
         Work::Add {
@@ -281,7 +281,7 @@ fn each_transaction_operation_round_trips() {
     let removes = |sequence| format!("remove {sequence} 1 {}", u32::MAX);
     for (record, op) in found.iter().zip(&expected) {
         match (&**record, op) {
-            (Transactional::TxOps(found), Op::TxOps(told)) => {
+            (TxnRecord::TxOps(found), Op::TxOps(told)) => {
                 assert_eq!(
                     (found.txn, found.queue, found.record),
                     (told.txn, told.queue, told.record)
@@ -295,7 +295,7 @@ fn each_transaction_operation_round_trips() {
                 assert_eq!(ops(&found.works, &content), format!("{first}, {expected}"));
             }
             (
-                Transactional::TxDrop { txn, queue },
+                TxnRecord::TxDrop { txn, queue },
                 Op::TxDrop {
                     txn: told,
                     queue: of,
@@ -303,7 +303,7 @@ fn each_transaction_operation_round_trips() {
             ) => {
                 assert_eq!((txn, queue), (told, of));
             }
-            (Transactional::Commit(found), Op::Commit(told)) => {
+            (TxnRecord::Commit(found), Op::Commit(told)) => {
                 assert_eq!(
                     (found.txn, found.token, &found.xid),
                     (told.txn, told.token, &told.xid)
@@ -323,7 +323,7 @@ fn each_transaction_operation_round_trips() {
                     assert_eq!(ops(&second.works, &content), removes(u64::MAX));
                 }
             }
-            (Transactional::Prepare(found), Op::Prepare(told)) => {
+            (TxnRecord::Prepare(found), Op::Prepare(told)) => {
                 assert_eq!(
                     (found.txn, &found.xid, &found.client),
                     (told.txn, &told.xid, &told.client)
@@ -352,9 +352,9 @@ fn each_transaction_operation_round_trips() {
                     returned.collect::<Vec<_>>().join(", ")
                 );
             }
-            (Transactional::Decide(found), Op::Decide(told)) => assert_eq!(found, &**told),
-            (Transactional::Heuristic(found), Op::Heuristic(told)) => assert_eq!(found, &**told),
-            (Transactional::Forget { xid: found }, Op::Forget { xid: told }) => {
+            (TxnRecord::Decide(found), Op::Decide(told)) => assert_eq!(found, &**told),
+            (TxnRecord::Heuristic(found), Op::Heuristic(told)) => assert_eq!(found, &**told),
+            (TxnRecord::Forget { xid: found }, Op::Forget { xid: told }) => {
                 assert_eq!(found, told)
             }
             other => panic!("another record: {other:?}"),
@@ -382,7 +382,7 @@ fn parts<'a>(
 #[test]
 fn changed_bytes_of_transactions_never_make_the_reader_panic() {
     let mut read = 0;
-    let refused = read_damaged(&Encoded::new(all()).meta, 2, |record| {
+    let error = read_damaged(&Encoded::new(all()).meta, 2, |record| {
         if let Record::Transaction(record) = record {
             read += record.works().count() + record.removed(Q).count();
         }
@@ -410,13 +410,12 @@ fn an_impossible_count_costs_no_memory_or_time() {
 
 #[test]
 fn impossible_values_are_refused() {
-    let refused =
-        |code: u8, fields: &[u8]| super::decode(code, 0, &mut Reader::new(fields)).is_err();
+    let error = |code: u8, fields: &[u8]| super::decode(code, 0, &mut Reader::new(fields)).is_err();
     let mut forget = Vec::new();
     put_xid(&mut forget, &xid(1, 1));
-    assert!(!refused(code::FORGET, &forget));
+    assert!(!error(code::FORGET, &forget));
     // The null format id is refused, and so is a global id of 65 bytes.
-    assert!(refused(code::FORGET, &[&[0xff; 4], &forget[4..]].concat()));
+    assert!(error(code::FORGET, &[&[0xff; 4], &forget[4..]].concat()));
     let long = [
         &7u32.to_le_bytes()[..],
         &65u32.to_le_bytes(),
@@ -424,18 +423,18 @@ fn impossible_values_are_refused() {
         &0u32.to_le_bytes(),
     ]
     .concat();
-    assert!(refused(code::FORGET, &long));
+    assert!(error(code::FORGET, &long));
     // Refused: a home shard above 16 bits, an unknown operation kind, and a part with an unknown flag.
     let mut ahead = Vec::new();
     put_txn(&mut ahead, txn());
     put_u64(&mut ahead, 1);
     put_u32(&mut ahead, 0);
     let none = [&ahead[..], &0u32.to_le_bytes()].concat();
-    assert!(!refused(code::TX_OPS, &none));
+    assert!(!error(code::TX_OPS, &none));
     let mut bad = none.clone();
     bad[18] = 1;
-    assert!(refused(code::TX_OPS, &bad));
-    assert!(refused(
+    assert!(error(code::TX_OPS, &bad));
+    assert!(error(
         code::TX_OPS,
         &[&ahead[..], &1u32.to_le_bytes(), &[9; 60]].concat()
     ));
@@ -444,8 +443,8 @@ fn impossible_values_are_refused() {
     put_u64(&mut commit, 1);
     put_u32(&mut commit, 1);
     put_u64(&mut commit, 1);
-    assert!(!refused(code::COMMIT, &[&commit[..], &[0; 5]].concat()));
-    assert!(refused(
+    assert!(!error(code::COMMIT, &[&commit[..], &[0; 5]].concat()));
+    assert!(error(
         code::COMMIT,
         &[&commit[..], &[8, 0, 0, 0, 0]].concat()
     ));

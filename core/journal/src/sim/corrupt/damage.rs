@@ -1,6 +1,6 @@
 //! The ways in which the files of a store are damaged.
 
-use crate::bytes_io::Draw;
+use crate::bytes_io::Rng;
 use crate::sim::SimDisk;
 use crate::{Dir, FileName, Slot};
 
@@ -16,7 +16,7 @@ pub const DAMAGE_KINDS: [&str; 7] = [
 ];
 
 /// Damages a disk, and describes how. `other` is another store, from which a file may come.
-pub(super) fn inflict(disk: &mut SimDisk, other: &SimDisk, kind: &str, draw: &mut Draw) -> String {
+pub(super) fn inflict(disk: &mut SimDisk, other: &SimDisk, kind: &str, draw: &mut Rng) -> String {
     if kind == "several" {
         // The loss of HEAD together with the end of the log is documented as undetectable.
         let mut one = || {
@@ -35,7 +35,7 @@ pub(super) fn inflict(disk: &mut SimDisk, other: &SimDisk, kind: &str, draw: &mu
     inflict_once(disk, other, kind, draw, None)
 }
 
-fn pick(disk: &SimDisk, draw: &mut Draw, wanted: impl Fn(FileName) -> bool) -> Option<FileName> {
+fn pick(disk: &SimDisk, draw: &mut Rng, wanted: impl Fn(FileName) -> bool) -> Option<FileName> {
     // Favor checkpoints and segments, because recovery depends on them.
     let weight = |name| {
         if matches!(name, FileName::Checkpoint(_) | FileName::Segment(_)) {
@@ -59,7 +59,7 @@ fn inflict_once(
     disk: &mut SimDisk,
     other: &SimDisk,
     kind: &str,
-    draw: &mut Draw,
+    draw: &mut Rng,
     spared: Option<FileName>,
 ) -> String {
     let Some(name) = pick(disk, draw, |name| Some(name) != spared) else {

@@ -2,14 +2,14 @@
 
 use super::contents::Contents;
 use super::{Original, damage, salvage_to};
-use crate::bytes_io::Draw;
+use crate::bytes_io::Rng;
 use crate::repair::Inspection;
 use crate::sim::{CrashMode, SimDisk, Tally, When};
 
 /// Checks that an interrupted salvage leaves nothing, a directory that is refused, or the complete result.
 pub fn crash_salvages(seed: u64) -> Tally {
     let mut tally = Tally::default();
-    let mut draw = Draw::new(seed);
+    let mut draw = Rng::new(seed);
     // Stores of several workloads, and one of an older format.
     for n in [0, 1, 2, 3, 7].map(|n| seed * 16 + n) {
         let Original { name, mut disk, .. } = Original::new(n);

@@ -6,7 +6,7 @@
 
 use super::stores::{play, workload};
 use super::{Case, Player, Point, Tally};
-use crate::bytes_io::Draw;
+use crate::bytes_io::Rng;
 use crate::repair::{Inspection, begin_copy, finish_copy};
 use crate::sim::{SimDisk, workloads};
 use crate::{FileName, ScrubCursor, ScrubStep, SnapshotFile};
@@ -71,7 +71,7 @@ impl Backup {
 /// Takes backups throughout each workload and restores them.
 pub fn back_up_under_load(seed: u64) -> Tally {
     let mut tally = Tally::default();
-    let mut draw = Draw::new(seed);
+    let mut draw = Rng::new(seed);
     for n in (1..2 * workloads().len() as u64)
         .step_by(2)
         .chain([0, 2, 4, 6, 10])
@@ -135,7 +135,7 @@ pub fn back_up_under_load(seed: u64) -> Tally {
             let result = match findings {
                 Ok(findings) if !findings.is_damaged() && findings.warnings.is_empty() => Case {
                     point: &point,
-                    draw: Draw::new(draw.next()),
+                    draw: Rng::new(draw.next()),
                     tally: &mut tally,
                 }
                 .check(target),
