@@ -10,6 +10,7 @@
 
 mod bit_flip;
 mod files;
+mod replay;
 mod scan;
 mod space;
 #[cfg(test)]
@@ -18,9 +19,7 @@ mod verify;
 
 use crate::block::{self, BlockHeader, HEADER, UNIT};
 use crate::bytes_io::Rng;
-use crate::checkpoint::{self, Header, HeldSegment, LogPosition};
-use crate::checkpointer::{Checkpointer, SegmentInfo, Summary};
-use crate::compaction::COLD_END;
+use crate::checkpointer::{Checkpointer, SegmentInfo};
 use crate::error::JournalError;
 use crate::fold::Fold;
 use crate::head::LogHead;
@@ -35,10 +34,10 @@ use crate::space::{SpaceMonitor, check_segment_bytes, fit_to_volume};
 use crate::supply::{Segment, Supply};
 use crate::transactions::ApplyError;
 use bytes::Bytes;
-use files::Files;
-use packhorse_model::{LargeId, Now, SortedMap, sort_by_key};
-use packhorse_store::{Predecessor, RESERVE, Remember, UncleanExit};
-use scan::{LogEnd, Scan, Window, apply_error, content_at, unknown_record};
+use packhorse_model::{LargeId, Now, SortedMap};
+use packhorse_store::{Predecessor, RESERVE, UncleanExit};
+use replay::{Replay, replay};
+use scan::{LogEnd, Scan, Window, apply_error};
 
 pub(crate) use bit_flip::{POLYNOMIAL, flipped_bit};
 pub(crate) use space::TRIM_MARGIN;
@@ -456,133 +455,6 @@ fn write_cut(
     Ok((active, chain))
 }
 
-/// What the checkpoint and the log hold.
-struct Replay {
-    checkpoint_files: CheckpointFiles,
-    summary: Option<Summary>,
-    found: Files,
-    /// The segments that the checkpoint refers to.
-    held: Vec<HeldSegment>,
-    /// The header of the checkpoint that the replay began with.
-    covered: Option<Header>,
-    /// The position in `found.segments` of the first segment that was replayed.
-    tail_at: usize,
-    log_head: Option<LogHead>,
-    fold: Fold,
-    end: LogEnd,
-}
-
-/// Loads the newest checkpoint and replays the log after it. Covered blocks are checked if their segments total at most
-/// `checked_bytes`.
-fn replay(
-    disk: &mut Disk<'_>,
-    store: [u8; 16],
-    remember: Remember,
-    checked_bytes: u64,
-) -> Result<Replay, JournalError> {
-    let mut checkpoint_files = CheckpointFiles::find(disk, store, remember)?;
-    let newest = checkpoint_files.newest.take();
-    let summary = newest.as_ref().map(|newest| newest.summary.clone());
-    let found = Files::find(disk, store, summary.as_ref())?;
-    checkpoint_files.check_coverage(&found, summary.as_ref())?;
-
-    let (mut fold, held, covered) = match newest {
-        Some(LoadedCheckpoint {
-            fold, held, header, ..
-        }) => (fold, held, Some(header)),
-        None => (Fold::new(remember), Vec::new(), None),
-    };
-
-    let is_held = |segment: &&FoundSegment| {
-        summary
-            .as_ref()
-            .is_some_and(|summary| summary.held.contains(&segment.header.id))
-    };
-    let held_bytes: u64 = found
-        .segments
-        .iter()
-        .filter(is_held)
-        .map(|segment| segment.size)
-        .sum();
-    let is_small = held_bytes <= checked_bytes;
-    for segment in &held {
-        let has_covered_blocks =
-            covered.is_some_and(|header| segment.id <= header.position.place.segment);
-        find_listed(
-            disk,
-            &found.segments,
-            segment,
-            has_covered_blocks,
-            is_small,
-            &mut fold,
-        )?;
-    }
-
-    // Segments before the checkpoint's place are needed only for their bodies.
-    let tail_at = covered.map_or(0, |header| {
-        found
-            .segments
-            .partition_point(|segment| segment.header.id < header.position.place.segment)
-    });
-    if let Some(LogPosition { place, .. }) = covered.map(|header| header.position)
-        && found
-            .segments
-            .get(tail_at)
-            .is_none_or(|segment| segment.header.id != place.segment)
-    {
-        let what =
-            "the segment is missing or blank, but the checkpoint says that the log continues in it"
-                .into();
-        return Err(damaged(FileName::Segment(place.segment), 0, what, &fold));
-    }
-
-    let log_head = verify::read_head(disk, store)?;
-    let mut scan = Scan::new(
-        disk,
-        &found.segments[tail_at..],
-        fold,
-        covered.as_ref(),
-        log_head,
-    );
-    scan.run()?;
-    let Scan { fold, end, .. } = scan;
-
-    if let Some(LogPosition { place, block, .. }) = covered.map(|header| header.position)
-        && end.ends[0].offset > u64::from(place.offset)
-        && held.iter().all(|held| held.id != place.segment)
-    {
-        // The next checkpoint may list messages in this segment, and a start then reads it from its beginning. Report damage now.
-        let salt = found.segments[tail_at].header.salt;
-        let segment = HeldSegment {
-            id: place.segment,
-            salt,
-            end: block + 1,
-            listed: 0,
-            whole: 0,
-        };
-        find_listed(
-            disk,
-            &found.segments,
-            &segment,
-            true,
-            is_small,
-            &mut Fold::default(),
-        )?;
-    }
-
-    Ok(Replay {
-        checkpoint_files,
-        summary,
-        found,
-        held,
-        covered,
-        tail_at,
-        log_head,
-        fold,
-        end,
-    })
-}
-
 /// Wraps the disk, so that errors name the operation and the file.
 struct Disk<'a> {
     inner: &'a mut dyn BlockingDisk,
@@ -701,241 +573,6 @@ fn find_store(
     disk.run(DiskOp::SyncDir { dir: Dir::Large })?;
     disk.run(DiskOp::SyncDir { dir: Dir::Root })?;
     Ok(store)
-}
-
-/// The checkpoint that a start begins with.
-struct LoadedCheckpoint {
-    header: Header,
-    summary: Summary,
-    held: Vec<HeldSegment>,
-    fold: Fold,
-}
-
-/// The state of the two checkpoint files.
-struct CheckpointFiles {
-    newest: Option<LoadedCheckpoint>,
-    /// Which of the files exist.
-    exist: [bool; 2],
-}
-
-impl CheckpointFiles {
-    /// Finds and loads the newest intact checkpoint.
-    fn find(
-        disk: &mut Disk<'_>,
-        store: [u8; 16],
-        remember: Remember,
-    ) -> Result<CheckpointFiles, JournalError> {
-        let mut found = CheckpointFiles {
-            newest: None,
-            exist: [false; 2],
-        };
-        let mut headers = Vec::new();
-        // A read error counts like a damaged checkpoint, provided that the other one is usable.
-        let mut read_error = None;
-        let mut if_readable = |result: Result<Bytes, JournalError>| match result {
-            Err(fault @ JournalError::Fault { .. }) => {
-                read_error = Some(fault);
-                Ok(None)
-            }
-            other => other.map(Some),
-        };
-
-        for (name, size) in disk.list(Dir::Root)? {
-            let FileName::Checkpoint(slot) = name else {
-                continue;
-            };
-            found.exist[slot as usize] = true;
-            let Some(bytes) = if_readable(read_header(disk, name))? else {
-                continue;
-            };
-            let other = |found| JournalError::other_format(name, found);
-            match Header::decode(&bytes) {
-                None => {}
-                Some(Err(version)) => return Err(other(format!("format {version}"))),
-                Some(Ok(header)) if header.position.store != store => {
-                    return Err(other("a checkpoint of another store".into()));
-                }
-                Some(Ok(header)) => headers.push((header, slot, size)),
-            }
-        }
-
-        sort_by_key(&mut headers, |(header, ..)| {
-            std::cmp::Reverse(header.number)
-        });
-        for (header, slot, size) in headers {
-            // Do not allocate or read more than the file holds.
-            if header.length > size.saturating_sub(UNIT) {
-                continue;
-            }
-            let bytes = read_all(disk, FileName::Checkpoint(slot), UNIT, header.length);
-            let Some(bytes) = if_readable(bytes.map(Bytes::from))? else {
-                continue;
-            };
-            let Some(sections) = checkpoint::sections(&header, &bytes) else {
-                continue;
-            };
-
-            let mut fold = Fold::new(remember);
-            if let Ok(held) = fold.load(header.next_queue, &sections) {
-                let summary =
-                    Summary::new(&header, slot, held.iter().map(|held| held.id).collect());
-                found.newest = Some(LoadedCheckpoint {
-                    header,
-                    summary,
-                    held,
-                    fold,
-                });
-                break;
-            }
-        }
-
-        match (&found.newest, read_error) {
-            (None, Some(fault)) => Err(fault),
-            _ => Ok(found),
-        }
-    }
-
-    /// Fails if freed segments require a checkpoint that is missing.
-    fn check_coverage(&self, files: &Files, newest: Option<&Summary>) -> Result<(), JournalError> {
-        let covers = files.covers();
-        let first = files.segments.first().map(|segment| &segment.header);
-        let lost = match newest {
-            Some(newest) => newest.block < covers,
-            // The first segment is gone, and a checkpoint file exists that may have replaced it.
-            None => {
-                covers > 1
-                    || (self.exist.contains(&true) && first.is_some_and(|header| header.first > 1))
-            }
-        };
-
-        if lost {
-            let covers = covers.max(first.map_or(1, |header| header.first));
-            return Err(JournalError::CheckpointLost { covers });
-        }
-        Ok(())
-    }
-}
-
-/// Reads a checkpoint's header. As with segments, the file is synced and read past the cache, so that recovery relies
-/// only on what is on the disk.
-fn read_header(disk: &mut Disk<'_>, name: FileName) -> Result<Bytes, JournalError> {
-    disk.run(DiskOp::Sync { name })?;
-    disk.run(DiskOp::Uncache { name })?;
-    disk.read(name, 0, UNIT as u32)
-}
-
-/// Reads up to `length` bytes of a file, in several reads if necessary.
-fn read_all(
-    disk: &mut Disk<'_>,
-    name: FileName,
-    from: u64,
-    length: u64,
-) -> Result<Vec<u8>, JournalError> {
-    let mut bytes = Vec::with_capacity(length as usize);
-    while (bytes.len() as u64) < length {
-        let step = (length - bytes.len() as u64).min(u64::from(READ_BYTES)) as u32;
-        let part = disk.read(name, from + bytes.len() as u64, step)?;
-        if part.is_empty() {
-            break;
-        }
-        bytes.extend_from_slice(&part);
-    }
-    Ok(bytes)
-}
-
-/// Checks a segment that the checkpoint needs, and finds the entries that it lists there. All covered blocks of the
-/// segment must be readable.
-fn find_listed(
-    disk: &mut Disk<'_>,
-    segments: &[FoundSegment],
-    held: &HeldSegment,
-    has_covered_blocks: bool,
-    always_read: bool,
-    fold: &mut Fold,
-) -> Result<(), JournalError> {
-    let name = FileName::Segment(held.id);
-    let damage = |offset, what: &str, fold: &Fold| Err(damaged(name, offset, what.into(), fold));
-    let Some(segment) = segments.iter().find(|segment| segment.header.id == held.id) else {
-        return damage(
-            0,
-            "the segment is missing or blank, but the checkpoint references messages in it",
-            fold,
-        );
-    };
-
-    let SegmentHeader { salt, run, .. } = segment.header;
-    if salt != held.salt {
-        return damage(0, "the segment does not match the checkpoint", fold);
-    }
-
-    // Nothing depends on the metadata of a cold segment, and its bodies are verified when they are read.
-    if held.end == COLD_END {
-        let what = "the segment is truncated, but the checkpoint references messages in it";
-        return if segment.is_truncated() {
-            damage(segment.size, what, fold)
-        } else {
-            Ok(())
-        };
-    }
-
-    let mut offset = UNIT;
-    let mut found = 0;
-    let mut next = None;
-    let mut window = Window::default();
-    let must_read =
-        has_covered_blocks && (always_read || held.listed > 0 || segment.is_truncated());
-
-    // Blocks follow one another without a gap.
-    while must_read && next.is_none_or(|next| next < held.end) {
-        let bytes = window.bytes(disk, name, offset, HEADER as u32)?;
-        let Some((header, _)) = BlockHeader::decode(&bytes, salt) else {
-            return damage(
-                offset,
-                "a block that the checkpoint covers cannot be read",
-                fold,
-            );
-        };
-        if header.run != run
-            || header.number != next.unwrap_or(header.number)
-            || header.number >= held.end
-        {
-            return damage(
-                offset,
-                "a block that the checkpoint covers is missing",
-                fold,
-            );
-        }
-
-        let meta = window.bytes(disk, name, offset + HEADER as u64, header.meta)?;
-        if !BlockHeader::meta_matches(&bytes, &meta, salt)
-            || offset + u64::from(header.length) > segment.size
-        {
-            return damage(
-                offset,
-                "a block that the checkpoint covers cannot be read",
-                fold,
-            );
-        }
-
-        window.adapt_to(&header);
-        let content = content_at(held.id, offset, &header);
-        if held.listed > 0 {
-            found += fold
-                .fill(&meta, content)
-                .map_err(|_| unknown_record(held.id, header.number))?;
-        }
-        next = Some(header.number + 1);
-        offset += header.padded();
-    }
-
-    if found != held.listed {
-        return damage(
-            offset,
-            "the segment lacks messages that the checkpoint references",
-            fold,
-        );
-    }
-    Ok(())
 }
 
 /// A segment with a valid header.
