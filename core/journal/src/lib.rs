@@ -8,6 +8,23 @@
 //! Must not know: the rules of queues, protocols, file handles.
 //!
 //! The format is described in `docs/formats/journal.md`.
+//!
+//! # Where to start reading
+//!
+//! 1. `record.rs` encodes a batch, and `log/blocks.rs` groups batches into the block that one flush writes.
+//! 2. `log.rs` connects all parts. `Log::next_block_io` and `Log::on_flushed` are the path to a confirm.
+//! 3. `index.rs` applies each record, and knows where every body is.
+//! 4. `recover.rs` opens a data directory. `recover/scan.rs` tells a torn tail from damage.
+//! 5. `checkpointer.rs` and `compaction.rs` let segments be freed, and [`repair`] reads a damaged store.
+//!
+//! # Terms
+//!
+//! - A *run* lasts from one start of the store to its shutdown or crash.
+//! - A *place* is a segment and an offset in it.
+//! - The *supply* prepares segment files before the log needs them.
+//! - A *fold* is the state that results from replaying a checkpoint and the log after it.
+//! - A *cut* is the first segment of a run. It declares where the valid log of earlier runs ends.
+//! - A *cold* segment holds the copies that compaction makes, and is not part of the log.
 
 mod block;
 mod bytes_io;
