@@ -367,12 +367,12 @@ pub(super) fn read_damaged(whole: &[u8], seed: u64, mut seen: impl FnMut(Record<
             }
         }
     }
-    error
+    refused
 }
 
 #[test]
 fn changed_bytes_never_make_the_reader_panic() {
-    let error = read_damaged(&Encoded::new(all()).meta, 1, |record| {
+    let refused = read_damaged(&Encoded::new(all()).meta, 1, |record| {
         if let Record::Acknowledge { ranges, .. } = record {
             let _ = ranges.take(2000).count();
         }

@@ -382,7 +382,7 @@ fn parts<'a>(
 #[test]
 fn changed_bytes_of_transactions_never_make_the_reader_panic() {
     let mut read = 0;
-    let error = read_damaged(&Encoded::new(all()).meta, 2, |record| {
+    let refused = read_damaged(&Encoded::new(all()).meta, 2, |record| {
         if let Record::Transaction(record) = record {
             read += record.works().count() + record.removed(Q).count();
         }
@@ -410,12 +410,13 @@ fn an_impossible_count_costs_no_memory_or_time() {
 
 #[test]
 fn impossible_values_are_refused() {
-    let error = |code: u8, fields: &[u8]| super::decode(code, 0, &mut Reader::new(fields)).is_err();
+    let refused =
+        |code: u8, fields: &[u8]| super::decode(code, 0, &mut Reader::new(fields)).is_err();
     let mut forget = Vec::new();
     put_xid(&mut forget, &xid(1, 1));
-    assert!(!error(code::FORGET, &forget));
+    assert!(!refused(code::FORGET, &forget));
     // The null format id is refused, and so is a global id of 65 bytes.
-    assert!(error(code::FORGET, &[&[0xff; 4], &forget[4..]].concat()));
+    assert!(refused(code::FORGET, &[&[0xff; 4], &forget[4..]].concat()));
     let long = [
         &7u32.to_le_bytes()[..],
         &65u32.to_le_bytes(),
@@ -423,18 +424,18 @@ fn impossible_values_are_refused() {
         &0u32.to_le_bytes(),
     ]
     .concat();
-    assert!(error(code::FORGET, &long));
+    assert!(refused(code::FORGET, &long));
     // Refused: a home shard above 16 bits, an unknown operation kind, and a part with an unknown flag.
     let mut ahead = Vec::new();
     put_txn(&mut ahead, txn());
     put_u64(&mut ahead, 1);
     put_u32(&mut ahead, 0);
     let none = [&ahead[..], &0u32.to_le_bytes()].concat();
-    assert!(!error(code::TX_OPS, &none));
+    assert!(!refused(code::TX_OPS, &none));
     let mut bad = none.clone();
     bad[18] = 1;
-    assert!(error(code::TX_OPS, &bad));
-    assert!(error(
+    assert!(refused(code::TX_OPS, &bad));
+    assert!(refused(
         code::TX_OPS,
         &[&ahead[..], &1u32.to_le_bytes(), &[9; 60]].concat()
     ));
@@ -443,8 +444,8 @@ fn impossible_values_are_refused() {
     put_u64(&mut commit, 1);
     put_u32(&mut commit, 1);
     put_u64(&mut commit, 1);
-    assert!(!error(code::COMMIT, &[&commit[..], &[0; 5]].concat()));
-    assert!(error(
+    assert!(!refused(code::COMMIT, &[&commit[..], &[0; 5]].concat()));
+    assert!(refused(
         code::COMMIT,
         &[&commit[..], &[8, 0, 0, 0, 0]].concat()
     ));
