@@ -75,6 +75,7 @@ impl Original {
                 store(&workload, n, !n.is_multiple_of(3)),
             )
         };
+
         // Fixtures have no HEAD, and without it a loss of the last block is undetectable.
         let disk = if disk.content(FileName::Head).is_some() {
             disk
@@ -89,13 +90,16 @@ impl Original {
                 .all(|(_, content)| content.is_some()),
             "{name} is damaged"
         );
-        let replayed = is_fixture.then(|| {
+
+        let replayed = if is_fixture {
             let mut disk = disk.clone();
             for slot in Slot::ALL {
                 disk.plant(FileName::Checkpoint(slot), None);
             }
-            Contents::read(disk, true).expect("a fixture has its whole log")
-        });
+            Some(Contents::read(disk, true).expect("a fixture has its whole log"))
+        } else {
+            None
+        };
         Original {
             name,
             disk,
@@ -114,26 +118,30 @@ impl Original {
         outcomes: &mut Outcomes,
     ) -> Result<(), String> {
         let before = outcomes.clone();
-        let checkpoint = FileName::Checkpoint(Slot::A);
-        check(
+        let result = check(
             &self.contents,
             &self.history,
             disk.clone(),
             verify_large_files,
             outcomes,
-        )
-        .or_else(|error| {
-            let is_hit = disk.content(checkpoint) != self.disk.content(checkpoint);
-            let replayed = self.replayed.as_ref().filter(|_| is_hit).ok_or(error)?;
+        );
+
+        let checkpoint = FileName::Checkpoint(Slot::A);
+        let is_hit = disk.content(checkpoint) != self.disk.content(checkpoint);
+        if result.is_err()
+            && is_hit
+            && let Some(replayed) = &self.replayed
+        {
             *outcomes = before;
-            check(
+            return check(
                 replayed,
                 &self.history,
                 disk.clone(),
                 verify_large_files,
                 outcomes,
-            )
-        })
+            );
+        }
+        result
     }
 }
 
@@ -169,9 +177,11 @@ pub fn corrupt(cases: Range<u64>) -> BTreeMap<&'static str, Outcomes> {
         let n = case / CASES_PER_STORE;
         current.take_if(|(built, _)| *built != n);
         let (_, original) = current.get_or_insert_with(|| (n, Original::new(n)));
+
         let mut disk = original.disk.clone();
         let kind = DAMAGE_KINDS[case as usize % DAMAGE_KINDS.len()];
         let how = damage::inflict(&mut disk, &other, kind, &mut Rng::new(case));
+
         let outcomes = all.entry(kind).or_default();
         outcomes.compacted += u64::from(original.is_compacted);
         if let Err(error) = original.check(&disk, case.is_multiple_of(2), outcomes) {
@@ -187,7 +197,8 @@ pub fn corrupt(cases: Range<u64>) -> BTreeMap<&'static str, Outcomes> {
 fn salvage_to(disk: &mut SimDisk, target: &mut dyn BlockingDisk) -> Result<Findings, JournalError> {
     begin_copy(target)?;
     let findings = Inspection::open(disk, &mut |_| {})?.salvage(target, &options(5), NOW)?;
-    finish_copy(target).map(|()| findings)
+    finish_copy(target)?;
+    Ok(findings)
 }
 
 fn ensure(holds: bool, error: impl FnOnce() -> String) -> Result<(), String> {
@@ -213,6 +224,7 @@ fn check(
     ensure(is_noticed || !verified.has_losses(), || {
         format!("a start returns everything, and verify reports {verified:?}")
     })?;
+
     let mut target = SimDisk::new(0);
     let findings =
         salvage_to(&mut disk, &mut target).map_err(|error| format!("salvage failed: {error}"))?;
@@ -259,6 +271,7 @@ fn check_start(
         }
         Ok(found) => found,
     };
+
     let mut is_reported = false;
     for (key, (_, content)) in found
         .messages
@@ -271,14 +284,16 @@ fn check_start(
             .and_then(|(_, content)| content.clone());
         is_reported = true;
     }
+
     ensure(found == *expected, || {
         format!("a start succeeds, but {}", difference(expected, &found))
     })?;
-    *(if is_reported {
-        &mut outcomes.reported
+
+    if is_reported {
+        outcomes.reported += 1;
     } else {
-        &mut outcomes.intact
-    }) += 1;
+        outcomes.intact += 1;
+    }
     Ok(is_reported)
 }
 
@@ -291,6 +306,7 @@ fn difference(expected: &Contents, found: &Contents) -> String {
             "message {key:?} is {found:?} instead of {expected:?}, or has another content"
         );
     }
+
     let facts = expected.facts.symmetric_difference(&found.facts);
     let dependent = expected
         .dependent_facts
@@ -315,16 +331,20 @@ fn check_salvaged(
             format!("no loss is reported, but {}", difference(expected, saved))
         });
     }
-    let names = |ranges: &[Messages], (xid, key): &Key| {
-        let is_in = |r: &Messages| (r.first..=r.last).contains(&key.sequence) && r.branch == *xid;
+
+    let is_listed = |ranges: &[Messages], (xid, key): &Key| {
+        let is_in = |range: &Messages| {
+            (range.first..=range.last).contains(&key.sequence) && range.branch == *xid
+        };
         ranges
             .iter()
             .any(|range| Some(&range.queue) == expected.names.get(&key.queue) && is_in(range))
     };
+
     let has_gaps = !findings.gaps.is_empty();
     for (key, (entry, content)) in &saved.messages {
         let before = expected.messages.get(key);
-        let is_outdated = has_gaps || names(&findings.rebuilt, key);
+        let is_outdated = has_gaps || is_listed(&findings.rebuilt, key);
         let is_same = before.is_some_and(|before| (&before.0, &before.1) == (entry, content));
         ensure(is_same || is_outdated, || {
             format!("message {key:?} has changed or appeared")
@@ -334,7 +354,9 @@ fn check_salvaged(
             || format!("message {key:?} is not flagged"),
         )?;
         // An xid can be used again, so a gap can bring back another branch under the same one.
-        if let Some((_, body)) = before.filter(|_| key.0.is_none()) {
+        if key.0.is_none()
+            && let Some((_, body)) = before
+        {
             let is_earlier = |content| {
                 history
                     .get(&key.1)
@@ -346,6 +368,7 @@ fn check_salvaged(
             })?;
         }
     }
+
     if has_gaps {
         // A gap can swallow the only record with a queue's name, or the old sequence number of a moved or reinserted
         // message.
@@ -355,13 +378,14 @@ fn check_salvaged(
             key.0.is_none() && has_name && entry.overlay.is_none() && !is_reinserted
         };
         let is_named = |key: &Key| {
-            let is_in =
-                |r: &Sequences| (r.first..=r.last.unwrap_or(u64::MAX)).contains(&key.1.sequence);
-            names(&findings.lost, key)
+            let is_in = |range: &Sequences| {
+                (range.first..=range.last.unwrap_or(u64::MAX)).contains(&key.1.sequence)
+            };
+            is_listed(&findings.lost, key)
                 || findings
                     .possibly_lost
                     .iter()
-                    .any(|r| r.queue == expected.names[&key.1.queue] && is_in(r))
+                    .any(|range| range.queue == expected.names[&key.1.queue] && is_in(range))
         };
         let mut missing = expected
             .messages
@@ -372,9 +396,10 @@ fn check_salvaged(
             Err(format!("message {key:?} is missing, and no range names it"))
         });
     }
+
     for key in expected.messages.keys() {
         let is_saved = saved.messages.contains_key(key);
-        ensure(is_saved != names(&findings.lost, key), || {
+        ensure(is_saved != is_listed(&findings.lost, key), || {
             format!("message {key:?} is wrongly reported; saved: {is_saved}")
         })?;
     }

@@ -46,6 +46,24 @@ pub struct Tally {
     pub failures: Vec<String>,
 }
 
+impl Tally {
+    fn count_op(&mut self, op: &DiskOp) {
+        self.disk_ops += 1;
+        match op {
+            DiskOp::Write {
+                name: FileName::Checkpoint(_),
+                offset: 0,
+                ..
+            } => self.checkpoints += 1,
+            DiskOp::Rename {
+                from: FileName::Segment(_),
+                ..
+            } => self.recycled += 1,
+            _ => {}
+        }
+    }
+}
+
 /// Selects the disk operations at which to crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Points {
@@ -91,6 +109,7 @@ pub fn crash_everywhere_on(
             return tally;
         }
     };
+
     for earlier_run in 0..workload.earlier {
         for turn in 0..EARLIER_TURNS {
             (workload.turn)(&mut player, turn);
@@ -114,6 +133,7 @@ pub fn crash_everywhere_on(
             }
         };
     }
+
     for turn in 0..workload.turns {
         (workload.turn)(&mut player, turn);
         let steps = player.below(6) + 1;
@@ -124,19 +144,7 @@ pub fn crash_everywhere_on(
                 let states = &player.states;
                 let confirmed = player.confirmed;
                 sim.step(&mut |disk, id, op| {
-                    tally.disk_ops += 1;
-                    match op {
-                        DiskOp::Write {
-                            name: FileName::Checkpoint(_),
-                            offset: 0,
-                            ..
-                        } => tally.checkpoints += 1,
-                        DiskOp::Rename {
-                            from: FileName::Segment(_),
-                            ..
-                        } => tally.recycled += 1,
-                        _ => {}
-                    }
+                    tally.count_op(op);
                     if points.has(tally.disk_ops) {
                         let point = Point {
                             workload,
@@ -155,6 +163,7 @@ pub fn crash_everywhere_on(
             }
         }
     }
+
     tally.compacted = player.sim.compaction().segments;
     if player.confirmed + 1 != player.states.len() {
         tally.failures.push(format!(
@@ -184,7 +193,7 @@ struct Point<'a> {
 
 impl Point<'_> {
     fn crash(&self, disk: &SimDisk, id: IoId, op: &DiskOp, tally: &mut Tally) {
-        let mut draw = Rng::new(self.seed ^ self.n.wrapping_mul(0x1234_5678_9abc_def1));
+        let mut rng = Rng::new(self.seed ^ self.n.wrapping_mul(0x1234_5678_9abc_def1));
         let variants = [When::Before, When::During, When::After].map(|when| {
             let modes = match when {
                 When::Before => [CrashMode::Lose, CrashMode::Torn(512), CrashMode::Torn(4096)],
@@ -195,8 +204,9 @@ impl Point<'_> {
                 ],
                 When::After => [CrashMode::Kill, CrashMode::Lose, CrashMode::Torn(512)],
             };
-            (when, modes[(draw.next() % 3) as usize])
+            (when, modes[(rng.next() % 3) as usize])
         });
+
         for (when, mode) in variants {
             let mut disk = disk.clone();
             if when != When::Before {
@@ -205,13 +215,14 @@ impl Point<'_> {
             if when == When::After {
                 disk.finish(id);
             }
-            let left = disk.crash(mode, draw.next());
+
+            let crashed = disk.crash(mode, rng.next());
             let mut case = Case {
                 point: self,
-                draw: Rng::new(draw.next()),
+                rng: Rng::new(rng.next()),
                 tally,
             };
-            match case.check(left) {
+            match case.check(crashed) {
                 Ok(()) => tally.passed += 1,
                 Err(error) => tally.failures.push(format!(
                     "{error}\n  at {} {} ({when:?}, {mode:?}); again: cargo run -p packhorse-journal \
@@ -227,90 +238,101 @@ impl Point<'_> {
     }
 }
 
+/// The checks of one crashed disk.
 struct Case<'a> {
     point: &'a Point<'a>,
-    draw: Rng,
+    rng: Rng,
     tally: &'a mut Tally,
 }
 
 impl Case<'_> {
-    fn check(&mut self, left: SimDisk) -> Result<(), String> {
+    /// Cuts the power at each disk operation of a recovery, and checks the recovery after it.
+    fn crash_during_recovery(&mut self, crashed: &SimDisk) -> Result<(), String> {
+        let workload = self.point.workload;
+        for n in 1.. {
+            let mut disk = crashed.clone();
+            let when = [When::Before, When::During, When::After][(self.rng.next() % 3) as usize];
+            disk.crash_at(n, when);
+            let seed = self.rng.next();
+            let Err((_, disk)) = open(disk, workload, seed) else {
+                break;
+            };
+            if !disk.crashed() {
+                return Err(format!(
+                    "the start that was to be cut off at its operation {n} failed before"
+                ));
+            }
+
+            let mode = [CrashMode::Lose, CrashMode::Torn(512), CrashMode::Torn(4096)]
+                [(self.rng.next() % 3) as usize];
+            let again = disk.crash(mode, self.rng.next());
+            let states = self.point.states;
+            let confirmed = self.point.confirmed;
+            // The interrupted recovery may already have made its Start record durable.
+            self.recover_among(again, states, confirmed, 2)
+                .map_err(|e| format!("after a second crash at operation {n} of the start: {e}"))?;
+        }
+        Ok(())
+    }
+
+    fn check(&mut self, crashed: SimDisk) -> Result<(), String> {
         let workload = self.point.workload;
         // In one case in ten, also cut the power at each disk operation of the recovery.
-        if self.draw.next().is_multiple_of(10) {
-            for n in 1.. {
-                let mut disk = left.clone();
-                let when =
-                    [When::Before, When::During, When::After][(self.draw.next() % 3) as usize];
-                disk.crash_at(n, when);
-                let seed = self.draw.next();
-                let Err((_, disk)) = open(disk, workload, seed) else {
-                    break;
-                };
-                if !disk.crashed() {
-                    return Err(format!(
-                        "the start that was to be cut off at its operation {n} failed before"
-                    ));
-                }
-                let mode = [CrashMode::Lose, CrashMode::Torn(512), CrashMode::Torn(4096)]
-                    [(self.draw.next() % 3) as usize];
-                let again = disk.crash(mode, self.draw.next());
-                let states = self.point.states;
-                let confirmed = self.point.confirmed;
-                // The interrupted recovery may already have made its Start record durable.
-                self.recover_among(again, states, confirmed, 2)
-                    .map_err(|e| {
-                        format!("after a second crash at operation {n} of the start: {e}")
-                    })?;
-            }
+        if self.rng.next().is_multiple_of(10) {
+            self.crash_during_recovery(&crashed)?;
         }
-        let mut player = self.recover_among(left, self.point.states, self.point.confirmed, 1)?;
+
+        let mut player = self.recover_among(crashed, self.point.states, self.point.confirmed, 1)?;
         player.read_back()?;
+
         // In one case in eight, continue the workload and cut the power again.
-        if self.draw.next().is_multiple_of(8) {
-            let turns = 2 + self.draw.next() % 4;
+        if self.rng.next().is_multiple_of(8) {
+            let turns = 2 + self.rng.next() % 4;
             for turn in 0..turns {
                 (workload.turn)(&mut player, workload.turns + turn);
-                for _ in 0..self.draw.next() % 12 {
+                for _ in 0..self.rng.next() % 12 {
                     player.sim.step(&mut |_, _, _| {});
                 }
                 player.poll_events();
             }
-            let left = player
+
+            let crashed = player
                 .sim
                 .disk()
-                .crash(CrashMode::Torn(512), self.draw.next());
+                .crash(CrashMode::Torn(512), self.rng.next());
             let states = std::mem::take(&mut player.states);
             let confirmed = player.confirmed;
             drop(player);
             let mut again = self
-                .recover_among(left, &states, confirmed, 1)
-                .map_err(|e| format!("after more work: {e}"))?;
+                .recover_among(crashed, &states, confirmed, 1)
+                .map_err(|error| format!("after more work: {error}"))?;
             again
                 .read_back()
-                .map_err(|e| format!("after more work: {e}"))?;
+                .map_err(|error| format!("after more work: {error}"))?;
             player = again;
         }
+
         // Decide the in-doubt branches, and check that their committed and returned messages can be read.
         end_branches(&mut player);
         player
             .read_back()
-            .map_err(|e| format!("after the branches in doubt were decided: {e}"))
+            .map_err(|error| format!("after the branches in doubt were decided: {error}"))
     }
 
     /// Recovers the store, and finds the prefix of batches that it matches after one to `starts` restarts.
     fn recover_among(
         &mut self,
-        left: SimDisk,
+        crashed: SimDisk,
         states: &[Model],
         confirmed: usize,
         starts: usize,
     ) -> Result<Player, String> {
         self.tally.recoveries += 1;
-        let seed = self.draw.next();
+        let seed = self.rng.next();
         let workload = self.point.workload;
-        let (sim, _) =
-            open(left, workload, seed).map_err(|(e, _)| format!("the start failed: {e}"))?;
+
+        let (sim, _) = open(crashed, workload, seed)
+            .map_err(|(error, _)| format!("the start failed: {error}"))?;
         let facts: Vec<Vec<Recovered>> = (0..workload.shards)
             .map(|shard| {
                 let mut out = Vec::new();
@@ -318,6 +340,7 @@ impl Case<'_> {
                 out
             })
             .collect();
+
         let mut nearest = String::new();
         for (kept, state) in states.iter().enumerate().rev() {
             let mut state = state.clone();
@@ -337,6 +360,7 @@ impl Case<'_> {
                 }
             }
         }
+
         Err(format!(
             "no prefix from {confirmed} to {} batches is what is there: {nearest}",
             states.len() - 1
@@ -378,7 +402,7 @@ fn open(
 pub struct Player {
     sim: Sim,
     handles: Vec<SimStore>,
-    pub(super) draw: Rng,
+    pub(super) rng: Rng,
     states: Vec<Model>,
     confirmed: usize,
     /// The shard and ticket of each batch, in submission order.
@@ -395,7 +419,7 @@ pub struct Player {
 
 impl Player {
     fn open(disk: SimDisk, workload: &Workload, seed: u64, state: Model) -> Result<Player, String> {
-        let (sim, _) = open(disk, workload, seed).map_err(|(e, _)| e.to_string())?;
+        let (sim, _) = open(disk, workload, seed).map_err(|(error, _)| error.to_string())?;
         Ok(Player::new(sim, workload, seed, state))
     }
 
@@ -407,7 +431,7 @@ impl Player {
             next_large: sim.handle(ShardId(0)).run() << 32,
             next_txn: 0,
             sim,
-            draw: Rng::new(seed),
+            rng: Rng::new(seed),
             states: vec![state],
             confirmed: 0,
             tickets: Vec::new(),
@@ -422,7 +446,7 @@ impl Player {
 
     /// Returns a random number below `n`.
     pub fn below(&mut self, n: u64) -> u64 {
-        self.draw.next() % n
+        self.rng.next() % n
     }
 
     /// Returns the model with all submitted batches applied.
@@ -441,7 +465,7 @@ impl Player {
     /// Allocates a new transaction id.
     pub(super) fn draw_txn(&mut self) -> TxnId {
         self.next_txn += 1;
-        let home = ShardId((self.draw.next() % self.handles.len() as u64) as u16);
+        let home = ShardId((self.rng.next() % self.handles.len() as u64) as u16);
         TxnId {
             run: self.handles[0].run(),
             number: self.next_txn,
@@ -454,10 +478,12 @@ impl Player {
         if batch.is_empty() {
             return;
         }
+
         let (ops, pieces) = batch.clone().into_parts();
         let mut state = self.state().clone();
         state.apply(&ops, &pieces);
         self.states.push(state);
+
         let ticket = self.handles[usize::from(shard)].submit(batch);
         self.tickets.push((shard, ticket));
     }
@@ -514,6 +540,7 @@ impl Player {
                 }
             }
         }
+
         // Batches become durable in submission order, across all shards.
         while let Some((shard, ticket)) = self.tickets.get(self.confirmed)
             && *ticket <= self.durable[usize::from(*shard)]
@@ -527,7 +554,13 @@ impl Player {
         self.sim.settle();
         self.poll_events();
         self.answers.clear();
+
         let state = self.state().clone();
+        self.read_back_bodies(&state)?;
+        self.read_back_large_messages(&state)
+    }
+
+    fn read_back_bodies(&mut self, state: &Model) -> Result<(), String> {
         for queue in state.queues() {
             for level in [0, 4, 9] {
                 let load = Load {
@@ -543,20 +576,27 @@ impl Player {
                 let Some(Event::Loaded(loaded)) = self.answers.pop() else {
                     return Err("a load was not answered".into());
                 };
-                let expected = state.entries.iter().filter_map(|(k, e)| match &e.content {
-                    Payload::Bytes(bytes)
-                        if k.queue == queue && e.head.level() == level && !e.held =>
-                    {
-                        Some((k.sequence, &bytes[..]))
-                    }
-                    _ => None,
-                });
+
+                let expected =
+                    state
+                        .entries
+                        .iter()
+                        .filter_map(|(key, entry)| match &entry.content {
+                            Payload::Bytes(bytes)
+                                if key.queue == queue
+                                    && entry.head.level() == level
+                                    && !entry.held =>
+                            {
+                                Some((key.sequence, &bytes[..]))
+                            }
+                            _ => None,
+                        });
                 let expected: Vec<(u64, &[u8])> = expected.collect();
                 if loaded.bodies.len() != expected.len() {
-                    let n = loaded.bodies.len();
-                    let m = expected.len();
+                    let found = loaded.bodies.len();
+                    let wanted = expected.len();
                     return Err(format!(
-                        "queue {queue} level {level}: {n} bodies came and not {m}"
+                        "queue {queue} level {level}: {found} bodies came and not {wanted}"
                     ));
                 }
                 for (body, (sequence, bytes)) in loaded.bodies.iter().zip(expected) {
@@ -571,6 +611,10 @@ impl Player {
                 }
             }
         }
+        Ok(())
+    }
+
+    fn read_back_large_messages(&mut self, state: &Model) -> Result<(), String> {
         for entry in state.entries.values() {
             let Payload::Large(id, length) = entry.content else {
                 continue;

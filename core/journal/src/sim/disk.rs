@@ -74,6 +74,7 @@ struct Unsynced {
     bytes: Vec<u8>,
 }
 
+/// A change to a directory. The number identifies the file, like an inode.
 #[derive(Clone, Debug)]
 enum NameOp {
     Create(FileName, u64),
@@ -104,7 +105,7 @@ impl NameOp {
             }
             // Remove any previous name of the file, because earlier renames may not be durable.
             NameOp::Rename(to, file) => {
-                names.retain(|_, f| f != file);
+                names.retain(|_, named| named != file);
                 names.insert(*to, *file);
             }
             NameOp::Unlink(name) => {
@@ -129,7 +130,7 @@ struct Running {
 /// An in-memory disk with a page cache, seeded latencies, power cuts and fault injection.
 #[derive(Clone, Debug)]
 pub struct SimDisk {
-    draw: Rng,
+    rng: Rng,
     now_us: u64,
     files: BTreeMap<u64, File>,
     next_file: u64,
@@ -155,7 +156,7 @@ impl SimDisk {
     /// An empty disk.
     pub fn new(seed: u64) -> SimDisk {
         SimDisk {
-            draw: Rng::new(seed),
+            rng: Rng::new(seed),
             now_us: 0,
             files: BTreeMap::new(),
             next_file: 1,
@@ -343,7 +344,9 @@ impl SimDisk {
             .names
             .get(&FileName::Head)
             .and_then(|id| self.files.get_mut(id));
-        if let Some(file) = file.filter(|_| !self.crashed) {
+        if !self.crashed
+            && let Some(file) = file
+        {
             let bytes = head.encode();
             put(Arc::make_mut(&mut file.data), 0, &bytes);
             file.writes += 1;
@@ -363,12 +366,13 @@ impl SimDisk {
             _ => 30,
         };
         // One operation in 16 takes ten times as long as usual.
-        let stretch = if self.draw.next().is_multiple_of(16) {
+        let stretch = if self.rng.next().is_multiple_of(16) {
             10
         } else {
             1
         };
-        let took = (mean / 2 + self.draw.next() % mean) * stretch * self.slow;
+        let took = (mean / 2 + self.rng.next() % mean) * stretch * self.slow;
+
         let (running, stalled) = self.begin(id, op);
         self.running
             .insert((self.now_us + took.max(1) + stalled, id), running);
@@ -392,7 +396,7 @@ impl SimDisk {
             .running
             .keys()
             .copied()
-            .find(|(_, i)| *i == id)
+            .find(|(_, running_id)| *running_id == id)
             .expect("the operation is running");
         let running = self.running.remove(&key).expect("it was just seen");
         let _unreported = self.end(running);
@@ -408,6 +412,7 @@ impl SimDisk {
             sync_dir: None,
             slowed_by: None,
         };
+
         if let Some((fits, left, when)) = &mut self.crash_on
             && fits(&op)
         {
@@ -417,13 +422,14 @@ impl SimDisk {
                 self.crash_on = None;
             }
         }
+
         if let Some((at, when)) = self.crash_at
             && self.ops >= at
         {
             let here = self.ops == at;
             self.crashed = true;
             if here && when != When::Before {
-                let _lost = self.effect(&op, &mut running);
+                let _lost = self.apply_to_cache(&op, &mut running);
                 if when == When::After {
                     let _unreported = self.end(running.clone());
                 }
@@ -436,52 +442,46 @@ impl SimDisk {
             });
             return (running, 0);
         }
-        if let Some(at) = self.faults.iter().position(|f| f.op == self.ops) {
+
+        if let Some(at) = self.faults.iter().position(|fault| fault.op == self.ops) {
             let fault = self.faults.remove(at);
             // A failed write or sync may have done anything from nothing to everything. The pages that a failed sync
             // covered count as clean afterwards, and are never written again.
             if fault.kind != IoErrorKind::NoSpace {
-                let _lost = self.effect(&op, &mut running);
+                let _lost = self.apply_to_cache(&op, &mut running);
                 self.drop_unsynced(&mut running);
             }
-            running.result = Err(IoError {
-                kind: fault.kind,
-                text: "injected error".into(),
-            });
+            running.result = injected_error(fault.kind);
             return (running, 0);
         }
+
         let mut stalled = 0;
         match self.troubles.strike(&op) {
-            Some(Failure::Slow(trouble, us)) => (stalled, running.slowed_by) = (us, Some(trouble)),
+            Some(Failure::Slow(trouble, delay_us)) => {
+                stalled = delay_us;
+                running.slowed_by = Some(trouble);
+            }
             Some(Failure::Write) => {
-                self.part_of_write(op, &mut running);
-                running.result = Err(IoError {
-                    kind: IoErrorKind::Other,
-                    text: "injected error".into(),
-                });
+                self.write_partially(op, &mut running);
+                running.result = injected_error(IoErrorKind::Other);
                 return (running, 0);
             }
             Some(Failure::Unsynced) => {
-                let _reported_as_failed = self.effect(&op, &mut running);
+                let _reported_as_failed = self.apply_to_cache(&op, &mut running);
                 running.sync = None;
                 running.sync_dir = None;
-                running.result = Err(IoError {
-                    kind: IoErrorKind::Other,
-                    text: "injected error".into(),
-                });
+                running.result = injected_error(IoErrorKind::Other);
                 return (running, 0);
             }
             Some(Failure::Error) => {
-                self.lost_sync(&op, &mut running);
-                running.result = Err(IoError {
-                    kind: IoErrorKind::Other,
-                    text: "injected error".into(),
-                });
+                self.fail_operation(&op, &mut running);
+                running.result = injected_error(IoErrorKind::Other);
                 return (running, 0);
             }
             None => {}
         }
-        if let Err(error) = self.effect(&op, &mut running) {
+
+        if let Err(error) = self.apply_to_cache(&op, &mut running) {
             if error.kind == IoErrorKind::NoSpace {
                 self.troubles.no_space();
             }
@@ -491,7 +491,7 @@ impl SimDisk {
     }
 
     /// Applies a failed write: a random prefix of it, which is everything, nothing or ends at a sector boundary.
-    fn part_of_write(&mut self, op: DiskOp, running: &mut Running) {
+    fn write_partially(&mut self, op: DiskOp, running: &mut Running) {
         let DiskOp::Write {
             name,
             offset,
@@ -501,15 +501,16 @@ impl SimDisk {
         else {
             return;
         };
+
         let bytes = pieces.concat();
-        let kept = (self.draw.next() % (bytes.len() as u64 + 1)) as usize;
+        let kept = (self.rng.next() % (bytes.len() as u64 + 1)) as usize;
         let kept = if kept < bytes.len() {
             kept.saturating_sub((offset as usize + kept) % SECTOR)
         } else {
             kept
         };
         let pieces = vec![Bytes::copy_from_slice(&bytes[..kept])];
-        let _reported_as_failed = self.effect(
+        let _reported_as_failed = self.apply_to_cache(
             &DiskOp::Write {
                 name,
                 offset,
@@ -522,12 +523,12 @@ impl SimDisk {
 
     /// Applies a failed operation. A write still reaches the cache, but the pages that a failed sync covered count as
     /// clean and are never written again. Other operations have no effect.
-    fn lost_sync(&mut self, op: &DiskOp, running: &mut Running) {
+    fn fail_operation(&mut self, op: &DiskOp, running: &mut Running) {
         if matches!(
             op,
             DiskOp::Write { .. } | DiskOp::Sync { .. } | DiskOp::SyncDir { .. }
         ) {
-            let _reported_as_failed = self.effect(op, running);
+            let _reported_as_failed = self.apply_to_cache(op, running);
         }
         self.drop_unsynced(running);
     }
@@ -538,6 +539,7 @@ impl SimDisk {
         let Some((id, up_to)) = running.sync.take() else {
             return;
         };
+
         let others = self
             .running
             .values()
@@ -550,7 +552,7 @@ impl SimDisk {
 
     /// Applies an operation's immediate effect on the cache, and notes in `running` what its completion will make
     /// durable.
-    fn effect(&mut self, op: &DiskOp, running: &mut Running) -> Result<(), IoError> {
+    fn apply_to_cache(&mut self, op: &DiskOp, running: &mut Running) -> Result<(), IoError> {
         self.check_space(op)?;
         match op {
             DiskOp::CreateDir { .. } => {}
@@ -582,6 +584,7 @@ impl SimDisk {
                         }
                     }
                 }
+
                 let file = self.next_file;
                 self.next_file += 1;
                 let data = Arc::new(vec![0; *length as usize]);
@@ -658,6 +661,7 @@ impl SimDisk {
         Ok(())
     }
 
+    /// Completes an operation. Only now does a sync make anything durable.
     fn end(&mut self, running: Running) -> IoResult {
         if let Some((id, up_to)) = running.sync
             && let Some(file) = self.files.get_mut(&id)
@@ -673,24 +677,27 @@ impl SimDisk {
                 write.number > up_to
             });
         }
+
         if let Some((dir, before)) = running.sync_dir {
             let names = &mut self.synced_names;
             let mut named = Vec::new();
             self.name_ops.retain(|(number, op)| {
-                let safe = *number < before && op.dir() == dir;
-                if safe {
+                let is_durable = *number < before && op.dir() == dir;
+                if is_durable {
                     op.apply(names);
                     named.extend(op.file().map(|file| (file, *number)));
                 }
-                !safe
+                !is_durable
             });
+
             // A durable name supersedes all earlier names of the file, whether or not they were durable.
-            let over = |number: u64, op: &NameOp| {
+            let is_superseded = |number: u64, op: &NameOp| {
                 named
                     .iter()
-                    .any(|(file, n)| op.file() == Some(*file) && number < *n)
+                    .any(|(file, synced)| op.file() == Some(*file) && number < *synced)
             };
-            self.name_ops.retain(|(number, op)| !over(*number, op));
+            self.name_ops
+                .retain(|(number, op)| !is_superseded(*number, op));
         }
         running.result
     }
@@ -711,52 +718,47 @@ impl SimDisk {
     /// Returns the disk as it is after a crash. No operation is running and, after a power cut, nothing is unsynced.
     #[must_use]
     pub fn crash(&self, mode: CrashMode, seed: u64) -> SimDisk {
-        let mut draw = Rng::new(seed);
+        let mut rng = Rng::new(seed);
         if mode == CrashMode::Kill {
-            let draw = Rng::new(draw.next());
-            let crash_at = None;
-            let crash_on = None;
-            let crashed = false;
-            let running = BTreeMap::new();
-            let faults = Vec::new();
-            let troubles = self.troubles.lasting();
             return SimDisk {
-                draw,
-                crash_at,
-                crash_on,
-                crashed,
-                running,
-                faults,
-                troubles,
+                rng: Rng::new(rng.next()),
+                crash_at: None,
+                crash_on: None,
+                crashed: false,
+                running: BTreeMap::new(),
+                faults: Vec::new(),
+                troubles: self.troubles.lasting(),
                 slow: 1,
                 ..self.clone()
             };
         }
+
         let mut names = self.synced_names.clone();
         for (_, op) in &self.name_ops {
-            let kept = mode != CrashMode::Lose && draw.next().is_multiple_of(2);
+            let kept = mode != CrashMode::Lose && rng.next().is_multiple_of(2);
             // A rename cannot survive if the creation of its file was lost.
             let possible = match op {
-                NameOp::Rename(_, file) => names.values().any(|f| f == file),
+                NameOp::Rename(_, file) => names.values().any(|named| named == file),
                 NameOp::Create(..) | NameOp::Unlink(_) => true,
             };
             if kept && possible {
                 op.apply(&mut names);
             }
         }
-        let mut left = SimDisk::new(draw.next());
-        left.now_us = self.now_us;
-        left.next_file = self.next_file;
-        left.free_bytes = self.free_bytes;
-        left.volume = self.volume;
-        left.troubles = self.troubles.lasting();
+
+        let mut after = SimDisk::new(rng.next());
+        after.now_us = self.now_us;
+        after.next_file = self.next_file;
+        after.free_bytes = self.free_bytes;
+        after.volume = self.volume;
+        after.troubles = self.troubles.lasting();
         for file in names.values() {
             let before = &self.files[file];
             let data = match mode {
-                CrashMode::Torn(grain) => Arc::new(torn(before, grain, &mut draw)),
+                CrashMode::Torn(grain) => Arc::new(torn(before, grain, &mut rng)),
                 CrashMode::Kill | CrashMode::Lose => before.synced.clone(),
             };
-            left.files.insert(
+            after.files.insert(
                 *file,
                 File {
                     synced: data.clone(),
@@ -765,20 +767,29 @@ impl SimDisk {
                 },
             );
         }
-        left.synced_names = names.clone();
-        left.names = names;
-        left
+        after.synced_names = names.clone();
+        after.names = names;
+        after
     }
 }
 
-fn torn(file: &File, grain: usize, draw: &mut Rng) -> Vec<u8> {
+fn injected_error(kind: IoErrorKind) -> IoResult {
+    Err(IoError {
+        kind,
+        text: "injected error".into(),
+    })
+}
+
+/// Returns a file's content after a power cut. Each unsynced write is lost, kept, or kept in random pieces of `grain` bytes.
+fn torn(file: &File, grain: usize, rng: &mut Rng) -> Vec<u8> {
     let mut data = file.synced.to_vec();
     // The file's new size may be durable without its data.
-    if draw.next().is_multiple_of(2) {
+    if rng.next().is_multiple_of(2) {
         data.resize(file.data.len().max(data.len()), 0);
     }
+
     for Unsynced { offset, bytes, .. } in &file.unsynced {
-        let fate = draw.next() % 4;
+        let fate = rng.next() % 4;
         let mut at = 0;
         while at < bytes.len() {
             // Pieces are aligned to the device's boundaries, not to the start of the write.
@@ -787,7 +798,7 @@ fn torn(file: &File, grain: usize, draw: &mut Rng) -> Vec<u8> {
             let kept = match fate {
                 0 => false,
                 1 => true,
-                _ => draw.next().is_multiple_of(2),
+                _ => rng.next().is_multiple_of(2),
             };
             if kept {
                 put(&mut data, place, &bytes[at..at + n]);
@@ -1079,7 +1090,7 @@ mod tests {
         let mut kept = Vec::new();
         for seed in 0..200 {
             let mut disk = SimDisk {
-                draw: Rng::new(seed),
+                rng: Rng::new(seed),
                 ..disk()
             };
             disk.plant_trouble(Trouble {

@@ -80,18 +80,15 @@ struct Producer {
 
 impl Entry {
     fn new(head: Head, content: Payload, volatile: bool) -> Entry {
-        let overlay = None;
-        let suspect = None;
-        let held = false;
         Entry {
             head,
             volatile,
             content,
             deliveries: 0,
             attempts: 0,
-            overlay,
-            suspect,
-            held,
+            overlay: None,
+            suspect: None,
+            held: false,
             origin: None,
         }
     }
@@ -100,10 +97,10 @@ impl Entry {
 /// Resolves an operation's content against its batch's pieces.
 fn payload(stored: Stored, pieces: &[Bytes]) -> Payload {
     match stored {
-        Stored::Body(b) => {
-            let from = b.offset as usize;
-            let to = (b.offset + b.length) as usize;
-            Payload::Bytes(pieces[b.piece as usize].slice(from..to))
+        Stored::Body(body) => {
+            let from = body.offset as usize;
+            let to = (body.offset + body.length) as usize;
+            Payload::Bytes(pieces[body.piece as usize].slice(from..to))
         }
         Stored::Large { id, length } => Payload::Large(id.0, length),
     }
@@ -119,9 +116,9 @@ fn same(expected: &Payload, found: &Content) -> bool {
             Payload::Large(id, length),
             Content::Large {
                 id: found,
-                length: n,
+                length: found_length,
             },
-        ) => found.0 == *id && n == length,
+        ) => found.0 == *id && found_length == length,
         _ => false,
     }
 }
@@ -149,8 +146,8 @@ impl Model {
                     );
                 }
                 Op::Acknowledge { queue, first, last } => {
-                    self.entries.retain(|k, _| {
-                        k.queue != *queue || !(*first..=*last).contains(&k.sequence)
+                    self.entries.retain(|key, _| {
+                        key.queue != *queue || !(*first..=*last).contains(&key.sequence)
                     });
                 }
                 Op::Redeliver {
@@ -159,12 +156,12 @@ impl Model {
                     attempts,
                     overlay,
                 } => {
-                    if let Some(e) = self.entries.get_mut(entry) {
-                        e.deliveries = *deliveries;
-                        e.attempts = *attempts;
-                        e.suspect = None;
+                    if let Some(entry) = self.entries.get_mut(entry) {
+                        entry.deliveries = *deliveries;
+                        entry.attempts = *attempts;
+                        entry.suspect = None;
                         if overlay.is_some() {
-                            e.overlay.clone_from(overlay);
+                            entry.overlay.clone_from(overlay);
                         }
                     }
                 }
@@ -176,14 +173,14 @@ impl Model {
                     attempts,
                     overlay,
                 } => {
-                    if let Some(mut e) = self.entries.remove(from) {
-                        e.head = *head;
-                        e.deliveries = *deliveries;
-                        e.attempts = *attempts;
-                        e.overlay = Some(overlay.clone());
-                        e.suspect = None;
-                        e.origin = None;
-                        self.entries.insert(*to, e);
+                    if let Some(mut entry) = self.entries.remove(from) {
+                        entry.head = *head;
+                        entry.deliveries = *deliveries;
+                        entry.attempts = *attempts;
+                        entry.overlay = Some(overlay.clone());
+                        entry.suspect = None;
+                        entry.origin = None;
+                        self.entries.insert(*to, entry);
                     }
                 }
                 Op::DispatchMark {
@@ -212,7 +209,7 @@ impl Model {
                 } => {
                     for (key, entry) in &mut self.entries {
                         if key.queue == *queue && (*first..=*last).contains(&key.sequence) {
-                            for suspect in entry.suspect.iter_mut() {
+                            if let Some(suspect) = &mut entry.suspect {
                                 suspect.marked = Some(at_ms & PASSED != 0);
                             }
                         }
@@ -224,19 +221,14 @@ impl Model {
                     settings,
                     reserved,
                 } => {
-                    let name = name.clone();
-                    let settings = settings.clone();
-                    let reserved = *reserved;
-                    self.queues.insert(
-                        *id,
-                        Queue {
-                            name,
-                            settings,
-                            next: 0,
-                            reserved,
-                            marks: Vec::new(),
-                        },
-                    );
+                    let queue = Queue {
+                        name: name.clone(),
+                        settings: settings.clone(),
+                        next: 0,
+                        reserved: *reserved,
+                        marks: Vec::new(),
+                    };
+                    self.queues.insert(*id, queue);
                     self.next_queue = id.0 + 1;
                 }
                 Op::QueueChange { id, settings } => {
@@ -252,7 +244,7 @@ impl Model {
                     self.transactions.on_queue_deleted(*id);
                     self.producers.retain(|(queue, _), _| queue != id);
                     self.ids.retain(|(queue, _), _| queue != id);
-                    self.entries.retain(|k, _| k.queue != *id);
+                    self.entries.retain(|key, _| key.queue != *id);
                 }
                 Op::Reserve { queue, up_to } => {
                     let queue = self
@@ -268,7 +260,7 @@ impl Model {
                     stored,
                     at_ms,
                 } => {
-                    self.numbered(*queue, *producer, *floor, *stored, *at_ms);
+                    self.record_producer(*queue, *producer, *floor, *stored, *at_ms);
                 }
                 Op::DuplicateId { queue, id, at_ms } => {
                     self.ids.insert((*queue, *id), *at_ms);
@@ -279,7 +271,7 @@ impl Model {
                 | Op::Prepare(_)
                 | Op::Decide(_)
                 | Op::Heuristic(_)
-                | Op::Forget { .. } => self.transaction(op, pieces),
+                | Op::Forget { .. } => self.apply_transaction(op, pieces),
                 Op::Reinsert {
                     entry,
                     head,
@@ -299,7 +291,7 @@ impl Model {
         }
     }
 
-    fn numbered(
+    fn record_producer(
         &mut self,
         queue: QueueId,
         producer: ProducerId,
@@ -310,6 +302,7 @@ impl Model {
         if stored.is_some() && !self.producers.contains_key(&(queue, producer)) {
             return;
         }
+
         let new = Producer {
             floor,
             stored: BTreeSet::new(),
@@ -324,8 +317,9 @@ impl Model {
 
     /// Applies a restart after a crash. All exact marks count as recent.
     pub(crate) fn start(&mut self) {
-        self.entries.retain(|_, e| !e.volatile);
+        self.entries.retain(|_, entry| !entry.volatile);
         self.start_transactions();
+
         for (key, entry) in &mut self.entries {
             if self.lanes.moving(key.queue).contains(&key.sequence) {
                 entry.suspect = None;
@@ -340,10 +334,11 @@ impl Model {
             {
                 continue;
             }
+
             let marks = &self.queues[&key.queue].marks;
             let marked = marks
                 .iter()
-                .any(|m| m.0 <= key.sequence && key.sequence <= m.1);
+                .any(|&(first, last)| (first..=last).contains(&key.sequence));
             match &mut entry.suspect {
                 Some(Suspect {
                     crashes,
@@ -371,6 +366,7 @@ impl Model {
                 None => {}
             }
         }
+
         for queue in self.queues.values_mut() {
             queue.marks.clear();
             queue.next = queue.reserved;
@@ -380,7 +376,7 @@ impl Model {
 
     /// Returns the first sequence number that a queue may assign in this run.
     pub(crate) fn next(&self, queue: QueueId) -> Option<Sequence> {
-        self.queues.get(&queue).map(|q| q.next)
+        self.queues.get(&queue).map(|queue| queue.next)
     }
 
     /// Returns the lowest unused queue id.
@@ -397,8 +393,8 @@ impl Model {
     pub(crate) fn sequences(&self, queue: QueueId) -> Vec<Sequence> {
         self.entries
             .iter()
-            .filter(|(k, e)| k.queue == queue && !e.held)
-            .map(|(k, _)| k.sequence)
+            .filter(|(key, entry)| key.queue == queue && !entry.held)
+            .map(|(key, _)| key.sequence)
             .collect()
     }
 
@@ -408,7 +404,7 @@ impl Model {
         for (shard, item) in recovered
             .iter()
             .enumerate()
-            .flat_map(|(shard, own)| own.iter().map(move |t| (shard, t)))
+            .flat_map(|(shard, own)| own.iter().map(move |item| (shard, item)))
         {
             let producer = match item {
                 Recovered::Producer(producer) => producer,
@@ -421,27 +417,30 @@ impl Model {
             if usize::from(producer.queue.owner(recovered.len() as u16).0) != shard {
                 return Some(format!("shard {shard} is told of {producer:?}"));
             }
+
             let stored = producer
                 .runs
                 .iter()
                 .flat_map(|(first, last)| *first..=*last)
                 .collect();
-            let floor = producer.floor;
-            let used_ms = producer.used_ms;
-            found.insert(
-                (producer.queue, producer.producer),
-                Producer {
-                    floor,
-                    stored,
-                    used_ms,
-                },
-            );
+            let known = Producer {
+                floor: producer.floor,
+                stored,
+                used_ms: producer.used_ms,
+            };
+            found.insert((producer.queue, producer.producer), known);
         }
+
         if ids != self.ids {
             return Some(format!("ids are {ids:?} and not {:?}", self.ids));
         }
-        (found != self.producers)
-            .then(|| format!("producers are {found:?} and not {:?}", self.producers))
+        if found != self.producers {
+            return Some(format!(
+                "producers are {found:?} and not {:?}",
+                self.producers
+            ));
+        }
+        None
     }
 
     /// Compares the state that each shard recovered with this model, and describes the first difference.
@@ -455,6 +454,7 @@ impl Model {
         {
             return Some(difference);
         }
+
         let mut entries: BTreeMap<EntryKey, &RecoveredEntry> = BTreeMap::new();
         for own in recovered {
             let mut queues = BTreeMap::new();
@@ -491,15 +491,22 @@ impl Model {
                     }
                 }
             }
+
             let expected: BTreeMap<_, _> = self
                 .queues
                 .iter()
-                .map(|(id, q)| (*id, (&q.name, &q.settings, q.next, q.reserved)))
+                .map(|(id, queue)| {
+                    (
+                        *id,
+                        (&queue.name, &queue.settings, queue.next, queue.reserved),
+                    )
+                })
                 .collect();
             if queues != expected {
                 return Some(format!("the queues are {queues:?} and not {expected:?}"));
             }
         }
+
         for (key, expected) in &self.entries {
             let Some(found) = entries.remove(key) else {
                 return Some(format!("entry {key} is missing"));
@@ -507,8 +514,10 @@ impl Model {
             let same = same(&expected.content, &found.content)
                 && found.head == expected.head
                 && (found.deliveries, found.attempts) == (expected.deliveries, expected.attempts)
-                && found.suspect.map(|b| (b.crashes(), b.passed()))
-                    == expected.suspect.map(|s| (s.crashes, s.passed))
+                && found.suspect.map(|blame| (blame.crashes(), blame.passed()))
+                    == expected
+                        .suspect
+                        .map(|suspect| (suspect.crashes, suspect.passed))
                 && found.overlay == expected.overlay;
             if !same {
                 return Some(format!("entry {key} is {found:?} and not {expected:?}"));

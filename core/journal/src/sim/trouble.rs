@@ -21,7 +21,7 @@ pub enum Verb {
 }
 
 impl Verb {
-    fn is(self, op: &DiskOp) -> bool {
+    fn matches(self, op: &DiskOp) -> bool {
         match self {
             Verb::Read => matches!(op, DiskOp::Read { .. }),
             Verb::Write => matches!(op, DiskOp::Write { .. }),
@@ -139,15 +139,19 @@ impl Troubles {
         let at = self
             .planted
             .iter()
-            .position(|trouble| trouble.verb.is(op))?;
+            .position(|trouble| trouble.verb.matches(op))?;
         let trouble = &mut self.planted[at];
         let Trouble {
             id, verb, effect, ..
         } = *trouble;
-        trouble.times -= u64::from(trouble.times < u64::MAX);
+        // `u64::MAX` stands for a permanent fault.
+        if trouble.times < u64::MAX {
+            trouble.times -= 1;
+        }
         if trouble.times == 0 {
             self.planted.remove(at);
         }
+
         let unread = match op {
             DiskOp::Read {
                 name,

@@ -39,6 +39,7 @@ pub fn crash_upgrades(seed: u64) -> Tally {
         let expected = contents(old.clone(), seed).expect("a fixture opens");
         let ops = upgrade(old.clone(), seed).ops();
         tally.disk_ops += ops;
+
         for (n, when) in
             (1..=ops).flat_map(|n| [(n, When::Before), (n, When::During), (n, When::After)])
         {
@@ -52,6 +53,7 @@ pub fn crash_upgrades(seed: u64) -> Tally {
             ];
             let mode = modes[((seed + tally.recoveries) % 4) as usize];
             tally.recoveries += 1;
+
             match contents(upgrade(disk, seed).crash(mode, seed ^ n), !seed) {
                 Ok(found) if found == expected => tally.passed += 1,
                 found => tally.failures.push(format!(
@@ -108,6 +110,7 @@ fn upgrade(disk: SimDisk, seed: u64) -> SimDisk {
         Ok(sim) => sim,
         Err((_, disk)) => return *disk,
     };
+
     for round in 1..=2 {
         sim.advance(round * 100_000);
         let mut batch = Batch::default();
@@ -131,14 +134,18 @@ fn contents(
     let mut found = Vec::new();
     let mut events = Vec::new();
     while handle.recover(100, &mut found) {}
+
     for item in &mut found {
         match item {
-            Recovered::Queue { next, reserved, .. } => (*next, *reserved) = (0, 0),
-            Recovered::Entry(e) => {
+            Recovered::Queue { next, reserved, .. } => {
+                *next = 0;
+                *reserved = 0;
+            }
+            Recovered::Entry(entry) => {
                 handle.load(Load {
-                    queue: e.key.queue,
-                    level: e.head.level(),
-                    from: e.key.sequence,
+                    queue: entry.key.queue,
+                    level: entry.head.level(),
+                    from: entry.key.sequence,
                     count: 1,
                     bytes: 1,
                 });
@@ -147,6 +154,7 @@ fn contents(
             _ => {}
         }
     }
+
     handle.poll(&mut events);
     let bodies = events.into_iter().map(|event| {
         let Event::Loaded(loaded) = event else {

@@ -266,6 +266,7 @@ fn enqueue(player: &mut Player, batch: &mut Batch, queue: QueueId, bytes: usize,
     } else {
         batch.share_body(Bytes::from(body))
     };
+
     let priority = [4, 4, 4, 0, 200][player.below(5) as usize];
     let head = head(priority, !volatile);
     batch.push(Op::Enqueue {
@@ -280,11 +281,11 @@ fn enqueue(player: &mut Player, batch: &mut Batch, queue: QueueId, bytes: usize,
 /// Returns a random entry that an earlier batch stored in `queue`.
 fn some_entry(player: &mut Player, queue: QueueId) -> Option<EntryKey> {
     let all = player.state().sequences(queue);
-    let n = all.len() as u64;
-    (n > 0).then(|| EntryKey {
-        queue,
-        sequence: all[player.below(n) as usize],
-    })
+    if all.is_empty() {
+        return None;
+    }
+    let sequence = all[player.below(all.len() as u64) as usize];
+    Some(EntryKey { queue, sequence })
 }
 
 fn small_confirms(player: &mut Player, turn: u64) {
@@ -337,6 +338,7 @@ fn numbered(player: &mut Player, turn: u64) {
             stored,
             at_ms: turn,
         });
+
         if player.below(3) == 0 {
             enqueue(player, &mut batch, queue, 40, false);
             let id = DuplicateId([player.below(20) as u8; 16]);
@@ -347,6 +349,7 @@ fn numbered(player: &mut Player, turn: u64) {
             });
         }
     }
+
     if player.below(12) == 0 {
         batch.push(Op::QueueDelete { id: queue });
     } else if let Some(entry) = some_entry(player, queue) {
@@ -373,6 +376,7 @@ fn large_messages(player: &mut Player, turn: u64) {
             volatile: false,
         });
     }
+
     enqueue(player, &mut batch, queue, 100, false);
     if turn % 3 == 1
         && let Some(entry) = some_entry(player, queue)
@@ -381,6 +385,7 @@ fn large_messages(player: &mut Player, turn: u64) {
         batch.require_flush();
     }
     player.submit(shard, batch);
+
     let length = [0, 10, 65_536, 65_537, 200_000][player.below(5) as usize];
     let abort = player.below(5) == 0;
     player.large(shard, length, abort);
@@ -397,6 +402,7 @@ fn queues_come_and_go(player: &mut Player, turn: u64) {
     for _ in 0..3 {
         enqueue(player, &mut batch, queue, 300, false);
     }
+
     if turn % 4 == 1 {
         let settings = settings(turn);
         batch.push(Op::QueueChange {
@@ -411,6 +417,7 @@ fn queues_come_and_go(player: &mut Player, turn: u64) {
         });
     }
     player.submit(shard, batch);
+
     if turn % 4 == 3 {
         let mut batch = Batch::default();
         batch.push(Op::QueueDelete { id: queue });
@@ -461,6 +468,7 @@ fn relocations(player: &mut Player, turn: u64) {
         }
         player.submit(shard, batch);
     }
+
     let from_shard = (turn % 2) as u16;
     let mut batch = Batch::default();
     let from = queue_of(player, &mut batch, from_shard, 2);
@@ -479,6 +487,7 @@ fn segment_changes(player: &mut Player, turn: u64) {
     enqueue(player, &mut batch, queue, bytes, false);
     enqueue(player, &mut batch, queue, 10, false);
     player.submit(0, batch);
+
     if let Some(entry) = some_entry(player, queue) {
         let mut batch = Batch::default();
         batch.acknowledge(queue, entry.sequence);
@@ -498,6 +507,7 @@ fn steady_flow(player: &mut Player, turn: u64) {
         enqueue(player, &mut batch, queue, 1_500, volatile);
     }
     player.submit(0, batch);
+
     let mut batch = Batch::default();
     let ids: Vec<QueueId> = player.state().queues().collect();
     for queue in ids {
@@ -513,6 +523,7 @@ fn steady_flow(player: &mut Player, turn: u64) {
         }
     }
     player.submit(0, batch);
+
     if turn.is_multiple_of(5) {
         let ids: Vec<QueueId> = player.state().queues().collect();
         player.load(
@@ -541,6 +552,7 @@ fn changes(player: &mut Player, turn: u64) {
         enqueue(player, &mut batch, queue, 600, volatile);
     }
     player.submit(shard, batch);
+
     for _ in 0..3 {
         let mut batch = Batch::default();
         let ids: Vec<QueueId> = player.state().queues().collect();
@@ -598,6 +610,7 @@ fn suspects(player: &mut Player, turn: u64) {
         enqueue(player, &mut batch, queue, 400, volatile);
     }
     player.submit(shard, batch);
+
     for _ in 0..4 {
         let mut batch = Batch::default();
         let own: Vec<QueueId> = player
@@ -635,7 +648,9 @@ fn suspects(player: &mut Player, turn: u64) {
                 overlay: None,
             }),
             7 => relocate(player, &mut batch, entry, queue),
-            8 if player.below(4) == 0 => drop(create(player, &mut batch, shard, 2)),
+            8 if player.below(4) == 0 => {
+                create(player, &mut batch, shard, 2);
+            }
             _ => batch.acknowledge(queue, entry.sequence),
         }
         player.submit(shard, batch);
@@ -687,6 +702,7 @@ fn lazy_acknowledgements(player: &mut Player, turn: u64) {
         }
     }
     player.submit(0, batch);
+
     let mut batch = Batch::default();
     if let Some(entry) = some_entry(player, queue) {
         match turn % 3 {
@@ -729,6 +745,7 @@ fn big_blocks(player: &mut Player, _turn: u64) {
         }
         player.submit(0, batch);
     }
+
     let mut batch = Batch::default();
     let queue = queue_of(player, &mut batch, 0, 1);
     let all = player.state().sequences(queue);
@@ -751,6 +768,7 @@ fn everything(player: &mut Player, turn: u64) {
                 let volatile = player.below(6) == 0;
                 enqueue(player, &mut batch, queue, bytes, volatile);
             }
+
             if let Some(entry) = some_entry(player, queue) {
                 match player.below(8) {
                     0 => batch.push(Op::DispatchMark {
@@ -776,6 +794,7 @@ fn everything(player: &mut Player, turn: u64) {
             player.submit(shard, batch);
         }
     }
+
     let synced = player.take_synced();
     if !synced.is_empty() {
         let mut batch = Batch::default();
@@ -799,11 +818,12 @@ fn everything(player: &mut Player, turn: u64) {
     if turn.is_multiple_of(4) {
         player.large(0, 70_000, false);
     }
+
     let large = player
         .state()
         .entries
         .values()
-        .filter(|e| matches!(e.content, Payload::Large(..)))
+        .filter(|entry| matches!(entry.content, Payload::Large(..)))
         .count();
     let ids: Vec<QueueId> = player.state().queues().collect();
     if large > 0

@@ -29,7 +29,7 @@ struct World {
     log: Log,
     disk: SimDisk,
     now: Now,
-    draw: Rng,
+    rng: Rng,
     shards: u16,
 }
 
@@ -85,20 +85,15 @@ impl Sim {
         match recover_with(&mut disk, options, safeguards, now, exit) {
             Ok(Recovery { log, report }) => {
                 disk.set_now_us(now.mono_us);
-                let draw = Rng::new(options.seed ^ log.run());
-                let shards = options.shards;
-                Ok((
-                    Sim {
-                        world: Rc::new(RefCell::new(World {
-                            log,
-                            disk,
-                            now,
-                            draw,
-                            shards,
-                        })),
-                    },
-                    report,
-                ))
+                let world = World {
+                    rng: Rng::new(options.seed ^ log.run()),
+                    log,
+                    disk,
+                    now,
+                    shards: options.shards,
+                };
+                let world = Rc::new(RefCell::new(world));
+                Ok((Sim { world }, report))
             }
             Err(error) => Err((error, Box::new(disk))),
         }
@@ -131,10 +126,10 @@ impl Sim {
     /// Advances the time to `now_us`, and processes every event that is due by then.
     pub fn advance(&self, now_us: u64) {
         let mut world = self.world.borrow_mut();
-        world.begin(&mut |_, _, _| {});
+        world.start_due_ops(&mut |_, _, _| {});
         while let Some(at) = world.next_event_us().filter(|at| *at <= now_us) {
             world.step_to(at);
-            world.begin(&mut |_, _, _| {});
+            world.start_due_ops(&mut |_, _, _| {});
         }
         world.step_to(now_us);
     }
@@ -143,7 +138,7 @@ impl Sim {
     pub fn wake_up(&self, now_us: u64) {
         let mut world = self.world.borrow_mut();
         world.step_to(now_us);
-        world.begin(&mut |_, _, _| {});
+        world.start_due_ops(&mut |_, _, _| {});
     }
 
     /// Sets the wall clock, in ms since 1970. It then advances with the monotonic clock.
@@ -160,19 +155,21 @@ impl Sim {
             .map(|failure| failure.what.clone())
     }
 
-    /// Advances the time to the next event, or returns false if there is none. `look` sees each disk operation before
+    /// Advances the time to the next event, or returns false if there is none. `observe` sees each disk operation before
     /// it starts.
-    pub fn step(&self, look: &mut dyn FnMut(&SimDisk, IoId, &DiskOp)) -> bool {
+    pub fn step(&self, observe: &mut dyn FnMut(&SimDisk, IoId, &DiskOp)) -> bool {
         let mut world = self.world.borrow_mut();
-        world.begin(look);
+        world.start_due_ops(observe);
+
         // A periodic review of the segments does not count as an event, but the operations that it starts do.
         while let Some(at) = world
             .next_event_us()
             .filter(|at| world.is_only_a_review(*at))
         {
             world.step_to(at);
-            world.begin(look);
+            world.start_due_ops(observe);
         }
+
         let Some(at) = world.next_event_us() else {
             return false;
         };
@@ -240,20 +237,18 @@ impl Sim {
 
 impl World {
     /// Starts all disk operations that are due. Lanes are served in a seeded order, because none waits for another.
-    fn begin(&mut self, look: &mut dyn FnMut(&SimDisk, IoId, &DiskOp)) {
+    fn start_due_ops(&mut self, observe: &mut dyn FnMut(&SimDisk, IoId, &DiskOp)) {
         self.log.catch_up();
         let mut lanes = [Lane::Flush, Lane::Side, Lane::Read];
-        lanes.rotate_left((self.draw.next() % 3) as usize);
-        let mut again = true;
+        lanes.rotate_left((self.rng.next() % 3) as usize);
+
         // A flush that needs a new segment creates work for the side lane, so repeat until nothing is due.
-        while std::mem::take(&mut again)
-            || self.log.side_due()
-            || self.log.read_due()
-            || self.log.flush_due(self.now)
-        {
+        let mut again = true;
+        while again || self.log.side_due() || self.log.read_due() || self.log.flush_due(self.now) {
+            again = false;
             for lane in lanes {
                 if let Some((id, op)) = self.log.next_io(lane, self.now) {
-                    look(&self.disk, id, &op);
+                    observe(&self.disk, id, &op);
                     self.disk.start(id, op);
                     again = true;
                 }
@@ -269,7 +264,11 @@ impl World {
             .into_iter()
             .flatten()
             .filter(|at| *at > self.now.mono_us);
-        let slice = self.log.is_behind().then_some(self.now.mono_us + SLICE_US);
+        let slice = if self.log.is_behind() {
+            Some(self.now.mono_us + SLICE_US)
+        } else {
+            None
+        };
         let deadlines = deadlines.chain(slice);
         deadlines.chain(self.disk.next_completion()).min()
     }
@@ -286,6 +285,7 @@ impl World {
             mono_us: at_us,
             wall_ms: self.now.wall_ms + passed_ms as i64,
         };
+
         while let Some((id, result)) = self.disk.advance(at_us) {
             let before = self.log.head();
             self.log.on_io(id, result, self.now);

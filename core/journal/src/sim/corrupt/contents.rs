@@ -54,6 +54,7 @@ impl Contents {
             disk: &mut disk,
             now: NOW,
         };
+
         let mut all = Vec::new();
         while driver.log.recover(SHARD, usize::MAX, &mut all) {}
         let xid = |txn| {
@@ -62,6 +63,7 @@ impl Contents {
                 _ => None,
             })
         };
+
         let mut contents = Contents::default();
         for fact in all.iter().cloned() {
             match fact {
@@ -75,16 +77,13 @@ impl Contents {
                 }
                 Recovered::Entry(entry) => {
                     let content = load(&mut driver, None, &entry)?;
-                    contents.messages.insert(
-                        (None, entry.key),
-                        (
-                            RecoveredEntry {
-                                suspect: None,
-                                ..*entry
-                            },
-                            content,
-                        ),
-                    );
+                    let entry = RecoveredEntry {
+                        suspect: None,
+                        ..*entry
+                    };
+                    contents
+                        .messages
+                        .insert((None, entry.key), (entry, content));
                 }
                 Recovered::BranchOp(op) => {
                     contents.dependent_facts.insert(format!("{op:?}"));
@@ -117,13 +116,17 @@ impl Contents {
                 Recovered::Branch(_) | Recovered::Lane(_) | Recovered::Origins { .. } => {
                     contents.dependent_facts.insert(format!("{fact:?}"));
                 }
-                Recovered::Session(session) => contents
-                    .facts
-                    .extend(session.latest_commits().map(|s| format!("{s:?}"))),
+                Recovered::Session(session) => contents.facts.extend(
+                    session
+                        .latest_commits()
+                        .map(|session| format!("{session:?}")),
+                ),
                 Recovered::Meta(meta) => {
                     contents.facts.insert(format!("{meta:?} {:?}", meta.value));
                 }
-                fact => drop(contents.facts.insert(format!("{fact:?}"))),
+                fact => {
+                    contents.facts.insert(format!("{fact:?}"));
+                }
             }
         }
         Ok(contents)
@@ -158,6 +161,7 @@ fn load(
             txn,
         ),
     }
+
     driver.run_until(Log::quiet)?;
     let mut events = Vec::new();
     driver.log.poll(SHARD, &mut events);

@@ -9,17 +9,18 @@ use crate::sim::{CrashMode, SimDisk, Tally, When};
 /// Checks that an interrupted salvage leaves nothing, a directory that is refused, or the complete result.
 pub fn crash_salvages(seed: u64) -> Tally {
     let mut tally = Tally::default();
-    let mut draw = Rng::new(seed);
+    let mut rng = Rng::new(seed);
     // Stores of several workloads, and one of an older format.
     for n in [0, 1, 2, 3, 7].map(|n| seed * 16 + n) {
         let Original { name, mut disk, .. } = Original::new(n);
         let other = disk.clone();
-        let how = damage::inflict(&mut disk, &other, "zeroed-block", &mut draw);
+        let how = damage::inflict(&mut disk, &other, "zeroed-block", &mut rng);
         let mut complete = SimDisk::new(n);
         salvage_to(&mut disk, &mut complete).expect("the target works");
         let ops = complete.ops();
         let expected = Contents::read(complete, true).expect("a salvaged store opens");
         tally.disk_ops += ops;
+
         for (op, when) in (1..=ops)
             .flat_map(|op| [When::Before, When::During, When::After].map(|when| (op, when)))
         {
@@ -31,14 +32,16 @@ pub fn crash_salvages(seed: u64) -> Tally {
                 CrashMode::Torn(512),
                 CrashMode::Torn(4096),
                 CrashMode::Kill,
-            ][draw.next() as usize % 4];
-            let mut left = target.crash(mode, draw.next());
+            ][rng.next() as usize % 4];
+            let mut left = target.crash(mode, rng.next());
             let is_empty = left.names().next().is_none();
+
             // A second salvage must not turn an unfinished directory into a store either.
             let inspected = Inspection::open(&mut left, &mut |_| {}).and_then(Inspection::verify);
             let is_honest = inspected.map_or(true, |findings| {
                 findings.messages == expected.messages.len() as u64
             });
+
             tally.recoveries += 1;
             match Contents::read(left, true) {
                 Ok(found) if is_honest && (found == expected || (is_empty && !is_finished)) => {

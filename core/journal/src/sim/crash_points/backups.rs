@@ -51,6 +51,7 @@ impl Backup {
             finish_copy(&mut self.target).expect("the disk works");
             return false;
         };
+
         player.sim.with_disk(|disk| {
             let content = disk.content(name).unwrap_or_default();
             let copied = &content[..content.len().min(copied_bytes as usize)];
@@ -71,13 +72,14 @@ impl Backup {
 /// Takes backups throughout each workload and restores them.
 pub fn back_up_under_load(seed: u64) -> Tally {
     let mut tally = Tally::default();
-    let mut draw = Rng::new(seed);
+    let mut rng = Rng::new(seed);
     for n in (1..2 * workloads().len() as u64)
         .step_by(2)
         .chain([0, 2, 4, 6, 10])
     {
         let workload = workload(n);
         let seed = seed + n * 1000;
+
         let mut running = None;
         let mut finished = Vec::new();
         let mut false_alarms = Vec::new();
@@ -86,16 +88,15 @@ pub fn back_up_under_load(seed: u64) -> Tally {
         let (player, _) = play(&workload, seed, &mut |player| {
             tally.disk_ops += 1;
             let backup = running.get_or_insert_with(|| Backup::begin(player));
-            if draw.next().is_multiple_of(4) && !backup.step(player) {
+            if rng.next().is_multiple_of(4) && !backup.step(player) {
                 finished.extend(running.take());
             }
+
             let step = player.sim.with_log(|log| log.next_scrub_step(&mut cursor));
-            cursor = if step.is_some() {
-                cursor
-            } else {
-                ScrubCursor::default()
-            };
-            scrubbing.extend(step);
+            match step {
+                Some(step) => scrubbing.push_back(step),
+                None => cursor = ScrubCursor::default(),
+            }
             if scrubbing.len() > 40 {
                 let found = scrubbing
                     .pop_front()
@@ -104,10 +105,11 @@ pub fn back_up_under_load(seed: u64) -> Tally {
                 false_alarms.extend(
                     found
                         .into_iter()
-                        .filter(|d| player.sim.with_log(|log| log.is_still_stored(d))),
+                        .filter(|damage| player.sim.with_log(|log| log.is_still_stored(damage))),
                 );
             }
         });
+
         tally.compacted += player.sim.compaction().segments;
         if let Some(mut backup) = running {
             while backup.step(&player) {}
@@ -118,6 +120,7 @@ pub fn back_up_under_load(seed: u64) -> Tally {
                 .iter()
                 .map(|damage| format!("{} seed {seed}: the scrub found {damage:?}", workload.name)),
         );
+
         for Backup {
             mut target,
             confirmed,
@@ -135,7 +138,7 @@ pub fn back_up_under_load(seed: u64) -> Tally {
             let result = match findings {
                 Ok(findings) if !findings.is_damaged() && findings.warnings.is_empty() => Case {
                     point: &point,
-                    draw: Rng::new(draw.next()),
+                    rng: Rng::new(rng.next()),
                     tally: &mut tally,
                 }
                 .check(target),

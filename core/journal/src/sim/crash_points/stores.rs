@@ -23,6 +23,7 @@ pub(in crate::sim) fn workload(n: u64) -> Workload {
         .iter()
         .filter(|workload| workload.name.starts_with("compaction"))
         .collect();
+
     match n % 4 {
         0 => Workload {
             name: "mixed",
@@ -65,6 +66,7 @@ pub(super) fn play(
     disk.set_slow(workload.slow);
     let mut player =
         Player::open(disk, workload, seed, Model::default()).expect("an empty disk opens");
+
     for earlier_run in 0..workload.earlier {
         for turn in 0..EARLIER_TURNS {
             (workload.turn)(&mut player, turn);
@@ -77,6 +79,7 @@ pub(super) fn play(
         player = Player::open(disk, workload, seed + earlier_run + 1, state)
             .expect("a killed store opens");
     }
+
     for turn in 0..workload.turns {
         (workload.turn)(&mut player, turn);
         for _ in 0..player.below(12) + 1 {
@@ -94,6 +97,7 @@ pub(super) fn play(
             after_step(&player);
         }
     }
+
     player.sim.settle();
     record(&mut history, &player);
     (player, history)
@@ -107,22 +111,21 @@ pub(in crate::sim) fn store(
 ) -> (SimDisk, History, bool) {
     let (player, history) = play(workload, seed, &mut |_| {});
     let is_compacted = player.sim.compaction().segments > 0;
-    (
-        if is_killed {
-            player.sim.disk().crash(CrashMode::Kill, 0)
-        } else {
-            player.sim.stop()
-        },
-        history,
-        is_compacted,
-    )
+    let disk = if is_killed {
+        player.sim.disk().crash(CrashMode::Kill, 0)
+    } else {
+        player.sim.stop()
+    };
+    (disk, history, is_compacted)
 }
 
 fn record(history: &mut History, player: &Player) {
     for (key, entry) in player.states.iter().flat_map(|state| &state.entries) {
         if let Payload::Bytes(bytes) = &entry.content {
             let bodies = history.entry(*key).or_default();
-            bodies.extend((bodies.last() != Some(bytes)).then(|| bytes.clone()));
+            if bodies.last() != Some(bytes) {
+                bodies.push(bytes.clone());
+            }
         }
     }
 }

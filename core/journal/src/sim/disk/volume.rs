@@ -54,6 +54,7 @@ impl SimDisk {
             }
             _ => 0,
         };
+
         if growth > volume.free_bytes {
             return Err(IoError {
                 kind: IoErrorKind::NoSpace,

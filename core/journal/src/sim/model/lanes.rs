@@ -38,20 +38,19 @@ impl Model {
             match item {
                 Recovered::Lane(lane) => lanes.push((**lane).clone()),
                 Recovered::Origins { queue, run } => {
-                    origins.extend(expand(run).map(|(sequence, origin)| {
-                        (
-                            EntryKey {
-                                queue: *queue,
-                                sequence,
-                            },
-                            origin,
-                        )
-                    }));
+                    for (sequence, origin) in expand(run) {
+                        let key = EntryKey {
+                            queue: *queue,
+                            sequence,
+                        };
+                        origins.insert(key, origin);
+                    }
                 }
                 Recovered::Meta(meta) => values.push(&**meta),
                 _ => {}
             }
         }
+
         lanes.sort_by_key(|lane| lane.id);
         let found = (lanes, origins, values);
         let expected: (Vec<_>, BTreeMap<_, _>, Vec<_>) = (
@@ -65,7 +64,11 @@ impl Model {
                 .flat_map(|_| self.values.iter_after(None))
                 .collect(),
         );
-        (found != expected)
-            .then(|| format!("lanes, origins and values are {found:?} and not {expected:?}"))
+        if found == expected {
+            return None;
+        }
+        Some(format!(
+            "lanes, origins and values are {found:?} and not {expected:?}"
+        ))
     }
 }

@@ -28,7 +28,8 @@ pub(crate) enum Work {
 pub(crate) struct Branch {
     pub(crate) txn: TxnId,
     client: String,
-    times: (i64, u64),
+    wall_ms: i64,
+    at_ms: u64,
     pub(crate) parts: BTreeMap<QueueId, Vec<Work>>,
     lost: Vec<LostPart>,
     volatile: u64,
@@ -56,7 +57,7 @@ impl Transactions {
     }
 
     fn complete(&mut self, xid: &Xid, committed: bool, at_ms: u64) {
-        self.completed.retain(|(x, ..)| x != xid);
+        self.completed.retain(|(completed, ..)| completed != xid);
         self.completed.push((xid.clone(), committed, at_ms));
         self.completed.sort_by_key(|(.., at_ms)| *at_ms);
     }
@@ -86,7 +87,7 @@ fn works(ops: &[TxnOp], pieces: &[Bytes]) -> Vec<Work> {
 }
 
 impl Model {
-    pub(super) fn transaction(&mut self, op: &Op, pieces: &[Bytes]) {
+    pub(super) fn apply_transaction(&mut self, op: &Op, pieces: &[Bytes]) {
         match op {
             Op::TxOps(ops) => {
                 let (records, ahead) = self
@@ -98,7 +99,9 @@ impl Model {
                 *records += 1;
                 ahead.extend(works(&ops.ops, pieces));
             }
-            Op::TxDrop { txn, queue } => drop(self.transactions.ahead.remove(&(*txn, *queue))),
+            Op::TxDrop { txn, queue } => {
+                self.transactions.ahead.remove(&(*txn, *queue));
+            }
             Op::Commit(commit) => {
                 for (queue, part) in &commit.parts {
                     let works = self.take_all_ops(commit.txn, *queue, part, pieces);
@@ -107,6 +110,7 @@ impl Model {
                 self.transactions
                     .ahead
                     .retain(|(txn, _), _| *txn != commit.txn);
+
                 if let Some(xid) = &commit.xid {
                     self.transactions.complete(xid, true, commit.at_ms);
                 }
@@ -139,13 +143,12 @@ impl Model {
                     }
                     parts.insert(*queue, works);
                 }
-                let txn = prepare.txn;
-                let client = prepare.client.to_string();
-                let times = (prepare.wall_ms, prepare.at_ms);
+
                 let branch = Branch {
-                    txn,
-                    client,
-                    times,
+                    txn: prepare.txn,
+                    client: prepare.client.to_string(),
+                    wall_ms: prepare.wall_ms,
+                    at_ms: prepare.at_ms,
                     parts,
                     lost: Vec::new(),
                     volatile,
@@ -163,7 +166,7 @@ impl Model {
                     .branches
                     .remove(&decide.xid)
                     .expect("the workload decides what is there");
-                self.end(branch.parts, decide.commit, &decide.numbers, decide.at_ms);
+                self.end_parts(branch.parts, decide.commit, &decide.numbers, decide.at_ms);
                 self.transactions
                     .complete(&decide.xid, decide.commit, decide.at_ms);
             }
@@ -185,21 +188,18 @@ impl Model {
                         reason,
                         wall_ms,
                     });
-                    branch
-                        .parts
-                        .remove(&queue)
-                        .map(|works| (queue, works))
-                        .into_iter()
-                        .collect()
+                    BTreeMap::from_iter(branch.parts.remove_entry(&queue))
                 } else {
                     branch.decided = Some((**heuristic).clone());
                     std::mem::take(&mut branch.parts)
                 };
-                self.end(parts, heuristic.commit, &heuristic.numbers, heuristic.at_ms);
+                self.end_parts(parts, heuristic.commit, &heuristic.numbers, heuristic.at_ms);
             }
             Op::Forget { xid } => {
                 self.transactions.branches.remove(xid);
-                self.transactions.completed.retain(|(x, ..)| x != xid);
+                self.transactions
+                    .completed
+                    .retain(|(completed, ..)| completed != xid);
             }
             other => unreachable!("no operation of a transaction: {other:?}"),
         }
@@ -247,24 +247,26 @@ impl Model {
                 Work::Remove(sequence, .., None) => {
                     self.entries.remove(&EntryKey { queue, sequence });
                 }
-                Work::Remove(sequence, .., Some(back)) => {
+                Work::Remove(sequence, .., Some(redelivery)) => {
                     if let Some(entry) = self.entries.get_mut(&EntryKey { queue, sequence }) {
-                        entry.deliveries = back.deliveries;
-                        entry.attempts = back.attempts;
+                        entry.deliveries = redelivery.deliveries;
+                        entry.attempts = redelivery.attempts;
                         entry.held = false;
                         entry.suspect = None;
-                        entry.overlay = back.overlay.clone().or(entry.overlay.take());
+                        entry.overlay = redelivery.overlay.clone().or(entry.overlay.take());
                     }
                 }
                 Work::Number(producer, number, floor) => {
-                    self.numbered(queue, producer, floor, Some(number), at_ms)
+                    self.record_producer(queue, producer, floor, Some(number), at_ms)
                 }
-                Work::Id(id) => drop(self.ids.insert((queue, id), at_ms)),
+                Work::Id(id) => {
+                    self.ids.insert((queue, id), at_ms);
+                }
             }
         }
     }
 
-    fn end(
+    fn end_parts(
         &mut self,
         parts: BTreeMap<QueueId, Vec<Work>>,
         commit: bool,
@@ -312,16 +314,15 @@ impl Model {
 
     /// Compares the recovered transaction state with this model, and describes the first difference.
     pub(super) fn transactions_differ(&self, recovered: &[Vec<Recovered>]) -> Option<String> {
-        let (mut parts, mut branches) = (
-            BTreeMap::<(TxnId, QueueId), Vec<&RecoveredWork>>::new(),
-            BTreeMap::new(),
-        );
+        let mut parts = BTreeMap::<(TxnId, QueueId), Vec<&RecoveredWork>>::new();
+        let mut branches = BTreeMap::new();
         let mut completed = Vec::new();
         let mut sessions = Vec::new();
+
         for (shard, item) in recovered
             .iter()
             .enumerate()
-            .flat_map(|(shard, own)| own.iter().map(move |t| (shard, t)))
+            .flat_map(|(shard, own)| own.iter().map(move |item| (shard, item)))
         {
             match item {
                 Recovered::BranchOp(op)
@@ -332,7 +333,9 @@ impl Model {
                 Recovered::BranchOp(op) => {
                     parts.entry((op.txn, op.queue)).or_default().push(&op.op)
                 }
-                Recovered::Branch(branch) => drop(branches.insert(branch.xid.clone(), &**branch)),
+                Recovered::Branch(branch) => {
+                    branches.insert(branch.xid.clone(), &**branch);
+                }
                 Recovered::Completed {
                     xid,
                     committed,
@@ -342,12 +345,14 @@ impl Model {
                 _ => {}
             }
         }
+
         if completed != self.transactions.completed {
             return Some(format!(
                 "completed branches are {completed:?} and not {:?}",
                 self.transactions.completed
             ));
         }
+
         if sessions.len() != self.transactions.sessions.len() {
             return Some(format!("{} sessions came", sessions.len()));
         }
@@ -365,6 +370,7 @@ impl Model {
                 return Some(format!("{session:?} is not {numbers:?} from {floor} on"));
             }
         }
+
         if branches.len() != self.transactions.branches.len() {
             return Some(format!(
                 "{} branches came, and not {}",
@@ -380,7 +386,10 @@ impl Model {
             for (queue, works) in expected.parts.iter().filter(|(_, works)| !works.is_empty()) {
                 let found = parts.remove(&(expected.txn, *queue)).unwrap_or_default();
                 if found.len() != works.len()
-                    || !works.iter().zip(&found).all(|(work, found)| work.is(found))
+                    || !works
+                        .iter()
+                        .zip(&found)
+                        .all(|(work, found)| work.matches(found))
                 {
                     return Some(format!(
                         "branch {xid} has {found:?} in queue {queue}, and not {works:?}"
@@ -388,33 +397,23 @@ impl Model {
                 }
                 figures.push((*queue, counted(works)));
             }
-            let Branch {
-                txn,
-                client,
-                times: (wall_ms, at_ms),
-                lost,
-                volatile,
-                decided,
-                ..
-            } = expected.clone();
-            let xid = xid.clone();
-            let decided = decided.map(Box::new);
-            let client = client.as_str().into();
+
             let expected = RecoveredBranch {
-                txn,
-                xid,
-                client,
-                wall_ms,
-                at_ms,
+                txn: expected.txn,
+                xid: xid.clone(),
+                client: expected.client.as_str().into(),
+                wall_ms: expected.wall_ms,
+                at_ms: expected.at_ms,
                 parts: figures,
-                lost,
-                volatile,
-                decided,
+                lost: expected.lost.clone(),
+                volatile: expected.volatile,
+                decided: expected.decided.clone().map(Box::new),
             };
             if **found != expected {
                 return Some(format!("{found:?} and not {expected:?}"));
             }
         }
+
         parts
             .keys()
             .next()
@@ -423,7 +422,7 @@ impl Model {
 }
 
 impl Work {
-    fn is(&self, found: &RecoveredWork) -> bool {
+    fn matches(&self, found: &RecoveredWork) -> bool {
         match (self, found) {
             (
                 Work::Add(n, expected, payload),
@@ -434,23 +433,23 @@ impl Work {
                 },
             ) => (n, expected) == (index, head) && same(payload, content),
             (
-                Work::Remove(n, d, a, r),
+                _,
                 RecoveredWork::Acknowledge {
                     sequence,
                     deliveries,
                     attempts,
                     redelivery,
                 },
-            ) => (n, d, a, r) == (sequence, deliveries, attempts, redelivery),
+            ) => *self == Work::Remove(*sequence, *deliveries, *attempts, redelivery.clone()),
             (Work::Id(expected), RecoveredWork::DuplicateId(id)) => expected == id,
             (
-                Work::Number(p, n, f),
+                _,
                 RecoveredWork::Number {
                     producer,
                     number,
                     floor,
                 },
-            ) => (p, n, f) == (producer, number, floor),
+            ) => *self == Work::Number(*producer, *number, *floor),
             _ => false,
         }
     }

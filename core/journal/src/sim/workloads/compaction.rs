@@ -47,6 +47,7 @@ fn pass_through(player: &mut Player, turn: u64) -> bool {
     if turn % PERIOD >= PERIOD / 3 {
         return false;
     }
+
     let mut batch = Batch::default();
     let known = player.state().queues().next();
     let queue = known.unwrap_or_else(|| create(player, &mut batch, 0, 1));
@@ -69,11 +70,13 @@ fn shared_bodies(player: &mut Player, turn: u64) {
     if !pass_through(player, turn) {
         return;
     }
+
     let mut batch = Batch::default();
     let queues: Vec<QueueId> = player.state().queues().collect();
     if queues.len() < 3 {
         create(player, &mut batch, 0, 1);
     }
+
     let length = [0, 40, 300][player.below(3) as usize];
     let body = batch.copy_body(&vec![turn as u8; length]);
     for &queue in &queues {
@@ -87,6 +90,7 @@ fn shared_bodies(player: &mut Player, turn: u64) {
             volatile: false,
         });
     }
+
     let volatile = player.below(2) == 0;
     enqueue(player, &mut batch, queues[0], 100, volatile);
     let queue = queues[player.below(queues.len() as u64) as usize];

@@ -21,6 +21,7 @@ pub(super) fn turn(player: &mut Player, turn: u64) {
         role: LaneRole::Target,
         ..source
     };
+
     let text = Bytes::from(format!("epoch {epoch}"));
     for lane in [source, target] {
         batch.push(Op::lane(
@@ -32,6 +33,7 @@ pub(super) fn turn(player: &mut Player, turn: u64) {
         ));
         batch.push(Op::lane(lane, LaneOp::Close { up_to: epoch - 2 }));
     }
+
     let sequence = player.draw_sequence(queue);
     let content = Stored::Body(batch.copy_body(&[turn as u8; 300]));
     batch.push(Op::Enqueue {
@@ -50,6 +52,7 @@ pub(super) fn turn(player: &mut Player, turn: u64) {
             origins,
         },
     ));
+
     if let Some(entry) = some_entry(player, queue) {
         hand_over(player, &mut batch, source, epoch, entry);
     }
@@ -94,6 +97,7 @@ fn hand_over(player: &mut Player, batch: &mut Batch, lane: LaneId, epoch: u64, e
         ));
         return;
     }
+
     batch.push(Op::lane(
         lane,
         LaneOp::Release {
@@ -102,6 +106,7 @@ fn hand_over(player: &mut Player, batch: &mut Batch, lane: LaneId, epoch: u64, e
         },
     ));
     batch.acknowledge(queue, sequence);
+
     if player.below(3) > 0 {
         let content = Stored::Body(batch.copy_body(b"back at home"));
         batch.push(Op::Reinsert {

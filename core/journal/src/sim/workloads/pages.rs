@@ -17,6 +17,7 @@ pub(super) fn turn(player: &mut Player, _turn: u64) {
         enqueue(player, &mut batch, queue, 30, volatile);
     }
     player.submit(0, batch);
+
     for _ in 0..3 {
         let mut batch = Batch::default();
         let Some(entry) = some_entry(player, queue) else {

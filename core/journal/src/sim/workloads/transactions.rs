@@ -145,7 +145,7 @@ fn redelivery(player: &mut Player, sequence: Sequence) -> Option<Arc<Redelivery>
         0 => None,
         1 => {
             let mut letter = super::letter(sequence);
-            for letter in letter.dead_letter.iter_mut() {
+            if let Some(letter) = &mut letter.dead_letter {
                 letter.leaving = true;
             }
             Some(letter)
@@ -196,6 +196,7 @@ fn ops(
             )));
         }
     }
+
     let mut free = free(player, queue);
     for _ in 0..step.removes.min(free.len() as u64) {
         let sequence = free.swap_remove(player.below(free.len() as u64) as usize);
@@ -212,8 +213,8 @@ fn ops(
 }
 
 /// Writes operations of a transaction ahead, from the queue's shard.
-fn ahead(player: &mut Player, txn: TxnId, queue: QueueId, step: Step) {
-    let before = player
+fn write_ahead(player: &mut Player, txn: TxnId, queue: QueueId, step: Step) {
+    let (record, earlier) = player
         .state()
         .transactions
         .ahead
@@ -221,11 +222,11 @@ fn ahead(player: &mut Player, txn: TxnId, queue: QueueId, step: Step) {
         .cloned()
         .unwrap_or_default();
     let mut batch = Batch::default();
-    let ops = ops(player, &mut batch, queue, indexes(&before.1), step);
+    let ops = ops(player, &mut batch, queue, indexes(&earlier), step);
     batch.push(Op::TxOps(Box::new(TxOps {
         txn,
         queue,
-        record: before.0,
+        record,
         ops,
     })));
     player.submit(queue.owner(SHARDS).0, batch);
@@ -244,6 +245,7 @@ fn parts(
     let all = player.state().transactions.ahead.clone();
     let mut queues: BTreeSet<QueueId> = more.iter().copied().collect();
     queues.extend(all.keys().filter(|key| key.0 == txn).map(|key| key.1));
+
     let mut written = Vec::new();
     for queue in queues {
         let (records, before) = all.get(&(txn, queue)).cloned().unwrap_or_default();
@@ -258,18 +260,24 @@ fn parts(
         } else {
             Vec::new()
         };
+
         // Occasionally count an extra, non-persistent message.
         let added = ops
             .iter()
             .filter(|op| matches!(op, TxnOp::Enqueue { .. }))
             .count() as u32;
         let count = indexes(&before) + added + u32::from(player.below(4) == 0);
-        let numbers = (commit && count > 0).then(|| numbers(player, queue, count));
+        let numbers = if commit && count > 0 {
+            Some(numbers(player, queue, count))
+        } else {
+            None
+        };
         let acknowledges = ops
             .iter()
             .filter(|op| matches!(op, TxnOp::Acknowledge { .. }))
             .count();
         let removes = removed(&before).count() + acknowledges;
+
         let figures = Figures {
             adds: u64::from(count),
             removes: removes as u64,
@@ -280,16 +288,13 @@ fn parts(
             ops: ops_ahead,
             bytes,
         };
-        written.push((
-            queue,
-            TxnPart {
-                ops,
-                ahead,
-                numbers,
-                ..TxnPart::default()
-            },
-            figures,
-        ));
+        let part = TxnPart {
+            ops,
+            ahead,
+            numbers,
+            ..TxnPart::default()
+        };
+        written.push((queue, part, figures));
     }
     written
 }
@@ -309,6 +314,7 @@ fn commit(player: &mut Player, txn: TxnId, more: &[QueueId], step: Step, turn: u
         .into_iter()
         .map(|(queue, part, _)| (queue, part))
         .collect();
+
     let session = ClientSession([player.below(3) as u8; 16]);
     let counter = turn * 4 + player.below(8);
     let token = (player.below(2) == 0).then_some(Token {
@@ -335,11 +341,12 @@ fn xid(txn: TxnId) -> Xid {
 fn prepare(player: &mut Player, txn: TxnId, more: &[QueueId], step: Step, turn: u64) {
     let mut batch = Batch::default();
     let parts = parts(player, &mut batch, txn, more, step, false);
+
     // Occasionally reuse the xid of a completed branch.
-    let again = over(player);
-    let xid = again
-        .filter(|_| player.below(6) == 0)
-        .unwrap_or_else(|| xid(txn));
+    let xid = match reusable_xid(player) {
+        Some(reused) if player.below(6) == 0 => reused,
+        _ => xid(txn),
+    };
     let client = format!("client {turn}").into();
     let wall_ms = turn as i64 - 20;
     batch.push(Op::Prepare(Box::new(Prepare {
@@ -354,14 +361,14 @@ fn prepare(player: &mut Player, txn: TxnId, more: &[QueueId], step: Step, turn: 
 }
 
 /// Returns the xid of a remembered, completed branch that can be reused.
-fn over(player: &Player) -> Option<Xid> {
+fn reusable_xid(player: &Player) -> Option<Xid> {
     let known = &player.state().transactions;
-    let mut over = known
+    let mut reusable = known
         .completed
         .iter()
         .map(|(xid, ..)| xid)
         .filter(|xid| !known.branches.contains_key(xid));
-    over.next().cloned()
+    reusable.next().cloned()
 }
 
 /// A branch in doubt, if there is one.
@@ -375,7 +382,10 @@ pub(super) fn in_doubt(player: &mut Player) -> Option<(Xid, Branch)> {
     let mut all: Vec<(Xid, Branch)> = all
         .map(|(xid, branch)| (xid.clone(), branch.clone()))
         .collect();
-    (!all.is_empty()).then(|| all.swap_remove(player.below(all.len() as u64) as usize))
+    if all.is_empty() {
+        return None;
+    }
+    Some(all.swap_remove(player.below(all.len() as u64) as usize))
 }
 
 fn numbers_of(
@@ -478,7 +488,7 @@ fn work_ahead(player: &mut Player, turn: u64) {
     for queue in both {
         if player.below(3) > 0 {
             let removes = player.below(2);
-            ahead(
+            write_ahead(
                 player,
                 txn,
                 queue,
@@ -491,6 +501,7 @@ fn work_ahead(player: &mut Player, turn: u64) {
         }
     }
     traffic(player, &both, 700);
+
     match turn % 5 {
         0 | 2 => {
             let txn = some_open(player);
@@ -536,6 +547,7 @@ fn work_ahead(player: &mut Player, turn: u64) {
         }
         _ => {}
     }
+
     if turn % 7 == 6
         && let Some((xid, branch)) = in_doubt(player)
     {
@@ -550,7 +562,7 @@ fn rolled_back(player: &mut Player, turn: u64) {
     let txn = some_open(player);
     for queue in both {
         let removes = player.below(2);
-        ahead(
+        write_ahead(
             player,
             txn,
             queue,
@@ -562,14 +574,16 @@ fn rolled_back(player: &mut Player, turn: u64) {
         );
     }
     traffic(player, &both, 300);
+
     let txn = some_open(player);
     for queue in both {
         if player.below(4) > 0 {
             drop_ahead(player, txn, queue);
         }
     }
+
     match turn % 4 {
-        1 => ahead(
+        1 => write_ahead(
             player,
             txn,
             both[0],
@@ -604,10 +618,11 @@ fn drop_ahead(player: &mut Player, txn: TxnId, queue: QueueId) {
 fn branches(player: &mut Player, turn: u64) {
     let both = queues(player);
     traffic(player, &both, 900);
+
     if turn.is_multiple_of(2) {
         let txn = player.draw_txn();
         if turn.is_multiple_of(4) {
-            ahead(
+            write_ahead(
                 player,
                 txn,
                 both[0],
@@ -630,6 +645,7 @@ fn branches(player: &mut Player, turn: u64) {
             turn,
         );
     }
+
     if turn % 3 == 2
         && let Some((xid, branch)) = in_doubt(player)
     {
@@ -647,7 +663,7 @@ pub(super) fn linger(player: &mut Player, turn: u64) {
         bytes: 120,
         removes: player.below(2),
     };
-    ahead(player, txn, both[(turn % 2) as usize], step);
+    write_ahead(player, txn, both[(turn % 2) as usize], step);
     match player.below(8) {
         0..=2 => prepare(player, txn, &both[..1], step, turn),
         3 => commit(player, txn, &both[1..], step, turn),
@@ -664,6 +680,7 @@ pub(super) fn linger(player: &mut Player, turn: u64) {
 fn held_and_back(player: &mut Player, turn: u64) {
     let both = queues(player);
     traffic(player, &both, 600);
+
     let queue = both[(turn % 2) as usize];
     let mut batch = Batch::default();
     let all = player.state().sequences(queue);
@@ -683,6 +700,7 @@ fn held_and_back(player: &mut Player, turn: u64) {
         });
     }
     player.submit(queue.owner(SHARDS).0, batch);
+
     if turn.is_multiple_of(3) {
         let txn = player.draw_txn();
         let adds = player.below(2);
@@ -698,6 +716,7 @@ fn held_and_back(player: &mut Player, turn: u64) {
             turn,
         );
     }
+
     if turn % 4 == 3
         && let Some((xid, branch)) = in_doubt(player)
     {
@@ -722,6 +741,7 @@ fn operators_decide(player: &mut Player, turn: u64) {
         },
         turn,
     );
+
     if let Some((xid, branch)) = in_doubt(player) {
         let commit = player.below(2) == 0;
         let part = branch.parts.keys().next().copied();
@@ -736,6 +756,7 @@ fn operators_decide(player: &mut Player, turn: u64) {
         } else {
             Vec::new()
         };
+
         let who = "anna".into();
         let reason = format!("stuck in turn {turn}");
         let wall_ms = turn as i64;
@@ -753,6 +774,7 @@ fn operators_decide(player: &mut Player, turn: u64) {
         batch.push(Op::Heuristic(Box::new(heuristic)));
         player.submit(0, batch);
     }
+
     let known = &player.state().transactions;
     let decided = known
         .branches
@@ -760,12 +782,13 @@ fn operators_decide(player: &mut Player, turn: u64) {
         .find(|(_, branch)| branch.decided.is_some())
         .map(|(xid, _)| xid.clone());
     if turn % 3 == 2
-        && let Some(xid) = decided.or_else(|| over(player))
+        && let Some(xid) = decided.or_else(|| reusable_xid(player))
     {
         let mut batch = Batch::default();
         batch.push(Op::Forget { xid });
         player.submit(0, batch);
     }
+
     if turn % 5 == 4
         && let Some((xid, branch)) = in_doubt(player)
     {
@@ -783,6 +806,7 @@ fn all_kinds(player: &mut Player, turn: u64) {
         3 => operators_decide(player, turn),
         _ => held_and_back(player, turn),
     }
+
     let shard = (turn % 2) as u16;
     let mut batch = Batch::default();
     let own: Vec<QueueId> = player
@@ -791,7 +815,9 @@ fn all_kinds(player: &mut Player, turn: u64) {
         .filter(|id| id.owner(SHARDS).0 == shard)
         .collect();
     match player.below(6) {
-        0 => drop(create(player, &mut batch, shard, SHARDS)),
+        0 => {
+            create(player, &mut batch, shard, SHARDS);
+        }
         1 if own.len() > 1 => batch.push(Op::QueueDelete { id: own[0] }),
         _ => {}
     }
@@ -802,6 +828,7 @@ fn all_kinds(player: &mut Player, turn: u64) {
 fn large_ones(player: &mut Player, turn: u64) {
     let both = queues(player);
     traffic(player, &both, 1200);
+
     let synced = player.take_synced();
     let txn = player.draw_txn();
     let mut batch = Batch::default();
@@ -829,6 +856,7 @@ fn large_ones(player: &mut Player, turn: u64) {
         })));
         player.submit(both[0].owner(SHARDS).0, batch);
     }
+
     match turn % 4 {
         0 | 1 => prepare(
             player,
@@ -854,12 +882,14 @@ fn large_ones(player: &mut Player, turn: u64) {
         ),
         _ => {}
     }
+
     if turn % 3 == 2
         && let Some((xid, branch)) = in_doubt(player)
     {
         let commit = player.below(2) == 0;
         decide(player, xid, &branch, commit, turn);
     }
+
     let abort = player.below(6) == 0;
     let length = [0, 10, 70_000][player.below(3) as usize];
     player.large((turn % 2) as u16, length, abort);
@@ -871,7 +901,7 @@ fn in_big_blocks(player: &mut Player, turn: u64) {
     for _ in 0..3 {
         let txn = player.draw_txn();
         for queue in both {
-            ahead(
+            write_ahead(
                 player,
                 txn,
                 queue,
@@ -882,6 +912,7 @@ fn in_big_blocks(player: &mut Player, turn: u64) {
                 },
             );
         }
+
         let step = Step {
             adds: 1,
             bytes: 30_000,
@@ -893,7 +924,10 @@ fn in_big_blocks(player: &mut Player, turn: u64) {
             prepare(player, txn, &both, step, turn);
         }
     }
-    while let Some((xid, branch)) = in_doubt(player).filter(|_| player.below(3) > 0) {
+
+    while let Some((xid, branch)) = in_doubt(player)
+        && player.below(3) > 0
+    {
         let commit = player.below(2) == 0;
         decide(player, xid, &branch, commit, turn);
     }
