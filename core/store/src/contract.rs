@@ -3,7 +3,7 @@
 //! A store implements [`StoreUnderTest`] to say how it is settled, restarted and crashed, and `contract_tests!`
 //! generates one test per rule. The rules must not depend on how a store works.
 
-use self::found::{Found, kind, not_in_memory, recover};
+use self::found::{Found, FoundQueue, kind, not_in_memory, recover};
 use crate::memory::mix;
 use crate::{
     Batch, Event, LargeOp, Load, LoadLarge, Loaded, LoadedBody, Op, RESERVE, Remember, Store,
@@ -213,10 +213,12 @@ fn load<S: StoreUnderTest>(store: &mut S, shards: u16, load: Load) -> Box<Loaded
     let shard = load.queue.owner(shards);
     store.handle(shard).load(load);
     store.settle();
-    let answer = events(store, shard.0).into_iter().find_map(|e| match e {
-        Event::Loaded(loaded) if loaded.load == load => Some(loaded),
-        _ => None,
-    });
+    let answer = events(store, shard.0)
+        .into_iter()
+        .find_map(|event| match event {
+            Event::Loaded(loaded) if loaded.load == load => Some(loaded),
+            _ => None,
+        });
     answer.expect("a load is answered")
 }
 
@@ -292,7 +294,7 @@ pub fn tickets_count_by_one_and_durable_is_a_prefix<S: StoreUnderTest>(make: Mak
     for shard in 0..2u16 {
         let first = store.handle(ShardId(shard)).next_ticket();
         assert_eq!(first, Ticket(2 - u64::from(shard)));
-        let mut told = Ticket(first.0 - 1);
+        let mut durable = Ticket(first.0 - 1);
         for n in 0..20u64 {
             let queue = if A.owner(2) == ShardId(shard) { A } else { B };
             assert_eq!(
@@ -308,22 +310,23 @@ pub fn tickets_count_by_one_and_durable_is_a_prefix<S: StoreUnderTest>(make: Mak
                     panic!("nothing else was asked for: {event:?}")
                 };
                 assert!(
-                    told < up_to && up_to <= ticket,
+                    durable < up_to && up_to <= ticket,
                     "durable ascends, and never runs ahead"
                 );
-                told = up_to;
+                durable = up_to;
             }
         }
+
         store.settle();
         for event in events(&mut store, shard) {
             let Event::Durable { up_to } = event else {
                 panic!("nothing else was asked for: {event:?}")
             };
-            assert!(told < up_to, "durable ascends");
-            told = up_to;
+            assert!(durable < up_to, "durable ascends");
+            durable = up_to;
         }
         assert_eq!(
-            told,
+            durable,
             Ticket(first.0 + 19),
             "everything submitted becomes durable"
         );
@@ -340,6 +343,7 @@ pub fn what_is_settled_survives_a_crash<S: StoreUnderTest>(make: Make<'_, S>) {
             .submit(&mut store, 0);
     }
     store.settle();
+
     let mut store = store.crash(1, 1);
     let found = recover(&mut store, 1);
     assert_eq!(found.sequences(A), (0..50).collect::<Vec<_>>());
@@ -375,6 +379,7 @@ pub fn a_batch_is_all_or_nothing_and_in_order<S: StoreUnderTest>(make: Make<'_, 
                     .submit(&mut store, shard);
             }
         }
+
         let mut store = store.crash(2, seed);
         let found = recover(&mut store, 2);
         for queue in [A, B] {
@@ -420,6 +425,7 @@ pub fn entries_come_back_as_they_were<S: StoreUnderTest>(make: Make<'_, S>) {
         build = build.enqueue_at(A, n as u64, *head, &body(n), false);
     }
     build.submit(&mut store, 0);
+
     let mut store = store.restart(1);
     let found = recover(&mut store, 1);
     for (n, head) in heads.iter().enumerate() {
@@ -429,7 +435,7 @@ pub fn entries_come_back_as_they_were<S: StoreUnderTest>(make: Make<'_, S>) {
             (*head, body(n).len() as u64)
         );
         assert!(
-            matches!(entry.content, Content::Body(r) if r.buffer == 0),
+            matches!(entry.content, Content::Body(resident) if resident.buffer == 0),
             "a recovered body is not in memory"
         );
         assert_eq!(
@@ -442,6 +448,7 @@ pub fn entries_come_back_as_they_were<S: StoreUnderTest>(make: Make<'_, S>) {
             (0, 0, None, &None)
         );
     }
+
     for level in 0..10 {
         for (sequence, bytes) in bodies(&mut store, 1, A, level) {
             assert_eq!(
@@ -462,6 +469,7 @@ pub fn acknowledged_is_gone<S: StoreUnderTest>(make: Make<'_, S>) {
         build = build.enqueue(A, n, b"x").enqueue(B, n, b"y");
     }
     build.submit(&mut store, 0);
+
     // Acknowledge single entries out of order, a range with unused numbers, and an entry in the batch that enqueues it.
     Build::default()
         .acknowledge(A, 7)
@@ -481,18 +489,20 @@ pub fn acknowledged_is_gone<S: StoreUnderTest>(make: Make<'_, S>) {
         .enqueue(A, 2001, b"z")
         .submit(&mut store, 0);
     store.settle();
+
     let expected: Vec<Sequence> = (0..30)
         .filter(|n| ![3, 4, 7].contains(n))
         .chain([2001])
         .collect();
     let loaded: Vec<Sequence> = bodies(&mut store, 1, A, 4)
         .into_iter()
-        .map(|(s, _)| s)
+        .map(|(sequence, _)| sequence)
         .collect();
     assert!(
-        expected.iter().all(|s| loaded.contains(s)),
+        expected.iter().all(|sequence| loaded.contains(sequence)),
         "what lives can be loaded"
     );
+
     let mut store = store.crash(1, 3);
     let found = recover(&mut store, 1);
     assert_eq!(found.sequences(A), expected);
@@ -539,20 +549,25 @@ pub fn redeliver_keeps_numbers_and_overlay<S: StoreUnderTest>(make: Make<'_, S>)
         .op(redeliver(3, 1, 1, None))
         .acknowledge(A, 3)
         .submit(&mut store, 0);
+
     let mut store = store.restart(1);
     let found = recover(&mut store, 1);
     let facts = |sequence| {
-        let e = found.entry(A, sequence);
+        let entry = found.entry(A, sequence);
         (
-            e.deliveries,
-            e.attempts,
-            e.overlay.as_ref().map(|o| o.annotations.to_vec()),
+            entry.deliveries,
+            entry.attempts,
+            entry
+                .overlay
+                .as_ref()
+                .map(|overlay| overlay.annotations.to_vec()),
         )
     };
     assert_eq!(facts(0), (0, 0, None));
     assert_eq!(facts(1), (2, 1, Some(b"old".to_vec())));
     assert_eq!(facts(2), (70_001, 4, Some(b"second".to_vec())));
     assert_eq!(found.sequences(A), [0, 1, 2]);
+
     let mut store = store.crash(1, 0);
     assert_eq!(
         recover(&mut store, 1).entries,
@@ -603,6 +618,7 @@ pub fn relocate_moves_by_reference_across_shards<S: StoreUnderTest>(make: Make<'
         .enqueue(A, 2, b"two");
     build.submit(&mut store, A.owner(2).0);
     store.settle();
+
     Build::default()
         .op(relocate(from, to))
         .submit(&mut store, A.owner(2).0);
@@ -612,6 +628,7 @@ pub fn relocate_moves_by_reference_across_shards<S: StoreUnderTest>(make: Make<'
         [(77, vec![b'1'; 5000])],
         "the new owner can load it in the same run"
     );
+
     let mut store = store.crash(2, 5);
     let found = recover(&mut store, 2);
     assert_eq!(found.sequences(A), [0, 2]);
@@ -622,6 +639,7 @@ pub fn relocate_moves_by_reference_across_shards<S: StoreUnderTest>(make: Make<'
     );
     assert_eq!(there.overlay, Some(dead_letter(1)));
     assert_eq!(bodies(&mut store, 2, B, 9), [(77, vec![b'1'; 5000])]);
+
     // Acknowledging the entry in the target queue removes it permanently.
     Build::default()
         .acknowledge(B, 77)
@@ -641,6 +659,7 @@ pub fn a_relocated_entry_is_in_one_place_at_any_crash<S: StoreUnderTest>(make: M
         }
         build.submit(&mut store, shard);
         store.settle();
+
         for n in 0..8 {
             let from = EntryKey {
                 queue: A,
@@ -654,6 +673,7 @@ pub fn a_relocated_entry_is_in_one_place_at_any_crash<S: StoreUnderTest>(make: M
                 .op(relocate(from, to))
                 .submit(&mut store, shard);
         }
+
         let mut store = store.crash(2, seed);
         let found = recover(&mut store, 2);
         let moved = found.sequences(B).len() as u64;
@@ -681,6 +701,7 @@ pub fn loads_are_ascending_complete_and_of_one_level<S: StoreUnderTest>(make: Ma
             .submit(&mut store, 0);
     }
     store.settle();
+
     let ask = |from, count, bytes| Load {
         queue: A,
         level: 9,
@@ -688,8 +709,13 @@ pub fn loads_are_ascending_complete_and_of_one_level<S: StoreUnderTest>(make: Ma
         count,
         bytes,
     };
-    let sequences =
-        |loaded: Box<Loaded>| loaded.bodies.iter().map(|b| b.sequence).collect::<Vec<_>>();
+    let sequences = |loaded: Box<Loaded>| {
+        loaded
+            .bodies
+            .iter()
+            .map(|body| body.sequence)
+            .collect::<Vec<_>>()
+    };
     assert_eq!(
         sequences(load(&mut store, 1, ask(0, 100, 1 << 20))),
         (0..30).step_by(3).collect::<Vec<_>>()
@@ -714,6 +740,7 @@ pub fn loads_are_ascending_complete_and_of_one_level<S: StoreUnderTest>(make: Ma
         [0u64; 0],
         "nothing is above"
     );
+
     // After a restart, a load returns both recovered and new entries.
     let mut store = store.restart(1);
     recover(&mut store, 1);
@@ -723,6 +750,7 @@ pub fn loads_are_ascending_complete_and_of_one_level<S: StoreUnderTest>(make: Ma
     store.settle();
     let all = sequences(load(&mut store, 1, ask(20, 100, 1 << 20)));
     assert_eq!(all, [21, 24, 27, RESERVE + 5]);
+
     // Concurrent loads are all answered. They may omit an entry that was just acknowledged.
     Build::default().acknowledge(A, 21).submit(&mut store, 0);
     store.handle(ShardId(0)).load(ask(0, 2, 1 << 20));
@@ -733,7 +761,7 @@ pub fn loads_are_ascending_complete_and_of_one_level<S: StoreUnderTest>(make: Ma
     store.settle();
     let answers = events(&mut store, 0)
         .into_iter()
-        .filter(|e| matches!(e, Event::Loaded(_)))
+        .filter(|event| matches!(event, Event::Loaded(_)))
         .count();
     assert_eq!(answers, 2);
 }
@@ -748,13 +776,14 @@ pub fn numbers_jump_at_each_start<S: StoreUnderTest>(make: Make<'_, S>) {
             store.crash(1, start)
         };
         let found = recover(&mut store, 1);
-        let (_, _, next, reserved) = found.queues[&A];
+        let FoundQueue { next, reserved, .. } = found.queues[&A];
         assert_eq!(
             (next, reserved),
             (start * RESERVE, (start + 1) * RESERVE),
             "start {start}"
         );
     }
+
     Build::default()
         .op(Op::Reserve {
             queue: A,
@@ -765,11 +794,11 @@ pub fn numbers_jump_at_each_start<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = store.crash(1, 9);
     let found = recover(&mut store, 1);
     assert_eq!(
-        (found.queues[&A].2, found.queues[&A].3),
+        (found.queues[&A].next, found.queues[&A].reserved),
         (9 * RESERVE, 10 * RESERVE)
     );
     assert_eq!(
-        (found.queues[&B].2, found.queues[&B].3),
+        (found.queues[&B].next, found.queues[&B].reserved),
         (4 * RESERVE, 5 * RESERVE)
     );
 }
@@ -783,10 +812,12 @@ pub fn queue_ids_are_not_used_again<S: StoreUnderTest>(make: Make<'_, S>) {
     Build::default()
         .op(Op::QueueDelete { id: QueueId(20) })
         .submit(&mut store, 0);
+
     let mut store = store.restart(2);
     let found = recover(&mut store, 2);
     assert_eq!(found.queues.keys().copied().collect::<Vec<_>>(), [A, B]);
     assert_eq!(found.next_queue, 21);
+
     let mut store = store.crash(2, 0);
     assert_eq!(
         recover(&mut store, 2).next_queue,
@@ -806,6 +837,7 @@ pub fn transient_queues_use_no_ordinary_ids<S: StoreUnderTest>(make: Make<'_, S>
         .queue(QueueId(20), "c")
         .submit(&mut store, 0);
     store.settle();
+
     let mut store = store.crash(1, 0);
     assert_eq!(recover(&mut store, 1).next_queue, 21);
     Build::default()
@@ -837,13 +869,14 @@ pub fn settings_change<S: StoreUnderTest>(make: Make<'_, S>) {
             settings: settings.clone(),
         })
         .submit(&mut store, 0);
+
     let mut store = store.restart(1);
     let found = recover(&mut store, 1);
     assert_eq!(
-        (&found.queues[&A].0, &found.queues[&A].1),
+        (&found.queues[&A].name, &found.queues[&A].settings),
         (&name("a"), &settings)
     );
-    assert_eq!(found.queues[&B].1, QueueSettings::default());
+    assert_eq!(found.queues[&B].settings, QueueSettings::default());
 }
 
 /// A volatile entry can be loaded in the run that stored it, but is never recovered.
@@ -869,6 +902,7 @@ pub fn volatile_is_skipped<S: StoreUnderTest>(make: Make<'_, S>) {
             (2, b"moves".to_vec())
         ]
     );
+
     let from = EntryKey {
         queue: A,
         sequence: 2,
@@ -882,6 +916,7 @@ pub fn volatile_is_skipped<S: StoreUnderTest>(make: Make<'_, S>) {
         .submit(&mut store, 0);
     store.settle();
     assert_eq!(bodies(&mut store, 1, B, 9), [(0, b"moves".to_vec())]);
+
     let mut store = store.restart(1);
     let found = recover(&mut store, 1);
     assert_eq!(found.sequences(A), [1]);
@@ -907,6 +942,7 @@ pub fn a_deleted_queue_takes_its_entries<S: StoreUnderTest>(make: Make<'_, S>) {
         .enqueue(QueueId(12), 5, b"z")
         .submit(&mut store, 0);
     store.settle();
+
     let mut store = store.crash(1, 0);
     let found = recover(&mut store, 1);
     assert_eq!(
@@ -917,7 +953,7 @@ pub fn a_deleted_queue_takes_its_entries<S: StoreUnderTest>(make: Make<'_, S>) {
         found
             .entries
             .keys()
-            .map(|k| (k.queue, k.sequence))
+            .map(|key| (key.queue, key.sequence))
             .collect::<Vec<_>>(),
         [(B, 0), (QueueId(12), 5)]
     );
@@ -939,6 +975,7 @@ pub fn large_files_are_whole_once_synced<S: StoreUnderTest>(make: Make<'_, S>) {
     }
     store.handle(ShardId(0)).large(LargeOp::End { id });
     store.settle();
+
     let mut written = 0;
     let mut synced = None;
     for event in events(&mut store, 0) {
@@ -961,6 +998,7 @@ pub fn large_files_are_whole_once_synced<S: StoreUnderTest>(make: Make<'_, S>) {
         }
     }
     assert_eq!((written, synced), (2_000_000, Some(2_000_000)));
+
     let content = Stored::Large {
         id,
         length: 2_000_000,
@@ -979,6 +1017,7 @@ pub fn large_files_are_whole_once_synced<S: StoreUnderTest>(make: Make<'_, S>) {
         bodies(&mut store, 1, A, 4).is_empty(),
         "a large message has no body to load"
     );
+
     for start in 0..2 {
         if start > 0 {
             store = store.crash(1, start);
@@ -1003,10 +1042,12 @@ pub fn large_files_are_whole_once_synced<S: StoreUnderTest>(make: Make<'_, S>) {
                 length,
             });
             store.settle();
-            let answer = events(&mut store, 0).into_iter().find_map(|e| match e {
-                Event::LargeLoaded { token: of, bytes } if of == token => Some(bytes),
-                _ => None,
-            });
+            let answer = events(&mut store, 0)
+                .into_iter()
+                .find_map(|event| match event {
+                    Event::LargeLoaded { token: of, bytes } if of == token => Some(bytes),
+                    _ => None,
+                });
             assert_eq!(
                 answer
                     .expect("a load is answered")
@@ -1015,6 +1056,7 @@ pub fn large_files_are_whole_once_synced<S: StoreUnderTest>(make: Make<'_, S>) {
             );
         }
     }
+
     Build::default().acknowledge(A, 0).submit(&mut store, 0);
     store.settle();
     store.handle(ShardId(0)).load_large(LoadLarge {
@@ -1053,9 +1095,10 @@ pub fn an_aborted_large_file_leaves_nothing<S: StoreUnderTest>(make: Make<'_, S>
         .handle(ShardId(0))
         .large(LargeOp::End { id: LargeId(2) });
     store.settle();
+
     let synced: Vec<_> = events(&mut store, 0)
         .into_iter()
-        .filter_map(|e| match e {
+        .filter_map(|event| match event {
             Event::LargeSynced { id, length } => Some((id, length)),
             _ => None,
         })
@@ -1065,6 +1108,7 @@ pub fn an_aborted_large_file_leaves_nothing<S: StoreUnderTest>(make: Make<'_, S>
         [(LargeId(2), 0)],
         "an empty file is a file, an aborted one is not"
     );
+
     let mut store = store.restart(1);
     recover(&mut store, 1);
     store.handle(ShardId(0)).load_large(LoadLarge {
@@ -1088,6 +1132,7 @@ pub fn recovery_comes_in_pages_queues_first<S: StoreUnderTest>(make: Make<'_, S>
         build = build.enqueue(if n % 2 == 0 { A } else { B }, n, b"x");
     }
     build.submit(&mut store, 0);
+
     let mut store = store.restart(1);
     let mut all = Vec::new();
     for page in 0.. {
@@ -1102,9 +1147,10 @@ pub fn recovery_comes_in_pages_queues_first<S: StoreUnderTest>(make: Make<'_, S>
             break;
         }
     }
-    let kinds: Vec<u8> = all.iter().map(|thing| kind(thing).0).collect();
+
+    let kinds: Vec<u8> = all.iter().map(|item| kind(item).0).collect();
     assert!(kinds.is_sorted(), "queues come first");
-    let entries = all.iter().map(|thing| match thing {
+    let entries = all.iter().map(|item| match item {
         crate::Recovered::Page(page) => page.count(),
         other => u64::from(kind(other).0 == 1),
     });
@@ -1124,13 +1170,14 @@ pub fn shards_may_change_between_starts<S: StoreUnderTest>(make: Make<'_, S>) {
             .submit(&mut store, queue.owner(2).0);
     }
     store.settle();
+
     let mut before = None;
     for shards in [1, 3, 2, 1] {
         store = store.restart(shards);
         let found = recover(&mut store, shards);
         assert_eq!(found.entries.len(), 2);
         assert!(
-            before.is_none_or(|b| b == found.entries),
+            before.is_none_or(|before| before == found.entries),
             "the same entries, whoever owns them"
         );
         before = Some(found.entries);
@@ -1146,14 +1193,16 @@ pub fn a_second_crash_right_after_the_first_changes_nothing<S: StoreUnderTest>(m
         for n in 0..10 {
             Build::default().enqueue(A, n, b"x").submit(&mut store, 0);
         }
+
         let mut store = store.crash(1, seed);
         let first = recover(&mut store, 1);
         let mut store = store.crash(1, seed + 1);
         let second = recover(&mut store, 1);
         assert_eq!(first.entries, second.entries, "seed {seed}");
+
         let mut store = store.crash(1, seed + 2);
         Build::default()
-            .enqueue(A, second.queues[&A].3, b"later")
+            .enqueue(A, second.queues[&A].reserved, b"later")
             .submit(&mut store, 0);
         let mut store = store.restart(1);
         let third = recover(&mut store, 1);

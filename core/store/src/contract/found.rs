@@ -14,10 +14,19 @@ use packhorse_model::{
     QueueSettings, Resident, Sequence, ShardId, TxnId, Xid,
 };
 
+/// See [`Recovered::Queue`].
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct FoundQueue {
+    pub(super) name: QueueName,
+    pub(super) settings: QueueSettings,
+    pub(super) next: Sequence,
+    pub(super) reserved: Sequence,
+}
+
 /// The recovered state of all shards.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Found {
-    pub(super) queues: BTreeMap<QueueId, (QueueName, QueueSettings, Sequence, Sequence)>,
+    pub(super) queues: BTreeMap<QueueId, FoundQueue>,
     pub(super) next_queue: u64,
     pub(super) entries: BTreeMap<EntryKey, RecoveredEntry>,
     pub(super) parts: BTreeMap<(TxnId, QueueId), Vec<RecoveredWork>>,
@@ -41,13 +50,13 @@ impl Found {
     pub(super) fn sequences(&self, queue: QueueId) -> Vec<Sequence> {
         self.entries
             .keys()
-            .filter(|k| k.queue == queue)
-            .map(|k| k.sequence)
+            .filter(|key| key.queue == queue)
+            .map(|key| key.sequence)
             .collect()
     }
 
-    pub(super) fn add(&mut self, thing: Recovered) {
-        match thing {
+    pub(super) fn add(&mut self, item: Recovered) {
+        match item {
             Recovered::Queue {
                 id,
                 name,
@@ -55,12 +64,20 @@ impl Found {
                 next,
                 reserved,
             } => {
-                self.queues.insert(id, (name, settings, next, reserved));
+                self.queues.insert(
+                    id,
+                    FoundQueue {
+                        name,
+                        settings,
+                        next,
+                        reserved,
+                    },
+                );
             }
             Recovered::NextQueueId(id) => self.next_queue = id.0,
             Recovered::Entry(entry) => {
-                let same = self.entries.insert(entry.key, *entry);
-                assert!(same.is_none(), "an entry comes once");
+                let previous = self.entries.insert(entry.key, *entry);
+                assert!(previous.is_none(), "an entry comes once");
             }
             Recovered::Page(_) => unreachable!("a page is added as its entries"),
             Recovered::BranchOp(op) => self
@@ -69,8 +86,8 @@ impl Found {
                 .or_default()
                 .push(op.op),
             Recovered::Branch(branch) => {
-                let same = self.branches.insert(branch.xid.clone(), *branch);
-                assert!(same.is_none(), "a branch comes once");
+                let previous = self.branches.insert(branch.xid.clone(), *branch);
+                assert!(previous.is_none(), "a branch comes once");
             }
             Recovered::Completed {
                 xid,
@@ -78,23 +95,23 @@ impl Found {
                 at_ms,
             } => self.completed.push((xid, committed, at_ms)),
             Recovered::Producer(producer) => {
-                let same = self
+                let previous = self
                     .producers
                     .insert((producer.queue, producer.producer), *producer);
-                assert!(same.is_none(), "a producer comes once");
+                assert!(previous.is_none(), "a producer comes once");
             }
             Recovered::DuplicateId { queue, id, at_ms } => {
-                let same = self.ids.insert((queue, id), at_ms);
-                assert!(same.is_none(), "an id comes once");
+                let previous = self.ids.insert((queue, id), at_ms);
+                assert!(previous.is_none(), "an id comes once");
             }
             Recovered::Session(session) => {
-                let same = self.sessions.insert(session.session, *session);
-                assert!(same.is_none(), "a session comes once");
+                let previous = self.sessions.insert(session.session, *session);
+                assert!(previous.is_none(), "a session comes once");
             }
             Recovered::Origins { queue, run } => self.origins.push((queue, run)),
             Recovered::Lane(lane) => {
-                let same = self.lanes.insert(lane.id, *lane);
-                assert!(same.is_none(), "a lane comes once");
+                let previous = self.lanes.insert(lane.id, *lane);
+                assert!(previous.is_none(), "a lane comes once");
             }
             Recovered::Meta(meta) => self.meta.push(*meta),
         }
@@ -102,13 +119,14 @@ impl Found {
 
     /// Asserts the invariants of any recovered state.
     pub(super) fn check(&self) {
-        for (id, (.., next, reserved)) in &self.queues {
+        for (id, FoundQueue { next, reserved, .. }) in &self.queues {
             assert!(next < reserved, "queue {id} may draw numbers");
             assert!(
-                self.sequences(*id).iter().all(|s| s < next),
+                self.sequences(*id).iter().all(|sequence| sequence < next),
                 "queue {id} draws no number twice"
             );
         }
+
         assert!(
             self.ids
                 .keys()
@@ -127,7 +145,8 @@ impl Found {
                 "runs are apart"
             );
         }
-        let mut told: Vec<(TxnId, QueueId)> = Vec::new();
+
+        let mut listed: Vec<(TxnId, QueueId)> = Vec::new();
         for branch in self.branches.values() {
             for (queue, figures) in &branch.parts {
                 let part = self
@@ -140,7 +159,7 @@ impl Found {
                     "figures of {}'s part in queue {queue}",
                     branch.xid
                 );
-                told.push((branch.txn, *queue));
+                listed.push((branch.txn, *queue));
             }
             assert!(
                 branch.parts.is_sorted_by_key(|(queue, _)| *queue),
@@ -152,9 +171,10 @@ impl Found {
             );
         }
         assert!(
-            self.parts.keys().all(|part| told.contains(part)),
+            self.parts.keys().all(|part| listed.contains(part)),
             "what is told of a part is a branch's"
         );
+
         let mut held = BTreeMap::new();
         for ((txn, queue), part) in &self.parts {
             for work in part {
@@ -172,6 +192,7 @@ impl Found {
                 }
             }
         }
+
         assert!(
             self.completed.is_sorted_by_key(|(_, _, at_ms)| *at_ms),
             "completed ones come in the order of their times"
@@ -204,8 +225,8 @@ pub(super) fn figures_of(part: &[RecoveredWork]) -> Figures {
 }
 
 /// Returns a recovered item's rank in the recovery order, and the queue that it belongs to.
-pub(super) fn kind(thing: &Recovered) -> (u8, Option<QueueId>) {
-    match thing {
+pub(super) fn kind(item: &Recovered) -> (u8, Option<QueueId>) {
+    match item {
         Recovered::Queue { .. } | Recovered::NextQueueId(_) => (0, None),
         Recovered::Entry(entry) => (1, Some(entry.key.queue)),
         Recovered::Page(page) => (1, Some(page.queue)),
@@ -221,34 +242,34 @@ pub(super) fn kind(thing: &Recovered) -> (u8, Option<QueueId>) {
     }
 }
 
+/// Recovers all shards, and checks the order, the owners and the invariants of what they report.
 pub(super) fn recover<S: StoreUnderTest>(store: &mut S, shards: u16) -> Found {
     let mut found = Found::default();
     for shard in 0..shards {
         let mut all = Vec::new();
         while store.handle(ShardId(shard)).recover(7, &mut all) {}
         assert!(
-            all.iter().map(|thing| kind(thing).0).is_sorted(),
+            all.iter().map(|item| kind(item).0).is_sorted(),
             "each kind comes in its turn"
         );
+
         let entries: Vec<EntryKey> = all
             .iter()
-            .filter_map(|r| {
-                if let Recovered::Entry(e) = r {
-                    Some(e.key)
-                } else {
-                    None
-                }
+            .filter_map(|item| match item {
+                Recovered::Entry(entry) => Some(entry.key),
+                _ => None,
             })
             .collect();
         assert!(
             entries.is_sorted_by(|a, b| a < b),
             "a queue's entries come in ascending order"
         );
+
         let queues = found.queues.len();
         found.queues.clear();
         let meta = core::mem::take(&mut found.meta);
-        for thing in all {
-            match kind(&thing) {
+        for item in all {
+            match kind(&item) {
                 (_, Some(queue)) => assert_eq!(
                     queue.owner(shards),
                     ShardId(shard),
@@ -257,14 +278,15 @@ pub(super) fn recover<S: StoreUnderTest>(store: &mut S, shards: u16) -> Found {
                 (0 | 10, None) => {}
                 (_, None) => assert_eq!(shard, 0, "what is of the whole store is told to shard 0"),
             }
-            if let Recovered::Page(page) = &thing {
+            if let Recovered::Page(page) = &item {
                 for entry in super::paging::entries_of(store, shard, page) {
                     found.add(Recovered::Entry(entry.into()));
                 }
             } else {
-                found.add(thing);
+                found.add(item);
             }
         }
+
         assert!(
             shard == 0 || found.queues.len() == queues,
             "every shard has each queue"
@@ -274,6 +296,7 @@ pub(super) fn recover<S: StoreUnderTest>(store: &mut S, shards: u16) -> Found {
             "every shard has each keyed value"
         );
     }
+
     found.check();
     found
 }

@@ -56,7 +56,9 @@ impl State {
             transactor,
             ..State::default()
         };
-        self.next = QUEUES.map(|ids| ids.map(|id| found.queues.get(&id).map_or(0, |q| q.2)));
+        self.next =
+            QUEUES.map(|ids| ids.map(|id| found.queues.get(&id).map_or(0, |queue| queue.next)));
+
         let held = found.parts.iter().flat_map(|((_, queue), part)| {
             part.iter().filter_map(|work| match work {
                 RecoveredWork::Enqueue { .. }
@@ -70,7 +72,7 @@ impl State {
             found
                 .sequences(id)
                 .into_iter()
-                .filter(|s| !held.contains(&(id, *s)))
+                .filter(|sequence| !held.contains(&(id, *sequence)))
                 .collect()
         };
         self.alive = QUEUES.map(|ids| ids.map(alive));
@@ -101,17 +103,26 @@ pub fn any_history_folds_to_the_same_facts<S: StoreUnderTest>(make: Make<'_, S>)
 /// Counts the kinds of transaction and producer state that were recovered, to check the test's coverage.
 fn count_coverage(found: &Found, coverage: &mut [usize; 9]) {
     let branches = found.branches.values();
-    let in_doubt = branches.clone().filter(|b| b.decided.is_none());
-    let over = branches.clone().filter(|b| b.decided.is_some()).count();
-    let parts = |b: &RecoveredBranch| b.parts.len();
+    let in_doubt = branches.clone().filter(|branch| branch.decided.is_none());
+    let decided = branches
+        .clone()
+        .filter(|branch| branch.decided.is_some())
+        .count();
+    let parts = |branch: &RecoveredBranch| branch.parts.len();
     let lost = in_doubt
         .clone()
-        .filter(|b| !b.lost.is_empty() && parts(b) > 0)
+        .filter(|branch| !branch.lost.is_empty() && parts(branch) > 0)
         .count();
-    let both = in_doubt
-        .filter(|b| b.parts.iter().any(|(queue, _)| QUEUES[1].contains(queue)) && parts(b) > 1)
+    let cross_shard = in_doubt
+        .filter(|branch| {
+            branch
+                .parts
+                .iter()
+                .any(|(queue, _)| QUEUES[1].contains(queue))
+                && parts(branch) > 1
+        })
         .count();
-    let volatile = branches.filter(|b| b.volatile > 0).count();
+    let volatile = branches.filter(|branch| branch.volatile > 0).count();
     let runs = found
         .producers
         .values()
@@ -121,10 +132,11 @@ fn count_coverage(found: &Found, coverage: &mut [usize; 9]) {
     let staged = work
         .filter(|work| matches!(work, RecoveredWork::Number { .. }))
         .count();
+
     let counts = [
-        over,
+        decided,
         lost,
-        both,
+        cross_shard,
         volatile,
         found.completed.len(),
         found.sessions.len(),
@@ -143,6 +155,7 @@ fn history<S: StoreUnderTest>(make: Make<'_, S>, seed: u64, coverage: &mut [usiz
     recover(&mut store, SHARDS);
     let mut image = Image::new(store.remember());
     image.start(None, store.handle(ShardId(0)).started_at_ms());
+
     let mut build = Build::default();
     for (n, name) in ["a", "b", "c", "d", "e", "f"].into_iter().enumerate() {
         // Queues must be created in ascending id order.
@@ -152,6 +165,7 @@ fn history<S: StoreUnderTest>(make: Make<'_, S>, seed: u64, coverage: &mut [usiz
     image.apply(&ops, &pieces);
     build.submit(&mut store, 0);
     store.settle();
+
     let mut state = State::default();
     for run in 0..4u64 {
         state.begin(
@@ -162,7 +176,8 @@ fn history<S: StoreUnderTest>(make: Make<'_, S>, seed: u64, coverage: &mut [usiz
         if run == 0 {
             state.next = [[0; 3]; 2];
         }
-        let first_line = state.next;
+
+        let first_sequences = state.next;
         let mut batches: Vec<Submitted> = Vec::new();
         let mut settled = [0u64; 2];
         for n in 0..16 {
@@ -179,31 +194,43 @@ fn history<S: StoreUnderTest>(make: Make<'_, S>, seed: u64, coverage: &mut [usiz
             if random.below(5) == 0 || n == 3 {
                 store.settle();
                 state.settled();
-                settled =
-                    [0, 1].map(|shard| batches.iter().filter(|s| s.shard == shard).count() as u64);
+                settled = [0, 1].map(|shard| {
+                    batches.iter().filter(|batch| batch.shard == shard).count() as u64
+                });
             }
         }
-        let orderly = random.below(4) == 0;
-        store = if orderly {
+
+        let is_graceful = random.below(4) == 0;
+        store = if is_graceful {
             store.restart(SHARDS)
         } else {
             store.crash(SHARDS, random.below(1 << 40))
         };
         let found = recover(&mut store, SHARDS);
+
+        // Each batch adds one entry to its shard's third queue, which shows how many survived.
         let mut kept = [0u64; 2];
         for shard in 0..2 {
-            let lines = found.sequences(QUEUES[shard][2]);
-            kept[shard] = lines.iter().filter(|s| **s >= first_line[shard][2]).count() as u64;
+            let counters = found.sequences(QUEUES[shard][2]);
+            kept[shard] = counters
+                .iter()
+                .filter(|sequence| **sequence >= first_sequences[shard][2])
+                .count() as u64;
             let submitted = batches
                 .iter()
-                .filter(|s| usize::from(s.shard) == shard)
+                .filter(|batch| usize::from(batch.shard) == shard)
                 .count() as u64;
-            let least = if orderly { submitted } else { settled[shard] };
+            let least = if is_graceful {
+                submitted
+            } else {
+                settled[shard]
+            };
             assert!(
                 (least..=submitted).contains(&kept[shard]),
                 "seed {seed} run {run}: {kept:?} of {submitted}"
             );
         }
+
         let mut seen = [0u64; 2];
         for batch in &batches {
             let shard = usize::from(batch.shard);
@@ -214,9 +241,10 @@ fn history<S: StoreUnderTest>(make: Make<'_, S>, seed: u64, coverage: &mut [usiz
         }
         // The exact marks have times in the far future, so they count as recent for any crash time.
         image.start(
-            (!orderly).then_some(0),
+            if is_graceful { None } else { Some(0) },
             store.handle(ShardId(0)).started_at_ms(),
         );
+
         let expected = expected_state(&image);
         count_coverage(&found, coverage);
         assert_eq!(found, expected, "seed {seed} run {run}, kept {kept:?}");
@@ -232,10 +260,10 @@ fn history<S: StoreUnderTest>(make: Make<'_, S>, seed: u64, coverage: &mut [usiz
                 let expected: Vec<(Sequence, Vec<u8>)> = all
                     .bodies
                     .iter()
-                    .filter_map(|b| {
-                        let (offset, length) = b.range?;
+                    .filter_map(|body| {
+                        let (offset, length) = body.range?;
                         Some((
-                            b.sequence,
+                            body.sequence,
                             all.buffer[offset as usize..(offset + length) as usize].to_vec(),
                         ))
                     })
@@ -258,6 +286,7 @@ fn batch(random: &mut Random, shard: usize, state: &mut State) -> Build {
         state.next[shard][queue] += 1;
         state.next[shard][queue] - 1
     };
+
     for _ in 0..random.below(6) {
         let queue = random.below(2) as usize;
         let id = QUEUES[shard][queue];
@@ -363,6 +392,7 @@ fn batch(random: &mut Random, shard: usize, state: &mut State) -> Build {
             }
         }
     }
+
     let line = draw(state, 2);
     build.enqueue(QUEUES[shard][2], line, b"line")
 }
@@ -377,6 +407,7 @@ fn expected_state(image: &Image) -> Found {
     for item in items {
         found.add(item);
     }
+
     let mut after = None;
     while let Some(entry) = image.recover_after(after, |id| id.owner(SHARDS) <= ShardId(SHARDS)) {
         after = Some(entry.key);

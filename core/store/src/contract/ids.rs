@@ -1,7 +1,7 @@
 //! Rules for duplicate ids: what a store remembers, and for how long ([`crate::Remember`]).
 
 use super::remembered::now_ms;
-use super::transactions::{Do, add, from, numbered, part, told, txn, unnamed, xid};
+use super::transactions::{Do, add, as_recovered, from, numbered, part, txn, unnamed, xid};
 use super::{A, B, Build, Found, Make, StoreUnderTest, recover, with_queues};
 use crate::Op;
 use alloc::vec::Vec;
@@ -51,20 +51,22 @@ pub fn ids_come_with_their_messages<S: StoreUnderTest>(make: Make<'_, S>) {
             .id(B, 3, t)
             .id(QueueId(99), 1, t)
             .submit(&mut store, B.owner(2).0);
+
         let mut store = store.crash(2, seed);
         let found = recover(&mut store, 2);
-        let there = found.sequences(A).len() as u64;
-        assert!(there > seed);
+        let survivors = found.sequences(A).len() as u64;
+        assert!(survivors > seed);
         let known: Vec<_> = ids(&found)
             .into_iter()
             .filter(|(queue, ..)| *queue == A)
             .collect();
         assert_eq!(
             known,
-            (0..there)
+            (0..survivors)
                 .map(|n| (A, duplicate(n), t + n))
                 .collect::<Vec<_>>()
         );
+
         let mut store = store.restart(1);
         assert_eq!(recover(&mut store, 1).ids, found.ids);
         Build::default()
@@ -95,12 +97,14 @@ pub fn the_last_ids_are_known<S: StoreUnderTest>(make: Make<'_, S>) {
         store.settle();
         at = upper;
     }
+
     let mut expected: Vec<_> = (2..max + 2)
         .map(|n| (queue(n), duplicate(n), t + n))
         .collect();
     expected.sort_unstable();
     let mut store = store.restart(1);
     assert!(ids(&recover(&mut store, 1)) == expected);
+
     // The time of a new record expires the older ids.
     let keep = store.remember().ids_ms;
     Build::default()
@@ -125,15 +129,18 @@ pub fn ids_in_transactions_count_with_them<S: StoreUnderTest>(make: Make<'_, S>)
         .prepare(txn(3), xid(3), &[(B, part(&message(3)))], t)
         .submit(&mut store, 0);
     store.settle();
+
     let mut store = store.crash(1, 1);
     let found = recover(&mut store, 1);
     assert_eq!(ids(&found), [(A, duplicate(1), t + 1)]);
-    assert_eq!(found.parts[&(txn(2), A)], told(&message(2)));
+    assert_eq!(found.parts[&(txn(2), A)], as_recovered(&message(2)));
+
     let build = Build::default().decide(xid(2), true, &[(A, from(20, 1))], t + 2);
     build
         .decide(xid(3), false, &[], t + 2)
         .submit(&mut store, 0);
     store.settle();
+
     for start in 0..2 {
         store = store.crash(1, start);
         assert_eq!(

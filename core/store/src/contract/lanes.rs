@@ -112,6 +112,7 @@ pub fn floors_outlive_messages_and_queues<S: StoreUnderTest>(make: Make<'_, S>) 
         first: 0,
         last: 2,
     });
+
     let both_open = |found: &Found| {
         assert!(found.entries.is_empty() && found.origins.is_empty());
         assert_eq!(floors(found, IN), [(1, 3), (2, 9)]);
@@ -122,6 +123,7 @@ pub fn floors_outlive_messages_and_queues<S: StoreUnderTest>(make: Make<'_, S>) 
         Build::default().op(Op::QueueDelete { id: A }),
         both_open,
     );
+
     let close = |up_to| Build::default().op(Op::lane(IN, LaneOp::Close { up_to }));
     let store = check_after_restarts(store, close(1).open(IN, 3), |found| {
         assert_eq!(floors(found, IN), [(2, 9), (3, 0)])
@@ -135,6 +137,7 @@ pub fn floors_outlive_messages_and_queues<S: StoreUnderTest>(make: Make<'_, S>) 
     let store = check_after_restarts(store, close(3), |found| {
         assert_eq!(found.lanes[&IN], closed)
     });
+
     check_after_restarts(
         store,
         Build::default().op(Op::lane(IN, LaneOp::Forget)),
@@ -151,6 +154,7 @@ pub fn an_arrival_and_its_floor_are_atomic<S: StoreUnderTest>(make: Make<'_, S>)
         for n in 1..6 {
             Build::default().arrive(n).submit(&mut store, 0);
         }
+
         let found = recover(&mut store.crash(1, seed), 1);
         let count = found.entries.len() as u64;
         assert_eq!(floors(&found, IN), [(1, count)]);
@@ -187,6 +191,7 @@ pub fn an_origin_lasts_as_long_as_its_entry<S: StoreUnderTest>(make: Make<'_, S>
         attempts: 0,
         overlay: Box::default(),
     };
+
     let build = (0..6).fold(Build::default().open(IN, 1), Build::arrive);
     let build = build
         .acknowledge(A, 0)
@@ -218,6 +223,7 @@ pub fn handovers_last_until_they_are_released<S: StoreUnderTest>(make: Make<'_, 
         tag: Handover::Moving,
     };
     let in_doubt = Run::single(5, 15, Handover::InDoubt);
+
     let build = (10..16).fold(Build::default().open(OUT, 1), |build, n| {
         build.enqueue(A, n, b"leaves")
     });
@@ -238,6 +244,7 @@ pub fn handovers_last_until_they_are_released<S: StoreUnderTest>(make: Make<'_, 
             },
         ))
         .acknowledge(A, 12);
+
     let store = check_after_restarts(
         with_queues(make, 1),
         build.leave(0, in_doubt.clone()),
@@ -259,6 +266,7 @@ pub fn handovers_last_until_they_are_released<S: StoreUnderTest>(make: Make<'_, 
             assert_eq!(deliveries, [(10, 0), (11, 0), (13, 1), (14, 0), (15, 1)]);
         },
     );
+
     check_after_restarts(
         store,
         Build::default().op(Op::QueueDelete { id: A }),
@@ -290,6 +298,7 @@ pub fn a_message_comes_home_to_its_sequence_number<S: StoreUnderTest>(make: Make
     ] {
         store.handle(ShardId(0)).large(op);
     }
+
     let key = |sequence| EntryKey { queue: A, sequence };
     let build = (0..4).fold(Build::default(), |build, n| build.enqueue(A, n, b"old"));
     build
@@ -301,6 +310,7 @@ pub fn a_message_comes_home_to_its_sequence_number<S: StoreUnderTest>(make: Make
         })
         .submit(&mut store, 0);
     store.settle();
+
     let large = Op::Reinsert {
         entry: key(2),
         head: head(4),
@@ -313,6 +323,7 @@ pub fn a_message_comes_home_to_its_sequence_number<S: StoreUnderTest>(make: Make
         .op(large)
         .submit(&mut store, 0);
     store.settle();
+
     let expected = [
         (0, b"old".to_vec()),
         (1, b"home".to_vec()),
@@ -326,6 +337,7 @@ pub fn a_message_comes_home_to_its_sequence_number<S: StoreUnderTest>(make: Make
         );
     });
     assert_eq!(bodies(&mut store, 1, A, 4), expected);
+
     store.handle(ShardId(0)).load_large(LoadLarge {
         token: 1,
         id,
@@ -357,6 +369,7 @@ pub fn keyed_values_are_set_and_deleted<S: StoreUnderTest>(make: Make<'_, S>) {
         meta(1, "b", None),
         meta(9, "never set", None),
     ];
+
     let changes = replaced.iter().chain(kept.iter().rev());
     let build = changes.fold(Build::default(), |build, meta| {
         build.op(Op::Meta(Box::new(meta.clone())))

@@ -49,6 +49,7 @@ pub(super) fn entries_of<S: StoreUnderTest>(
                 .iter()
                 .any(|range| range.contains(&entry.key.sequence))
         });
+
         let mut actual = Summary::new(level);
         for entry in entries.iter() {
             actual.add(entry.key.sequence, &entry.head, entry.content.length());
@@ -71,6 +72,7 @@ pub(super) fn entries_of<S: StoreUnderTest>(
         );
         all.append(&mut entries);
     }
+
     assert_eq!(
         page.sequences.iter().cloned().flatten().count(),
         all.len(),
@@ -86,6 +88,7 @@ pub fn entries_are_loaded_by_range_and_level<S: StoreUnderTest>(make: Make<'_, S
     if !store.handle(ShardId(0)).is_paged() {
         return;
     }
+
     let mut batch = Build::default()
         .queue(A, "a")
         .queue(B, "b")
@@ -105,6 +108,7 @@ pub fn entries_are_loaded_by_range_and_level<S: StoreUnderTest>(make: Make<'_, S
     }
     batch.submit(&mut store, 0);
     store.settle();
+
     let overlay = Some(Box::new(Overlay {
         annotations: "note".into(),
         dead_letter: None,
@@ -130,11 +134,14 @@ pub fn entries_are_loaded_by_range_and_level<S: StoreUnderTest>(make: Make<'_, S
         count: 9,
     };
     let entries = load_entries(&mut store, 0, load);
-    let found = Vec::from_iter(
-        entries
-            .iter()
-            .map(|e| (e.key.sequence, e.deliveries, e.attempts, &e.overlay)),
-    );
+    let found = Vec::from_iter(entries.iter().map(|entry| {
+        (
+            entry.key.sequence,
+            entry.deliveries,
+            entry.attempts,
+            &entry.overlay,
+        )
+    }));
     assert_eq!(
         found,
         [

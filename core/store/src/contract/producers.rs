@@ -2,7 +2,8 @@
 
 use super::remembered::{crash_after, now_ms};
 use super::transactions::{
-    Do, Part, add, ahead, figures, force, from, numbered, operator, part, told, txn, unnamed, xid,
+    Do, Part, add, ahead, as_recovered, figures, force, from, numbered, operator, part, txn,
+    unnamed, xid,
 };
 use super::{A, B, Build, Found, Make, StoreUnderTest, recover, with_queues};
 use crate::{HeuristicOutcome, Op, RecoveredProducer};
@@ -18,7 +19,7 @@ pub(super) fn producer(n: u64) -> ProducerId {
 
 impl Build {
     /// Registers a producer with a queue.
-    fn opens(self, queue: QueueId, of: u64, floor: u64, at_ms: u64) -> Build {
+    fn register(self, queue: QueueId, of: u64, floor: u64, at_ms: u64) -> Build {
         self.op(Op::Producer {
             queue,
             producer: producer(of),
@@ -67,7 +68,7 @@ pub fn numbers_of_producers_are_known<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 2);
     let t = now_ms(&mut store);
     let build = Build::default()
-        .opens(A, 1, 5, t)
+        .register(A, 1, 5, t)
         .stored(A, 1, 5, 7, t + 1)
         .stored(A, 1, 5, 5, t + 2);
     let build = build
@@ -76,16 +77,17 @@ pub fn numbers_of_producers_are_known<S: StoreUnderTest>(make: Make<'_, S>) {
         .stored(A, 1, 0, 4, t)
         .stored(A, 1, 5, 9, t);
     build
-        .opens(A, 2, 0, t)
+        .register(A, 2, 0, t)
         .stored(A, 3, 1, 8, t)
         .stored(QueueId(99), 1, 0, 1, t)
         .submit(&mut store, 0);
     let build = Build::default()
-        .opens(B, 1, 0, t)
+        .register(B, 1, 0, t)
         .stored(B, 1, 0, u64::MAX, t)
         .stored(B, 1, 0, 0, t);
     build.submit(&mut store, 1);
     store.settle();
+
     let mut all = [
         known(A, 1, 5, &[(5, 7), (9, 9)], t + 2),
         known(A, 2, 0, &[], t),
@@ -99,14 +101,18 @@ pub fn numbers_of_producers_are_known<S: StoreUnderTest>(make: Make<'_, S>) {
         };
         assert_eq!(producers(&recover(&mut store, shards)), all);
     }
+
     // Raising the floor truncates the range that contains it and drops the ranges below it.
-    let build = Build::default().stored(A, 1, 6, 8, t + 3).opens(B, 1, 3, t);
+    let build = Build::default()
+        .stored(A, 1, 6, 8, t + 3)
+        .register(B, 1, 3, t);
     build.submit(&mut store, 0);
     store.settle();
     let mut store = store.crash(2, 1);
     all[0] = known(A, 1, 6, &[(6, 9)], t + 3);
     all[2] = known(B, 1, 3, &[(u64::MAX, u64::MAX)], t);
     assert_eq!(producers(&recover(&mut store, 2)), all);
+
     Build::default()
         .op(Op::QueueDelete { id: A })
         .submit(&mut store, 0);
@@ -120,7 +126,7 @@ pub fn a_number_comes_with_its_message<S: StoreUnderTest>(make: Make<'_, S>) {
     for seed in 0..12 {
         let mut store = with_queues(make, 1);
         let t = now_ms(&mut store);
-        Build::default().opens(A, 1, 0, t).submit(&mut store, 0);
+        Build::default().register(A, 1, 0, t).submit(&mut store, 0);
         store.settle();
         for n in 0..8 {
             Build::default()
@@ -131,11 +137,15 @@ pub fn a_number_comes_with_its_message<S: StoreUnderTest>(make: Make<'_, S>) {
                 store.settle();
             }
         }
+
         let mut store = store.crash(1, seed);
         let found = recover(&mut store, 1);
-        let there = found.sequences(A).len() as u64;
-        assert!(there > seed % 8);
-        assert_eq!(producers(&found), [known(A, 1, 0, &[(0, there - 1)], t)]);
+        let survivors = found.sequences(A).len() as u64;
+        assert!(survivors > seed % 8);
+        assert_eq!(
+            producers(&found),
+            [known(A, 1, 0, &[(0, survivors - 1)], t)]
+        );
     }
 }
 
@@ -152,7 +162,8 @@ pub fn a_producer_has_so_many_gaps<S: StoreUnderTest>(make: Make<'_, S>) {
                 .stored(A, 1, 0, 10 * n + 1, t)
         })
     };
-    Build::default().opens(A, 1, 10, t).submit(&mut store, 0);
+
+    Build::default().register(A, 1, 10, t).submit(&mut store, 0);
     named(1, gaps + 2).submit(&mut store, 0);
     store.settle();
     let mut store = store.crash(1, 1);
@@ -160,6 +171,7 @@ pub fn a_producer_has_so_many_gaps<S: StoreUnderTest>(make: Make<'_, S>) {
         producers(&recover(&mut store, 1)),
         [known(A, 1, 10, &runs(1, gaps + 2), t)]
     );
+
     named(gaps + 2, gaps + 4).submit(&mut store, 0);
     // Storing a forgotten number again does not restore it.
     Build::default()
@@ -184,19 +196,21 @@ pub fn the_producers_used_last_are_known<S: StoreUnderTest>(make: Make<'_, S>) {
         let upper = (from + 500).min(max);
         (from..upper)
             .fold(Build::default(), |build, n| {
-                build.opens(queue(n), n, n, t + n)
+                build.register(queue(n), n, n, t + n)
             })
             .submit(&mut store, 0);
         store.settle();
         from = upper;
     }
+
     // The first producer is used again, so the two new ones evict the second and third.
     let build = Build::default()
         .stored(A, 0, 0, 1, t + max)
-        .opens(A, max, 0, t + max);
+        .register(A, max, 0, t + max);
     build
-        .opens(B, max + 1, 0, t + max + 1)
+        .register(B, max + 1, 0, t + max + 1)
         .submit(&mut store, 0);
+
     let mut store = store.restart(1);
     let mut expected: Vec<_> = (3..max)
         .map(|n| known(queue(n), n, n, &[], t + n))
@@ -206,7 +220,7 @@ pub fn the_producers_used_last_are_known<S: StoreUnderTest>(make: Make<'_, S>) {
         known(A, max, 0, &[], t + max),
         known(B, max + 1, 0, &[], t + max + 1),
     ]);
-    expected.sort_by_key(|p| (p.queue, p.producer));
+    expected.sort_by_key(|producer| (producer.queue, producer.producer));
     assert!(producers(&recover(&mut store, 1)) == expected);
 }
 
@@ -216,15 +230,16 @@ pub fn producers_are_forgotten_in_time<S: StoreUnderTest>(make: Make<'_, S>) {
     let t = now_ms(&mut store);
     let keep = store.remember().producers_ms;
     let build = Build::default()
-        .opens(A, 1, 0, t)
-        .opens(A, 2, 0, t)
-        .opens(B, 3, 0, t + 1);
+        .register(A, 1, 0, t)
+        .register(A, 2, 0, t)
+        .register(B, 3, 0, t + 1);
     build.stored(A, 2, 0, 4, t + keep).submit(&mut store, 0);
     let build = Build::default()
-        .opens(A, 1, 3, t + keep)
+        .register(A, 1, 3, t + keep)
         .stored(A, 1, 0, 4, t + keep);
     build.stored(B, 3, 0, 4, t + keep).submit(&mut store, 0);
     store.settle();
+
     let mut store = store.crash(1, 1);
     let mut all = alloc::vec![
         known(A, 1, 3, &[(4, 4)], t + keep),
@@ -234,7 +249,7 @@ pub fn producers_are_forgotten_in_time<S: StoreUnderTest>(make: Make<'_, S>) {
         let passed;
         (store, passed) = crash_after(store, ms);
         let now = now_ms(&mut store);
-        all.retain(|p| p.used_ms + keep > now);
+        all.retain(|producer| producer.used_ms + keep > now);
         assert_eq!(producers(&recover(&mut store, 1)), all);
         assert_eq!(
             passed && ms == 2_000,
@@ -257,8 +272,8 @@ pub fn numbers_count_with_their_commit<S: StoreUnderTest>(make: Make<'_, S>) {
     let first = message(0, 1, 3);
     let second = message(1, 1, 4);
     Build::default()
-        .opens(A, 1, 0, t)
-        .opens(B, 1, 0, t)
+        .register(A, 1, 0, t)
+        .register(B, 1, 0, t)
         .ahead(txn(1), A, 0, &first)
         .submit(&mut store, 0);
     Build::default()
@@ -267,6 +282,7 @@ pub fn numbers_count_with_their_commit<S: StoreUnderTest>(make: Make<'_, S>) {
     Build::default()
         .ahead(txn(3), A, 0, &message(0, 1, 9))
         .submit(&mut store, 0);
+
     let all = figures(&[first.clone(), second.clone()].concat());
     let a = Part {
         ahead: ahead(&first),
@@ -277,6 +293,7 @@ pub fn numbers_count_with_their_commit<S: StoreUnderTest>(make: Make<'_, S>) {
     let build = Build::default().commit(txn(1), &[(A, a), (B, b)], unnamed(t + 5));
     build.drop_ahead(txn(2), A).submit(&mut store, 0);
     store.settle();
+
     let all = [
         known(A, 1, 0, &[(3, 4)], t + 5),
         known(B, 1, 0, &[(8, 8)], t + 5),
@@ -294,6 +311,7 @@ pub fn numbers_count_with_their_commit<S: StoreUnderTest>(make: Make<'_, S>) {
             (alloc::vec![10, 11], alloc::vec![10])
         );
     }
+
     // A number is ignored if its queue was deleted or its producer is not registered.
     let gone = numbered(&message(0, 1, 5), 20, 1);
     let here = numbered(&[message(0, 2, 5), message(1, 2, 6)].concat(), 20, 2);
@@ -312,13 +330,14 @@ pub fn numbers_of_branches_count_with_their_decision<S: StoreUnderTest>(make: Ma
     let mut store = with_queues(make, 2);
     let t = now_ms(&mut store);
     let build = Build::default()
-        .opens(A, 1, 0, t)
+        .register(A, 1, 0, t)
         .ahead(txn(1), A, 0, &message(0, 1, 1));
     build.submit(&mut store, A.owner(2).0);
     Build::default()
-        .opens(B, 1, 0, t)
+        .register(B, 1, 0, t)
         .submit(&mut store, B.owner(2).0);
     store.settle();
+
     let more = message(1, 1, 2);
     let whole = [message(0, 1, 1), more.clone()].concat();
     let split = Part {
@@ -341,6 +360,7 @@ pub fn numbers_of_branches_count_with_their_decision<S: StoreUnderTest>(make: Ma
     }
     build.submit(&mut store, 0);
     store.settle();
+
     for start in 0..3 {
         store = if start == 1 {
             store.restart(2)
@@ -352,13 +372,14 @@ pub fn numbers_of_branches_count_with_their_decision<S: StoreUnderTest>(make: Ma
             producers(&found),
             [known(A, 1, 0, &[], t), known(B, 1, 0, &[], t)]
         );
-        assert_eq!(found.parts[&(txn(1), A)], told(&whole));
-        assert_eq!(found.parts[&(txn(3), B)], told(&message(0, 1, 30)));
+        assert_eq!(found.parts[&(txn(1), A)], as_recovered(&whole));
+        assert_eq!(found.parts[&(txn(3), B)], as_recovered(&message(0, 1, 30)));
         assert!(
             found.branches.values().all(|branch| branch.volatile == 0),
             "numbers are no messages"
         );
     }
+
     let build = Build::default().decide(xid(1), true, &[(A, from(10, 2)), (B, from(10, 1))], t + 1);
     let build = build
         .decide(xid(2), false, &[], t + 2)
@@ -373,6 +394,7 @@ pub fn numbers_of_branches_count_with_their_decision<S: StoreUnderTest>(make: Ma
         .heuristic(&operator(5, HeuristicOutcome::RolledBack, &[]))
         .submit(&mut store, 0);
     store.settle();
+
     // An operator's decision carries its own time.
     let at_ms = operator(3, HeuristicOutcome::Committed, &[]).at_ms;
     let a = known(A, 1, 0, &[(1, 2), (30, 30), (40, 40)], at_ms.max(t + 1));

@@ -100,6 +100,7 @@ pub fn outcomes_are_remembered<S: StoreUnderTest>(make: Make<'_, S>) {
         .op(Op::Forget { xid: xid(9) })
         .submit(&mut store, 0);
     store.settle();
+
     let expected = [
         (xid(3), true, t),
         (xid(5), true, t + 1),
@@ -118,6 +119,7 @@ pub fn outcomes_are_remembered<S: StoreUnderTest>(make: Make<'_, S>) {
             (&expected[..], 0)
         );
     }
+
     // Reuse one xid.
     let forget = Op::Forget { xid: xid(3) };
     Build::default()
@@ -152,6 +154,7 @@ pub fn the_oldest_outcomes_are_forgotten_first<S: StoreUnderTest>(make: Make<'_,
             .map(|n| (xid(name(n)), at(n)))
             .collect::<Vec<_>>()
     };
+
     let mut next = 0;
     for last in [max + 5, max + 6, 2 * max + 7] {
         while next < last {
@@ -185,9 +188,11 @@ pub fn outcomes_are_forgotten_in_time<S: StoreUnderTest>(make: Make<'_, S>) {
         .submit(&mut store, 0);
     Build::default().complete(4, t + keep).submit(&mut store, 0);
     store.settle();
+
     let mut store = store.crash(1, 1);
     let mut all = vec![(xid(2), t + 1), (xid(3), t + 2), (xid(4), t + keep)];
     assert_eq!(completed(&recover(&mut store, 1)), all);
+
     Build::default()
         .token(1, 1, t + keep + 1)
         .submit(&mut store, 0);
@@ -234,6 +239,7 @@ pub fn commits_of_sessions_are_remembered<S: StoreUnderTest>(make: Make<'_, S>) 
         .commit(txn(), &[], unnamed(t + 9))
         .submit(&mut store, 1);
     store.settle();
+
     for start in 0..3 {
         store = if start == 1 {
             store.restart(2)
@@ -247,6 +253,7 @@ pub fn commits_of_sessions_are_remembered<S: StoreUnderTest>(make: Make<'_, S>) 
         ];
         assert_eq!(found, expected);
     }
+
     // After the restart, late commits join two ranges and add a number below the floor. The time of last use never
     // decreases.
     let build = Build::default()
@@ -279,6 +286,7 @@ pub fn a_session_has_so_many_gaps<S: StoreUnderTest>(make: Make<'_, S>) {
             build.token(1, 10 * n, t).token(1, 10 * n + 1, t)
         })
     };
+
     named(1, gaps + 2).submit(&mut store, 0);
     store.settle();
     let mut store = store.crash(1, 1);
@@ -286,6 +294,7 @@ pub fn a_session_has_so_many_gaps<S: StoreUnderTest>(make: Make<'_, S>) {
         sessions(&recover(&mut store, 1)),
         [remembered(1, 10, &runs(1, gaps + 2), t)]
     );
+
     named(gaps + 2, gaps + 4).submit(&mut store, 0);
     // Committing a forgotten number again does not restore it.
     Build::default().token(1, 10, t).submit(&mut store, 0);
@@ -310,6 +319,7 @@ pub fn the_sessions_used_last_are_remembered<S: StoreUnderTest>(make: Make<'_, S
             1_000_000 - n
         }
     };
+
     let mut from = 0;
     while from < max {
         let upper = (from + 500).min(max);
@@ -319,6 +329,7 @@ pub fn the_sessions_used_last_are_remembered<S: StoreUnderTest>(make: Make<'_, S
         store.settle();
         from = upper;
     }
+
     // The first session is used again, so the two new ones evict the second and third.
     let build = Build::default()
         .token(name(0), 2, t + max)
@@ -326,13 +337,15 @@ pub fn the_sessions_used_last_are_remembered<S: StoreUnderTest>(make: Make<'_, S
     build
         .token(name(max + 1), 1, t + max + 2)
         .submit(&mut store, 0);
+
     let mut store = store.restart(1);
     let mut expected: Vec<_> = (3..max + 2)
         .map(|n| remembered(name(n), 1, &[(1, 1)], t + n + u64::from(n >= max)))
         .collect();
     expected.push(remembered(name(0), 1, &[(1, 2)], t + max));
-    expected.sort_by_key(|s| s.session);
+    expected.sort_by_key(|session| session.session);
     assert!(sessions(&recover(&mut store, 1)) == expected);
+
     Build::default()
         .token(name(1), 3, t + max + 3)
         .submit(&mut store, 0);
@@ -363,6 +376,7 @@ pub fn sessions_are_forgotten_in_time<S: StoreUnderTest>(make: Make<'_, S>) {
         .token(3, 2, t + keep)
         .submit(&mut store, 0);
     store.settle();
+
     let mut store = store.crash(1, 1);
     let mut all = vec![
         remembered(1, 2, &[(2, 2)], t + keep),
@@ -373,7 +387,7 @@ pub fn sessions_are_forgotten_in_time<S: StoreUnderTest>(make: Make<'_, S>) {
         let passed;
         (store, passed) = crash_after(store, ms);
         let now = now_ms(&mut store);
-        all.retain(|s| s.used_ms + keep > now);
+        all.retain(|session| session.used_ms + keep > now);
         assert_eq!(sessions(&recover(&mut store, 1)), all);
         assert_eq!(
             passed && ms == 2_000,
@@ -381,6 +395,7 @@ pub fn sessions_are_forgotten_in_time<S: StoreUnderTest>(make: Make<'_, S>) {
             "after twice its time, and not before"
         );
     }
+
     let t = t.max(now_ms(&mut store)) + keep - 1;
     Build::default().token(3, 3, t).submit(&mut store, 0);
     store.settle();

@@ -23,6 +23,7 @@ pub fn shared_content_lasts_as_long_as_any_entry<S: StoreUnderTest>(make: Make<'
         store.handle(ShardId(0)).large(step);
     }
     store.settle();
+
     let mut build = queues.iter().fold(Build::default(), |build, queue| {
         build.queue(*queue, "same name")
     });
@@ -45,12 +46,14 @@ pub fn shared_content_lasts_as_long_as_any_entry<S: StoreUnderTest>(make: Make<'
         .op(Op::QueueDelete { id: queues[0] })
         .submit(&mut store, 0);
     store.settle();
+
     let mut store = store.crash(2, 0);
     assert_eq!(
         recover(&mut store, 2).next_queue,
         24,
         "the kind is no part of the serial number"
     );
+
     for (queue, bytes) in [(queues[1], Some(file)), (queues[2], None)] {
         assert_eq!(bodies(&mut store, 2, queue, 4), [(0, b"body".to_vec())]);
         Build::default()

@@ -9,13 +9,22 @@ use packhorse_model::{EntryKey, Sequence, ShardId};
 /// Recovers the store and returns the sequence number, delivery count and blame of each entry in queue A.
 fn suspects<S: StoreUnderTest>(store: &mut S) -> Vec<(Sequence, u32, Option<u32>)> {
     let found = recover(store, 1);
-    let (own, others): (Vec<_>, Vec<_>) = found.entries.values().partition(|e| e.key.queue == A);
+    let (own, others): (Vec<_>, Vec<_>) = found
+        .entries
+        .values()
+        .partition(|entry| entry.key.queue == A);
     assert!(
-        others.iter().all(|e| e.suspect.is_none()),
+        others.iter().all(|entry| entry.suspect.is_none()),
         "nothing is marked in another queue"
     );
     own.into_iter()
-        .map(|e| (e.key.sequence, e.deliveries, e.suspect.map(|blame| blame.0)))
+        .map(|entry| {
+            (
+                entry.key.sequence,
+                entry.deliveries,
+                entry.suspect.map(|blame| blame.0),
+            )
+        })
         .collect()
 }
 
@@ -41,6 +50,7 @@ pub fn a_mark_makes_suspects_of_its_range_once<S: StoreUnderTest>(make: Make<'_,
         .enqueue(B, 300, b"x")
         .submit(&mut store, 0);
     store.settle();
+
     let mut store = store.crash(1, 0);
     let expected = [
         (255, 0, None),
@@ -49,8 +59,10 @@ pub fn a_mark_makes_suspects_of_its_range_once<S: StoreUnderTest>(make: Make<'_,
         (512, 0, None),
     ];
     assert_eq!(suspects(&mut store), expected);
+
     let mut store = store.crash(1, 1);
     assert_eq!(suspects(&mut store), expected);
+
     Build::default()
         .op(Op::DispatchMark {
             queue: A,
@@ -95,6 +107,7 @@ fn with_suspects<S: StoreUnderTest>(make: Make<'_, S>) -> S {
     }
     build.submit(&mut store, 0);
     store.settle();
+
     let mut store = store.crash(1, 3);
     let found = suspects(&mut store);
     assert!(
@@ -133,6 +146,7 @@ pub fn an_exact_mark_names_what_is_blamed<S: StoreUnderTest>(make: Make<'_, S>) 
         .op(relocate(key(5), moved))
         .submit(&mut store, 0);
     store.settle();
+
     let mut store = store.crash(1, 4);
     let untouched = [
         (7, 1, Some(0)),
@@ -148,6 +162,7 @@ pub fn an_exact_mark_names_what_is_blamed<S: StoreUnderTest>(make: Make<'_, S>) 
         (6, 1, Some(1)),
     ];
     assert_eq!(suspects(&mut store), [&first[..], &untouched].concat());
+
     // Mark 0 again, and mark 1 twice as if it were dispatched twice. Leave 2 and 6 unmarked.
     let now_ms = store.handle(ShardId(0)).started_at_ms();
     Build::default()
@@ -166,6 +181,7 @@ pub fn an_exact_mark_names_what_is_blamed<S: StoreUnderTest>(make: Make<'_, S>) 
         (6, 1, Some(0)),
     ];
     assert_eq!(suspects(&mut store), [&second[..], &untouched].concat());
+
     // An immediate further crash resets all blame counts and changes nothing else.
     let mut store = store.crash(1, 6);
     let third =
@@ -184,6 +200,7 @@ pub fn one_that_has_passed_keeps_its_count<S: StoreUnderTest>(make: Make<'_, S>)
         [3, 1 | passed, 1 | (passed << 1)],
         [0, 0, 1 | (3 * passed)],
     ];
+
     for (crash, counts) in expected.into_iter().enumerate() {
         let now_ms = store.handle(ShardId(0)).started_at_ms();
         let passes = |first| [exact(first, 2, now_ms), exact(first, 2, now_ms | PASSED)];
@@ -217,6 +234,7 @@ pub fn an_exact_mark_of_some_age_blames_nobody<S: StoreUnderTest>(make: Make<'_,
     if !store.pass(9_000) {
         return;
     }
+
     Build::default()
         .op(exact(1, 1, now_ms + 9_000))
         .submit(&mut store, 0);
@@ -227,6 +245,7 @@ pub fn an_exact_mark_of_some_age_blames_nobody<S: StoreUnderTest>(make: Make<'_,
         suspects(&mut store)[..3],
         [(0, 1, Some(0)), (1, 1, Some(1)), (2, 1, Some(0))]
     );
+
     let now_ms = store.handle(ShardId(0)).started_at_ms();
     Build::default()
         .op(exact(1, 1, now_ms))
@@ -255,6 +274,7 @@ pub fn a_stop_in_order_clears_all_suspects<S: StoreUnderTest>(make: Make<'_, S>)
             count: 256,
         })
         .submit(&mut store, 0);
+
     let mut store = store.restart(1);
     let found = suspects(&mut store);
     assert!(
@@ -263,6 +283,7 @@ pub fn a_stop_in_order_clears_all_suspects<S: StoreUnderTest>(make: Make<'_, S>)
     );
     let deliveries: Vec<u32> = found.iter().map(|(_, deliveries, _)| *deliveries).collect();
     assert_eq!(deliveries, [1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 0, 1]);
+
     // The shutdown cleared all marks, so another restart and a crash change nothing.
     let mut store = store.restart(1).crash(1, 2);
     assert_eq!(suspects(&mut store), found);
@@ -285,6 +306,7 @@ pub fn cleared_marks_flag_nothing<S: StoreUnderTest>(make: Make<'_, S>) {
         .op(mark(B, 0, 256))
         .submit(&mut store, 0);
     store.settle();
+
     Build::default()
         .op(Op::ClearMarks { queue: A })
         .op(mark(A, 2, 1))
@@ -293,7 +315,7 @@ pub fn cleared_marks_flag_nothing<S: StoreUnderTest>(make: Make<'_, S>) {
     let counts: Vec<_> = found
         .entries
         .values()
-        .map(|e| (e.key.queue, e.key.sequence, e.deliveries))
+        .map(|entry| (entry.key.queue, entry.key.sequence, entry.deliveries))
         .collect();
     assert_eq!(counts, [(A, 1, 0), (A, 2, 1), (B, 1, 1)]);
 }
@@ -315,6 +337,7 @@ pub fn starts_add_one_delivery_in_all<S: StoreUnderTest>(make: Make<'_, S>) {
         .enqueue(A, 2, b"x")
         .op(failed)
         .submit(&mut store, 0);
+
     for _ in 0..3 {
         Build::default()
             .op(Op::DispatchMark {

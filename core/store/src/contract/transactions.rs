@@ -15,14 +15,19 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use packhorse_model::{Content, EntryKey, Head, LargeId, QueueId, Sequence, ShardId};
 pub(super) use work::{
-    Do, Part, add, ahead, figures, force, from, lost, messages, numbered, operator, part, remove,
-    told, txn, unnamed, xid,
+    Do, Part, add, ahead, as_recovered, figures, force, from, lost, messages, numbered, operator,
+    part, remove, txn, unnamed, xid,
 };
 
 /// Enqueues a message for each sequence number, with that number as its body.
-fn enqueued<S: StoreUnderTest>(store: &mut S, shards: u16, queue: QueueId, numbers: &[Sequence]) {
-    let build = numbers.iter().fold(Build::default(), |b, n| {
-        b.enqueue(queue, *n, &n.to_be_bytes())
+fn enqueue_all<S: StoreUnderTest>(
+    store: &mut S,
+    shards: u16,
+    queue: QueueId,
+    numbers: &[Sequence],
+) {
+    let build = numbers.iter().fold(Build::default(), |build, n| {
+        build.enqueue(queue, *n, &n.to_be_bytes())
     });
     build.submit(store, queue.owner(shards).0);
     store.settle();
@@ -54,15 +59,18 @@ fn churn<S: StoreUnderTest>(store: &mut S, shards: u16, first: Sequence) {
 }
 
 /// Returns each entry's sequence number, delivery count, attempt count, and whether it is a suspect.
-fn numbers(found: &Found, queue: QueueId) -> Vec<(Sequence, u32, u32, bool)> {
-    let entries = found.entries.values().filter(|e| e.key.queue == queue);
+fn delivery_states(found: &Found, queue: QueueId) -> Vec<(Sequence, u32, u32, bool)> {
+    let entries = found
+        .entries
+        .values()
+        .filter(|entry| entry.key.queue == queue);
     entries
-        .map(|e| {
+        .map(|entry| {
             (
-                e.key.sequence,
-                e.deliveries,
-                e.attempts,
-                e.suspect.is_some(),
+                entry.key.sequence,
+                entry.deliveries,
+                entry.attempts,
+                entry.suspect.is_some(),
             )
         })
         .collect()
@@ -72,8 +80,8 @@ fn numbers(found: &Found, queue: QueueId) -> Vec<(Sequence, u32, u32, bool)> {
 /// entries are removed. An index without an operation leaves a gap.
 pub fn a_commit_happens_in_all_queues<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 2);
-    enqueued(&mut store, 2, A, &[0, 1, 2]);
-    enqueued(&mut store, 2, B, &[5, 6]);
+    enqueue_all(&mut store, 2, A, &[0, 1, 2]);
+    enqueue_all(&mut store, 2, B, &[5, 6]);
     let a = numbered(&[add(0, b"one"), remove(1), add(3, &[7; 5_000])], 10, 4);
     let b = part(&[remove(6), remove(5)]);
     let build = Build::default()
@@ -81,6 +89,7 @@ pub fn a_commit_happens_in_all_queues<S: StoreUnderTest>(make: Make<'_, S>) {
         .commit_all(1, &[(A, a), (B, b)]);
     build.submit(&mut store, A.owner(2).0);
     store.settle();
+
     let a = [
         with_bodies(&[0, 2]),
         vec![
@@ -130,6 +139,7 @@ pub fn a_commit_brings_back_what_was_returned<S: StoreUnderTest>(make: Make<'_, 
         // Without a new overlay, the old one stays.
         Do::Return(4, 9, 9, back(9, 9, None)),
     ];
+
     for (prepares, goes_ahead, commits) in [
         (false, false, true),
         (false, true, true),
@@ -138,7 +148,7 @@ pub fn a_commit_brings_back_what_was_returned<S: StoreUnderTest>(make: Make<'_, 
         (true, true, false),
     ] {
         let mut store = with_queues(make, 2);
-        enqueued(&mut store, 2, A, &[0, 1, 2, 3, 4, 5]);
+        enqueue_all(&mut store, 2, A, &[0, 1, 2, 3, 4, 5]);
         let old = Op::Redeliver {
             entry: EntryKey {
                 queue: A,
@@ -161,6 +171,7 @@ pub fn a_commit_brings_back_what_was_returned<S: StoreUnderTest>(make: Make<'_, 
         };
         build.submit(&mut store, A.owner(2).0);
         store.settle();
+
         let whole = match goes_ahead {
             true => Part {
                 ahead: ahead(&work),
@@ -176,9 +187,13 @@ pub fn a_commit_brings_back_what_was_returned<S: StoreUnderTest>(make: Make<'_, 
             store.settle();
             store = store.crash(2, 1);
             let found = recover(&mut store, 2);
-            assert_eq!(found.parts[&(txn(1), A)], told(&work));
+            assert_eq!(found.parts[&(txn(1), A)], as_recovered(&work));
             let held = [0, 1, 2, 3].map(|sequence| (sequence, 0, 0, false));
-            assert_eq!(numbers(&found, A)[..4], held, "nothing has happened yet");
+            assert_eq!(
+                delivery_states(&found, A)[..4],
+                held,
+                "nothing has happened yet"
+            );
             Build::default()
                 .decide(xid(1), commits, &[], 2_000)
                 .submit(&mut store, 0);
@@ -188,14 +203,16 @@ pub fn a_commit_brings_back_what_was_returned<S: StoreUnderTest>(make: Make<'_, 
                 .submit(&mut store, 0);
         }
         store.settle();
+
         if !commits {
             let found = recover(&mut store.crash(2, 2), 2);
             let expected = [(0, 5, 5), (1, 6, 6), (2, 7, 7), (3, 8, 8), (4, 9, 9)]
-                .map(|(s, d, a)| (s, d, a, false));
-            assert_eq!(numbers(&found, A)[..5], expected);
+                .map(|(sequence, deliveries, attempts)| (sequence, deliveries, attempts, false));
+            assert_eq!(delivery_states(&found, A)[..5], expected);
             assert!((0..4).all(|sequence| found.entry(A, sequence).overlay.is_none()));
             continue;
         }
+
         store = store.crash(2, 2);
         let found = recover(&mut store, 2);
         // If the commit was in the same run as the mark, the entries may have been delivered again, except for the one
@@ -207,18 +224,19 @@ pub fn a_commit_brings_back_what_was_returned<S: StoreUnderTest>(make: Make<'_, 
             (3, 7, 7, false),
         ];
         assert_eq!(
-            numbers(&found, A)[..3],
+            delivery_states(&found, A)[..3],
             expected,
             "prepared {prepares}, ahead {goes_ahead}"
         );
-        assert_eq!(numbers(&found, A)[3], (4, 9 + again, 9, !prepares));
+        assert_eq!(delivery_states(&found, A)[3], (4, 9 + again, 9, !prepares));
+
         // Another run with a dispatch mark, in which the log reuses its space.
         Build::default().op(mark).submit(&mut store, A.owner(2).0);
         churn(&mut store, 2, 100 + 2 * RESERVE);
         store = store.crash(2, 3);
         let found = recover(&mut store, 2);
         assert_eq!(
-            numbers(&found, A)[2],
+            delivery_states(&found, A)[2],
             (3, 7, 7, false),
             "nobody can have got what leaves"
         );
@@ -231,9 +249,10 @@ pub fn a_commit_brings_back_what_was_returned<S: StoreUnderTest>(make: Make<'_, 
         ];
         assert_eq!(overlays, kept);
         assert!(found.branches.is_empty() && found.parts.is_empty());
+
         let to = EntryKey {
             queue: B,
-            sequence: found.queues[&B].2,
+            sequence: found.queues[&B].next,
         };
         let moved = super::relocate(
             EntryKey {
@@ -244,6 +263,7 @@ pub fn a_commit_brings_back_what_was_returned<S: StoreUnderTest>(make: Make<'_, 
         );
         Build::default().op(moved).submit(&mut store, A.owner(2).0);
         store.settle();
+
         let mut store = store.crash(2, 4);
         let found = recover(&mut store, 2);
         assert_eq!(found.sequences(A), [0, 1, 4, 5]);
@@ -258,8 +278,8 @@ pub fn a_commit_brings_back_what_was_returned<S: StoreUnderTest>(make: Make<'_, 
 /// its record.
 pub fn operations_ahead_belong_to_their_commit<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 2);
-    enqueued(&mut store, 2, A, &[0, 1, 2]);
-    enqueued(&mut store, 2, B, &[0, 1]);
+    enqueue_all(&mut store, 2, A, &[0, 1, 2]);
+    enqueue_all(&mut store, 2, B, &[0, 1]);
     let a = A.owner(2).0;
     let b = B.owner(2).0;
     let first = [add(0, &[1; 3_000]), remove(2)];
@@ -271,6 +291,7 @@ pub fn operations_ahead_belong_to_their_commit<S: StoreUnderTest>(make: Make<'_,
     Build::default()
         .ahead(txn(1), B, 0, &b_work)
         .submit(&mut store, b);
+
     // A second transaction, which never commits.
     Build::default()
         .ahead(txn(2), A, 0, &[add(0, b"other"), remove(0)])
@@ -286,6 +307,7 @@ pub fn operations_ahead_belong_to_their_commit<S: StoreUnderTest>(make: Make<'_,
         "what goes ahead means nothing yet"
     );
     assert_eq!(bodies(&mut store, 2, B, 4), with_bodies(&[0, 1]));
+
     let a_part = Part {
         ahead: Ahead {
             records: 2,
@@ -302,6 +324,7 @@ pub fn operations_ahead_belong_to_their_commit<S: StoreUnderTest>(make: Make<'_,
         .commit_all(1, &[(A, a_part), (B, b_part)])
         .submit(&mut store, b);
     store.settle();
+
     let expected = [
         with_bodies(&[1]),
         vec![
@@ -324,16 +347,16 @@ pub fn operations_ahead_belong_to_their_commit<S: StoreUnderTest>(make: Make<'_,
             (vec![1, 20, 21, 22], vec![1, 300])
         );
         // The remaining entry's counts are unchanged.
-        assert_eq!(numbers(&found, A)[0], (1, 0, 0, false));
+        assert_eq!(delivery_states(&found, A)[0], (1, 0, 0, false));
     }
 }
 
 /// Recovery drops operations that were written ahead without a commit or prepare, even after a graceful shutdown. They
 /// add nothing and hold nothing.
 pub fn operations_ahead_of_nothing_are_dropped_at_a_start<S: StoreUnderTest>(make: Make<'_, S>) {
-    for orderly in [false, true] {
+    for is_graceful in [false, true] {
         let mut store = with_queues(make, 1);
-        enqueued(&mut store, 1, A, &[0, 1, 2]);
+        enqueue_all(&mut store, 1, A, &[0, 1, 2]);
         let work = [add(0, &[9; 2_000]), remove(0), remove(1)];
         Build::default()
             .ahead(txn(1), A, 0, &work)
@@ -342,14 +365,19 @@ pub fn operations_ahead_of_nothing_are_dropped_at_a_start<S: StoreUnderTest>(mak
         Build::default().acknowledge(A, 1).submit(&mut store, 0);
         store.settle();
         assert_eq!(bodies(&mut store, 1, A, 4), with_bodies(&[0, 2]));
-        store = if orderly {
+
+        store = if is_graceful {
             store.restart(1)
         } else {
             store.crash(1, 2)
         };
         let found = recover(&mut store, 1);
-        assert_eq!(numbers(&found, A), [(0, 0, 0, false), (2, 0, 0, false)]);
+        assert_eq!(
+            delivery_states(&found, A),
+            [(0, 0, 0, false), (2, 0, 0, false)]
+        );
         assert!(found.branches.is_empty() && found.parts.is_empty());
+
         // The store has forgotten the transaction, so its id can be reused. Otherwise this commit would be invalid.
         let again = numbered(&[add(0, b"again")], RESERVE, 1);
         Build::default()
@@ -365,8 +393,8 @@ pub fn operations_ahead_of_nothing_are_dropped_at_a_start<S: StoreUnderTest>(mak
 /// recovery should report for each part.
 fn with_in_doubt_branch<S: StoreUnderTest>(make: Make<'_, S>) -> (S, [Vec<RecoveredWork>; 2]) {
     let mut store = with_queues(make, 2);
-    enqueued(&mut store, 2, A, &[0, 1, 2, 3]);
-    enqueued(&mut store, 2, B, &[0, 1]);
+    enqueue_all(&mut store, 2, A, &[0, 1, 2, 3]);
+    enqueue_all(&mut store, 2, B, &[0, 1]);
     let first = [add(0, &[5; 4_000]), Do::Remove(1, 4, 2)];
     let rest = [Do::Remove(3, 1, 0), Do::Add(1, 9, b"high".to_vec())];
     let b = [add(0, b"b"), remove(0)];
@@ -374,6 +402,7 @@ fn with_in_doubt_branch<S: StoreUnderTest>(make: Make<'_, S>) -> (S, [Vec<Recove
         .ahead(txn(1), A, 0, &first)
         .submit(&mut store, A.owner(2).0);
     store.settle();
+
     let all = [&first[..], &rest].concat();
     let a_part = Part {
         ahead: ahead(&first),
@@ -384,7 +413,7 @@ fn with_in_doubt_branch<S: StoreUnderTest>(make: Make<'_, S>) -> (S, [Vec<Recove
         .prepare_all(1, &[(A, a_part), (B, part(&b))])
         .submit(&mut store, 0);
     store.settle();
-    (store, [told(&all), told(&b)])
+    (store, [as_recovered(&all), as_recovered(&b)])
 }
 
 /// A prepared branch survives any number of crashes and restarts, with its operations in order. The messages that it
@@ -403,6 +432,7 @@ pub fn a_prepared_branch_survives<S: StoreUnderTest>(make: Make<'_, S>) {
             with_bodies(&[1]),
             "start {start}"
         );
+
         churn(&mut store, 2, 100 + start * RESERVE);
         store = if start == 3 {
             store.restart(2)
@@ -474,12 +504,14 @@ pub fn a_decision_commits_what_was_prepared<S: StoreUnderTest>(make: Make<'_, S>
             store = store.crash(2, n);
             recover(&mut store, 2);
         }
+
         let next = 50 + starts * RESERVE;
         let drawn = [(A, from(next, 2)), (B, from(next + 5, 1))];
         Build::default()
             .decide(xid(1), true, &drawn, 3_000)
             .submit(&mut store, 0);
         store.settle();
+
         for crash in 0..3 {
             assert_eq!(
                 bodies(&mut store, 2, A, 4),
@@ -497,6 +529,7 @@ pub fn a_decision_commits_what_was_prepared<S: StoreUnderTest>(make: Make<'_, S>
             assert_eq!(found.completed, [(xid(1), true, 3_000)]);
             assert!(found.branches.is_empty() && found.parts.is_empty());
         }
+
         // The committed messages behave like ordinary entries.
         let to = EntryKey {
             queue: B,
@@ -529,14 +562,18 @@ pub fn what_was_removed_comes_back_under_its_number<S: StoreUnderTest>(make: Mak
             store = store.crash(2, n);
             let found = recover(&mut store, 2);
             assert!(
-                numbers(&found, A).iter().all(|e| *e == (e.0, 0, 0, false)),
+                delivery_states(&found, A)
+                    .iter()
+                    .all(|entry| *entry == (entry.0, 0, 0, false)),
                 "not before"
             );
         }
+
         Build::default()
             .decide(xid(1), false, &[], 3_000)
             .submit(&mut store, 0);
         store.settle();
+
         for crash in 0..3 {
             assert_eq!(bodies(&mut store, 2, A, 4), with_bodies(&[0, 1, 2, 3]));
             assert_eq!(bodies(&mut store, 2, A, 9), []);
@@ -544,7 +581,7 @@ pub fn what_was_removed_comes_back_under_its_number<S: StoreUnderTest>(make: Mak
             store = store.crash(2, crash);
             let found = recover(&mut store, 2);
             assert_eq!(
-                numbers(&found, A),
+                delivery_states(&found, A),
                 [
                     (0, 0, 0, false),
                     (1, 4, 2, false),
@@ -552,10 +589,14 @@ pub fn what_was_removed_comes_back_under_its_number<S: StoreUnderTest>(make: Mak
                     (3, 1, 0, false)
                 ]
             );
-            assert_eq!(numbers(&found, B), [(0, 1, 1, false), (1, 0, 0, false)]);
+            assert_eq!(
+                delivery_states(&found, B),
+                [(0, 1, 1, false), (1, 0, 0, false)]
+            );
             assert_eq!(found.completed, [(xid(1), false, 3_000)]);
             assert!(found.branches.is_empty() && found.parts.is_empty());
         }
+
         // The returned entries behave like ordinary entries.
         let back = Op::Redeliver {
             entry: EntryKey {
@@ -571,10 +612,11 @@ pub fn what_was_removed_comes_back_under_its_number<S: StoreUnderTest>(make: Mak
             .op(back)
             .submit(&mut store, A.owner(2).0);
         store.settle();
+
         let mut store = store.crash(2, 4);
         let found = recover(&mut store, 2);
         assert_eq!(
-            numbers(&found, A),
+            delivery_states(&found, A),
             [(0, 0, 0, false), (1, 5, 3, false), (2, 0, 0, false)]
         );
     }
@@ -585,7 +627,7 @@ pub fn what_was_removed_comes_back_under_its_number<S: StoreUnderTest>(make: Mak
 /// it again.
 pub fn marks_do_not_touch_what_is_held<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
-    enqueued(&mut store, 1, A, &[0, 1, 2, 3]);
+    enqueue_all(&mut store, 1, A, &[0, 1, 2, 3]);
     let mark = Op::DispatchMark {
         queue: A,
         first: 0,
@@ -601,11 +643,12 @@ pub fn marks_do_not_touch_what_is_held<S: StoreUnderTest>(make: Make<'_, S>) {
         .decide(xid(2), false, &[], 2_000)
         .submit(&mut store, 0);
     store.settle();
+
     let mut store = store.crash(1, 1);
     let found = recover(&mut store, 1);
     // Entry 1 was returned in the run of the mark, so it may have been delivered again.
     assert_eq!(
-        numbers(&found, A),
+        delivery_states(&found, A),
         [
             (0, 0, 0, false),
             (1, 2, 1, true),
@@ -613,6 +656,7 @@ pub fn marks_do_not_touch_what_is_held<S: StoreUnderTest>(make: Make<'_, S>) {
             (3, 1, 0, true)
         ]
     );
+
     // Branches acknowledge suspects that are under exact marks.
     let now_ms = store.handle(ShardId(0)).started_at_ms();
     let exact = Op::ExactMark {
@@ -629,10 +673,11 @@ pub fn marks_do_not_touch_what_is_held<S: StoreUnderTest>(make: Make<'_, S>) {
         .op(exact.clone())
         .submit(&mut store, 0);
     store.settle();
+
     let mut store = store.crash(1, 2);
     let found = recover(&mut store, 1);
     assert_eq!(
-        numbers(&found, A),
+        delivery_states(&found, A),
         [
             (0, 0, 0, false),
             (1, 2, 1, true),
@@ -644,6 +689,7 @@ pub fn marks_do_not_touch_what_is_held<S: StoreUnderTest>(make: Make<'_, S>) {
         found.entry(A, 1).suspect.map(|blame| blame.crashes()),
         Some(1)
     );
+
     // Entries returned in a run without a mark have exactly the operation's counts, and are not suspects.
     let build =
         Build::default()
@@ -654,7 +700,7 @@ pub fn marks_do_not_touch_what_is_held<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = store.crash(1, 3);
     let found = recover(&mut store, 1);
     assert_eq!(
-        numbers(&found, A),
+        delivery_states(&found, A),
         [
             (0, 1, 1, false),
             (1, 2, 1, true),
@@ -662,6 +708,7 @@ pub fn marks_do_not_touch_what_is_held<S: StoreUnderTest>(make: Make<'_, S>) {
             (3, 1, 0, false)
         ]
     );
+
     // In a run with a mark, a returned entry is flagged even if the mark came first.
     Build::default()
         .op(mark)
@@ -670,7 +717,7 @@ pub fn marks_do_not_touch_what_is_held<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = store.restart(1);
     let found = recover(&mut store, 1);
     assert_eq!(
-        numbers(&found, A),
+        delivery_states(&found, A),
         [
             (0, 2, 1, false),
             (1, 2, 1, false),
@@ -683,7 +730,7 @@ pub fn marks_do_not_touch_what_is_held<S: StoreUnderTest>(make: Make<'_, S>) {
 /// An entry keeps its overlay while it is held and after it is returned.
 pub fn what_is_held_keeps_its_overlay<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
-    enqueued(&mut store, 1, A, &[0]);
+    enqueue_all(&mut store, 1, A, &[0]);
     let overlay = Some(super::overlay("mine"));
     let entry = EntryKey {
         queue: A,
@@ -700,19 +747,21 @@ pub fn what_is_held_keeps_its_overlay<S: StoreUnderTest>(make: Make<'_, S>) {
         .prepare_all(1, &[(A, part(&[Do::Remove(0, 3, 2)]))])
         .submit(&mut store, 0);
     store.settle();
+
     let mut store = store.crash(1, 1);
     let found = recover(&mut store, 1);
     assert_eq!(
-        (&found.entry(A, 0).overlay, numbers(&found, A)),
+        (&found.entry(A, 0).overlay, delivery_states(&found, A)),
         (&overlay, vec![(0, 2, 1, false)])
     );
+
     Build::default()
         .decide(xid(1), false, &[], 2_000)
         .submit(&mut store, 0);
     let mut store = store.restart(1);
     let found = recover(&mut store, 1);
     assert_eq!(
-        (&found.entry(A, 0).overlay, numbers(&found, A)),
+        (&found.entry(A, 0).overlay, delivery_states(&found, A)),
         (&overlay, vec![(0, 3, 2, false)])
     );
 }
@@ -720,7 +769,7 @@ pub fn what_is_held_keeps_its_overlay<S: StoreUnderTest>(make: Make<'_, S>) {
 /// In-doubt branches are independent: each has its own operations, and deciding one does not affect the others.
 pub fn branches_are_apart<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
-    enqueued(&mut store, 1, A, &[0, 1, 2, 3, 4, 5, 6, 7]);
+    enqueue_all(&mut store, 1, A, &[0, 1, 2, 3, 4, 5, 6, 7]);
     let work = |n: u64| [add(0, &[n as u8; 700]), remove(2 * n), remove(2 * n + 1)];
     for n in 0..4 {
         Build::default()
@@ -728,6 +777,7 @@ pub fn branches_are_apart<S: StoreUnderTest>(make: Make<'_, S>) {
             .submit(&mut store, 0);
     }
     store.settle();
+
     let mut store = store.crash(1, 1);
     recover(&mut store, 1);
     let build = Build::default().decide(xid(2), true, &[(A, from(RESERVE, 1))], 2_000);
@@ -735,6 +785,7 @@ pub fn branches_are_apart<S: StoreUnderTest>(make: Make<'_, S>) {
         .decide(xid(1), false, &[], 2_001)
         .submit(&mut store, 0);
     store.settle();
+
     for crash in 0..2 {
         assert_eq!(
             bodies(&mut store, 1, A, 4),
@@ -748,7 +799,7 @@ pub fn branches_are_apart<S: StoreUnderTest>(make: Make<'_, S>) {
             [&xid(0), &xid(3)]
         );
         for n in [0, 3] {
-            assert_eq!(found.parts[&(txn(n), A)], told(&work(n)));
+            assert_eq!(found.parts[&(txn(n), A)], as_recovered(&work(n)));
         }
         assert_eq!(
             found.completed,
@@ -766,6 +817,7 @@ pub fn a_part_is_rolled_back_by_force<S: StoreUnderTest>(make: Make<'_, S>) {
             .heuristic(&force(1, A))
             .submit(&mut store, 0);
         store.settle();
+
         for crash in 0..2 {
             assert_eq!(bodies(&mut store, 2, A, 4), with_bodies(&[0, 1, 2, 3]));
             assert_eq!(
@@ -776,7 +828,7 @@ pub fn a_part_is_rolled_back_by_force<S: StoreUnderTest>(make: Make<'_, S>) {
             store = store.crash(2, crash);
             let found = recover(&mut store, 2);
             assert_eq!(
-                numbers(&found, A),
+                delivery_states(&found, A),
                 [
                     (0, 0, 0, false),
                     (1, 4, 2, false),
@@ -800,6 +852,7 @@ pub fn a_part_is_rolled_back_by_force<S: StoreUnderTest>(make: Make<'_, S>) {
             assert_eq!((found.parts.len(), &found.parts[&(txn(1), B)]), (1, &b));
             assert!(found.completed.is_empty());
         }
+
         let next = 2 * RESERVE;
         let drawn = if commit {
             vec![(B, from(next, 1))]
@@ -809,6 +862,7 @@ pub fn a_part_is_rolled_back_by_force<S: StoreUnderTest>(make: Make<'_, S>) {
         let mixed = operator(1, HeuristicOutcome::Mixed, &drawn);
         Build::default().heuristic(&mixed).submit(&mut store, 0);
         store.settle();
+
         let expected = if commit { vec![1, next] } else { vec![0, 1] };
         for crash in 0..2 {
             store = store.crash(2, crash);
@@ -835,6 +889,7 @@ pub fn a_branch_without_parts_stays_in_doubt<S: StoreUnderTest>(make: Make<'_, S
         .heuristic(&force(1, B))
         .submit(&mut store, 0);
     store.settle();
+
     let mut store = store.crash(2, 1);
     let found = recover(&mut store, 2);
     let branch = &found.branches[&xid(1)];
@@ -862,6 +917,7 @@ pub fn a_heuristic_outcome_stays_until_it_is_forgotten<S: StoreUnderTest>(make: 
         let heuristic = operator(1, outcome, &drawn);
         Build::default().heuristic(&heuristic).submit(&mut store, 0);
         store.settle();
+
         let expected = if commit {
             (vec![0, 2, 70, 71], vec![1, 80])
         } else {
@@ -887,6 +943,7 @@ pub fn a_heuristic_outcome_stays_until_it_is_forgotten<S: StoreUnderTest>(make: 
         if commit {
             assert_eq!(bodies(&mut store, 2, A, 9), [(71, b"high".to_vec())]);
         }
+
         Build::default()
             .op(Op::Forget { xid: xid(1) })
             .submit(&mut store, 0);
@@ -899,8 +956,9 @@ pub fn a_heuristic_outcome_stays_until_it_is_forgotten<S: StoreUnderTest>(make: 
             expected,
             "what it did is done"
         );
+
         // The xid can be reused.
-        let next = found.queues[&A].2;
+        let next = found.queues[&A].next;
         Build::default()
             .prepare_all(1, &[(A, part(&[remove(2)]))])
             .submit(&mut store, 0);
@@ -910,7 +968,7 @@ pub fn a_heuristic_outcome_stays_until_it_is_forgotten<S: StoreUnderTest>(make: 
         let mut store = store.restart(2);
         assert_eq!(
             recover(&mut store, 2).parts[&(txn(1), A)],
-            told(&[remove(2)])
+            as_recovered(&[remove(2)])
         );
     }
 }
@@ -930,6 +988,7 @@ pub fn volatile_work_is_counted_and_lost<S: StoreUnderTest>(make: Make<'_, S>) {
         .enqueue_at(B, 0, passing, b"passes", true)
         .submit(&mut store, 0);
     store.settle();
+
     let a = Part {
         figures: Figures {
             adds: 3,
@@ -963,6 +1022,7 @@ pub fn volatile_work_is_counted_and_lost<S: StoreUnderTest>(make: Make<'_, S>) {
         (bodies(&mut store, 1, A, 4), bodies(&mut store, 1, B, 4)),
         (vec![], vec![])
     );
+
     for crash in 0..3 {
         store = store.crash(1, crash);
         let found = recover(&mut store, 1);
@@ -983,7 +1043,7 @@ pub fn volatile_work_is_counted_and_lost<S: StoreUnderTest>(make: Make<'_, S>) {
         );
         assert_eq!(
             found.parts[&(txn(1), A)],
-            told(&[add(2, b"third"), remove(0)])
+            as_recovered(&[add(2, b"third"), remove(0)])
         );
         assert_eq!(
             found.parts.len(),
@@ -999,6 +1059,7 @@ pub fn volatile_work_is_counted_and_lost<S: StoreUnderTest>(make: Make<'_, S>) {
         );
         assert_eq!((found.sequences(A), found.sequences(B)), (vec![0], vec![]));
     }
+
     let next = 3 * RESERVE;
     let drawn = [(A, from(next, 3)), (B, from(next, 1))];
     Build::default()
@@ -1006,6 +1067,7 @@ pub fn volatile_work_is_counted_and_lost<S: StoreUnderTest>(make: Make<'_, S>) {
         .decide(xid(2), false, &[], 2_000)
         .submit(&mut store, 0);
     store.settle();
+
     let mut store = store.crash(1, 4);
     let found = recover(&mut store, 1);
     assert_eq!(
@@ -1018,7 +1080,7 @@ pub fn volatile_work_is_counted_and_lost<S: StoreUnderTest>(make: Make<'_, S>) {
 /// A large part that was mostly written ahead is recovered in order and applied completely.
 pub fn a_large_part_is_whole_and_in_order<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
-    enqueued(&mut store, 1, A, &(0..500).collect::<Vec<_>>());
+    enqueue_all(&mut store, 1, A, &(0..500).collect::<Vec<_>>());
     let work: Vec<Do> = (0..500u32)
         .flat_map(|n| {
             [
@@ -1034,6 +1096,7 @@ pub fn a_large_part_is_whole_and_in_order<S: StoreUnderTest>(make: Make<'_, S>) 
         store.settle();
         churn(&mut store, 1, 10_000 + 100 * record as u64);
     }
+
     let ahead = Ahead {
         records: 3,
         ops: 900,
@@ -1048,20 +1111,23 @@ pub fn a_large_part_is_whole_and_in_order<S: StoreUnderTest>(make: Make<'_, S>) 
         .prepare_all(1, &[(A, whole)])
         .submit(&mut store, 0);
     store.settle();
+
     for crash in 0..2 {
         churn(&mut store, 1, 20_000 + crash * RESERVE);
         store = store.crash(1, crash);
         let found = recover(&mut store, 1);
         assert!(
-            found.parts[&(txn(1), A)] == told(&work),
+            found.parts[&(txn(1), A)] == as_recovered(&work),
             "all of it, in its order"
         );
     }
+
     let first = 2 * RESERVE;
     Build::default()
         .decide(xid(1), true, &[(A, from(first, 500))], 2_000)
         .submit(&mut store, 0);
     store.settle();
+
     for crash in 0..2 {
         for level in 0..10u32 {
             let expected = (0..500).filter(|n| n % 10 == level);
@@ -1088,8 +1154,8 @@ pub fn a_crash_between_any_two_records_leaves_one_state<S: StoreUnderTest>(make:
         let prepares = seed % 2 == 0;
         let commits = seed % 4 < 2;
         let mut store = with_queues(make, 2);
-        enqueued(&mut store, 2, A, &[0, 1]);
-        enqueued(&mut store, 2, B, &[0, 1]);
+        enqueue_all(&mut store, 2, A, &[0, 1]);
+        enqueue_all(&mut store, 2, B, &[0, 1]);
         let work = [add(0, &[3; 2_000]), remove(1)];
         let a = Part {
             ahead: ahead(&work),
@@ -1101,6 +1167,7 @@ pub fn a_crash_between_any_two_records_leaves_one_state<S: StoreUnderTest>(make:
         Build::default()
             .ahead(txn(1), A, 0, &work)
             .submit(&mut store, shard);
+
         let drawn = if commits {
             vec![(A, from(10, 1)), (B, from(10, 1))]
         } else {
@@ -1123,6 +1190,7 @@ pub fn a_crash_between_any_two_records_leaves_one_state<S: StoreUnderTest>(make:
                 .commit_all(1, &[(A, a), (B, b)])
                 .submit(&mut store, shard);
         }
+
         let mut store = store.crash(2, seed);
         let found = recover(&mut store, 2);
         assert_eq!(
@@ -1140,6 +1208,7 @@ pub fn a_crash_between_any_two_records_leaves_one_state<S: StoreUnderTest>(make:
         };
         assert_eq!(found.parts.len(), if doubt { 2 } else { 0 });
         met[usize::from(prepares)][state] = true;
+
         let mut store = store.crash(2, seed + 1);
         let again = recover(&mut store, 2);
         let same = again.entries == found.entries
@@ -1149,6 +1218,7 @@ pub fn a_crash_between_any_two_records_leaves_one_state<S: StoreUnderTest>(make:
             same && again.completed == found.completed,
             "the next start finds the same (seed {seed})"
         );
+
         if doubt {
             let drawn = [(A, from(2 * RESERVE, 1)), (B, from(2 * RESERVE, 1))];
             Build::default()
@@ -1161,6 +1231,7 @@ pub fn a_crash_between_any_two_records_leaves_one_state<S: StoreUnderTest>(make:
             );
         }
     }
+
     // A store may flush or lose all of these batches together, so not every state has to occur.
     assert!(met.iter().all(|states| states.contains(&true)));
 }
@@ -1189,7 +1260,7 @@ fn readable<S: StoreUnderTest>(store: &mut S, id: u64) -> bool {
     };
     store.handle(ShardId(0)).load_large(load);
     store.settle();
-    let answer = events(store, 0).into_iter().find_map(|e| match e {
+    let answer = events(store, 0).into_iter().find_map(|event| match event {
         Event::LargeLoaded { token: 9, bytes } => Some(bytes),
         _ => None,
     });
@@ -1231,6 +1302,7 @@ pub fn large_files_of_a_branch_stay_until_its_end<S: StoreUnderTest>(make: Make<
             &[Do::Large(0, dropped, 100_000)],
         );
         build.submit(&mut store, 0);
+
         let all = [&first[..], &rest].concat();
         let whole = Part {
             ahead: ahead(&first),
@@ -1246,10 +1318,11 @@ pub fn large_files_of_a_branch_stay_until_its_end<S: StoreUnderTest>(make: Make<
             (1..6).all(|n| readable(&mut store, n)),
             "all of them are there"
         );
+
         for crash in 0..2 {
             store = store.crash(1, crash);
             let found = recover(&mut store, 1);
-            assert_eq!(found.parts[&(txn(1), A)], told(&all));
+            assert_eq!(found.parts[&(txn(1), A)], as_recovered(&all));
             assert_eq!(
                 found.branches[&xid(1)].parts,
                 [(
@@ -1273,6 +1346,7 @@ pub fn large_files_of_a_branch_stay_until_its_end<S: StoreUnderTest>(make: Make<
                 [true, true, true, false, true]
             );
         }
+
         let next = 2 * RESERVE;
         let drawn = if commit {
             vec![(A, from(next, 2))]
@@ -1288,6 +1362,7 @@ pub fn large_files_of_a_branch_stay_until_its_end<S: StoreUnderTest>(make: Make<
             [!commit, commit, commit],
             "at once"
         );
+
         for start in 0..2 {
             store = if start == 0 {
                 store.restart(1)
@@ -1324,6 +1399,7 @@ pub fn a_deleted_queue_takes_its_part_of_a_branch<S: StoreUnderTest>(make: Make<
             .op(Op::QueueDelete { id: A })
             .submit(&mut store, A.owner(2).0);
         store.settle();
+
         for crash in 0..2 {
             store = store.crash(2, crash);
             let found = recover(&mut store, 2);
@@ -1331,7 +1407,7 @@ pub fn a_deleted_queue_takes_its_part_of_a_branch<S: StoreUnderTest>(make: Make<
                 found
                     .entries
                     .keys()
-                    .map(|k| (k.queue, k.sequence))
+                    .map(|key| (key.queue, key.sequence))
                     .collect::<Vec<_>>(),
                 [(B, 0), (B, 1)]
             );
@@ -1350,6 +1426,7 @@ pub fn a_deleted_queue_takes_its_part_of_a_branch<S: StoreUnderTest>(make: Make<
             );
             assert_eq!((found.parts.len(), &found.parts[&(txn(1), B)]), (1, &b));
         }
+
         let next = 2 * RESERVE;
         let mixed = operator(
             1,
@@ -1370,8 +1447,8 @@ pub fn a_deleted_queue_takes_its_part_of_a_branch<S: StoreUnderTest>(make: Make<
 /// A record with a part in a deleted queue is valid, and its other parts take effect.
 pub fn a_part_in_a_deleted_queue_is_nothing<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 2);
-    enqueued(&mut store, 2, A, &[0, 1]);
-    enqueued(&mut store, 2, B, &[0, 1]);
+    enqueue_all(&mut store, 2, A, &[0, 1]);
+    enqueue_all(&mut store, 2, B, &[0, 1]);
     let work = [add(0, &[8; 1_000]), remove(0)];
     let build = Build::default()
         .ahead(txn(1), A, 0, &work)
@@ -1381,6 +1458,7 @@ pub fn a_part_in_a_deleted_queue_is_nothing<S: StoreUnderTest>(make: Make<'_, S>
         .ahead(txn(1), A, 1, &work)
         .submit(&mut store, A.owner(2).0);
     store.settle();
+
     let two = Ahead {
         records: 2,
         ops: 4,
@@ -1394,6 +1472,7 @@ pub fn a_part_in_a_deleted_queue_is_nothing<S: StoreUnderTest>(make: Make<'_, S>
     Build::default()
         .commit_all(1, &[(A, a), (B, numbered(&work, 10, 1))])
         .submit(&mut store, 0);
+
     let a = Part {
         ahead: ahead(&work),
         figures: figures(&work),
@@ -1404,13 +1483,14 @@ pub fn a_part_in_a_deleted_queue_is_nothing<S: StoreUnderTest>(make: Make<'_, S>
         .prepare_all(2, &[(A, a), (B, b)])
         .submit(&mut store, 0);
     store.settle();
+
     let mut store = store.crash(2, 1);
     let found = recover(&mut store, 2);
     assert_eq!(
         found
             .entries
             .keys()
-            .map(|k| (k.queue, k.sequence))
+            .map(|key| (key.queue, key.sequence))
             .collect::<Vec<_>>(),
         [(B, 1), (B, 10)]
     );

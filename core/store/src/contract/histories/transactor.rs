@@ -40,6 +40,15 @@ struct Open {
     unsettled: BTreeSet<usize>,
 }
 
+/// A branch that is prepared and not yet decided.
+#[derive(Debug)]
+struct InDoubt {
+    xid: Xid,
+    shares: BTreeMap<QueueId, QueuePart>,
+    /// An operator has rolled back one of its parts, so only an operator may decide the rest.
+    has_lost_part: bool,
+}
+
 /// The generator's state: open transactions, in-doubt branches and the xids in use.
 #[derive(Debug, Default)]
 pub(super) struct Transactor {
@@ -47,7 +56,7 @@ pub(super) struct Transactor {
     drawn: u64,
     now_ms: u64,
     open: Vec<Open>,
-    in_doubt: Vec<(Xid, BTreeMap<QueueId, QueuePart>, bool)>,
+    in_doubt: Vec<InDoubt>,
     /// Xids of branches that are completed or heuristically decided.
     ended_xids: Vec<Xid>,
     /// Xids that were forgotten and can be reused.
@@ -121,7 +130,7 @@ fn redelivery(random: &mut Random, deliveries: u32) -> Arc<Redelivery> {
         1 => Some(overlay("returned")),
         _ => {
             let mut letter = dead_letter(u64::from(deliveries));
-            for letter in letter.dead_letter.iter_mut() {
+            if let Some(letter) = &mut letter.dead_letter {
                 letter.leaving = true;
             }
             Some(letter)
@@ -167,13 +176,15 @@ fn stage(
             let own = shard_of(queue) == shard;
             let fresh = state.fresh.clone();
             let alive = state.slot(queue);
-            let may = |sequence: &Sequence| {
+            let is_settleable = |sequence: &Sequence| {
                 own || !fresh.contains(&EntryKey {
                     queue,
                     sequence: *sequence,
                 })
             };
-            let candidates: Vec<usize> = (0..alive.len()).filter(|at| may(&alive[*at])).collect();
+            let candidates: Vec<usize> = (0..alive.len())
+                .filter(|at| is_settleable(&alive[*at]))
+                .collect();
             if !candidates.is_empty() {
                 let sequence =
                     alive.remove(candidates[random.below(candidates.len() as u64) as usize]);
@@ -192,15 +203,8 @@ fn stage(
             }
         }
     }
-    let Figures {
-        adds,
-        removes,
-        bytes,
-    } = figures(&work);
-    let f = &mut share.figures;
-    f.adds += adds;
-    f.removes += removes;
-    f.bytes += bytes;
+
+    share.figures += figures(&work);
     work
 }
 
@@ -213,6 +217,7 @@ impl Transactor {
             now_ms: now_ms.max(before.now_ms),
             ..Transactor::default()
         };
+
         for (xid, branch) in &found.branches {
             if branch.decided.is_some() {
                 this.ended_xids.push(xid.clone());
@@ -238,9 +243,13 @@ impl Transactor {
                     }
                 }
             }
-            this.in_doubt
-                .push((xid.clone(), shares, !branch.lost.is_empty()));
+            this.in_doubt.push(InDoubt {
+                xid: xid.clone(),
+                shares,
+                has_lost_part: !branch.lost.is_empty(),
+            });
         }
+
         this.ended_xids
             .extend(found.completed.iter().map(|(xid, ..)| xid.clone()));
         this
@@ -279,6 +288,7 @@ pub(super) fn transact(
             .extract_if(.., |(_, queue)| shard_of(*queue) == shard);
         build = own.fold(build, |build, (txn, queue)| build.drop_ahead(txn, queue));
     }
+
     match random.below(if shard == 0 { 9 } else { 5 }) {
         0 => write_ahead(random, state, shard, build),
         1..=3 => write_record(random, state, shard, build),
@@ -292,11 +302,11 @@ pub(super) fn transact(
 /// Takes an open transaction that `shard` may write a record for, or begins a new one.
 fn take_open(random: &mut Random, state: &mut State, shard: usize) -> Open {
     let open = &mut state.transactor.open;
-    let may: Vec<usize> = (0..open.len())
-        .filter(|at| open[*at].unsettled.iter().all(|s| *s == shard))
+    let candidates: Vec<usize> = (0..open.len())
+        .filter(|at| open[*at].unsettled.iter().all(|writer| *writer == shard))
         .collect();
-    match may.len() as u64 {
-        n if n > 0 && random.below(4) > 0 => open.remove(may[random.below(n) as usize]),
+    match candidates.len() as u64 {
+        n if n > 0 && random.below(4) > 0 => open.remove(candidates[random.below(n) as usize]),
         _ => {
             let number = state.transactor.number();
             let txn = TxnId {
@@ -342,6 +352,7 @@ fn write_record(random: &mut Random, state: &mut State, shard: usize, build: Bui
             parts.insert(*queue, stage(random, state, shard, *queue, share));
         }
     }
+
     let prepares = shard == 0 && random.below(2) == 0;
     let numbers = if prepares {
         BTreeMap::new()
@@ -363,12 +374,18 @@ fn write_record(random: &mut Random, state: &mut State, shard: usize, build: Bui
             )
         })
         .collect();
+
     let at_ms = state.transactor.now(random);
     if prepares {
         let xid = state.transactor.name();
-        state.transactor.in_doubt.push((xid.clone(), shares, false));
+        state.transactor.in_doubt.push(InDoubt {
+            xid: xid.clone(),
+            shares,
+            has_lost_part: false,
+        });
         return build.prepare(txn, xid, &parts, at_ms);
     }
+
     commit_parts(state, shard, &shares, &numbers);
     let mut commit = unnamed(at_ms);
     match random.below(3) {
@@ -400,14 +417,10 @@ fn assign_sequences(
 ) -> BTreeMap<QueueId, Numbers> {
     let with_adds = shares.iter().filter(|(_, share)| share.adds > 0);
     with_adds
-        .map(|(queue, s)| {
-            (
-                *queue,
-                Numbers {
-                    first: state.assign_sequences(*queue, s.adds),
-                    count: s.adds,
-                },
-            )
+        .map(|(&queue, share)| {
+            let count = share.adds;
+            let first = state.assign_sequences(queue, count);
+            (queue, Numbers { first, count })
         })
         .collect()
 }
@@ -443,6 +456,7 @@ fn roll_back(random: &mut Random, state: &mut State, shard: usize, mut build: Bu
     if count == 0 {
         return build;
     }
+
     let mut open = state.transactor.open.remove(random.below(count) as usize);
     let mut later = false;
     for (queue, share) in core::mem::take(&mut open.shares) {
@@ -456,6 +470,7 @@ fn roll_back(random: &mut Random, state: &mut State, shard: usize, mut build: Bu
             state.transactor.dropping.push((open.txn, queue));
         }
     }
+
     if !later && random.below(2) == 0 {
         open.unsettled.insert(shard);
         state.transactor.open.push(open);
@@ -464,16 +479,17 @@ fn roll_back(random: &mut Random, state: &mut State, shard: usize, mut build: Bu
 }
 
 fn decide(random: &mut Random, state: &mut State, build: Build) -> Build {
-    let may: Vec<usize> = (0..state.transactor.in_doubt.len())
-        .filter(|at| !state.transactor.in_doubt[*at].2)
+    let candidates: Vec<usize> = (0..state.transactor.in_doubt.len())
+        .filter(|at| !state.transactor.in_doubt[*at].has_lost_part)
         .collect();
-    if may.is_empty() {
+    if candidates.is_empty() {
         return build;
     }
-    let (xid, shares, _) = state
+
+    let InDoubt { xid, shares, .. } = state
         .transactor
         .in_doubt
-        .remove(may[random.below(may.len() as u64) as usize]);
+        .remove(candidates[random.below(candidates.len() as u64) as usize]);
     let at_ms = state.transactor.now(random);
     let commit = random.below(2) == 0;
     let numbers = end(state, &shares, commit);
@@ -502,18 +518,28 @@ fn operate(random: &mut Random, state: &mut State, build: Build) -> Build {
     if count == 0 {
         return build;
     }
+
     let at = random.below(count) as usize;
     let at_ms = state.transactor.now(random);
     let who = String::from("op");
     let reason = String::new();
     let wall_ms = at_ms as i64;
-    let (xid, mut shares, lost) = state.transactor.in_doubt.remove(at);
+    let InDoubt {
+        xid,
+        mut shares,
+        has_lost_part,
+    } = state.transactor.in_doubt.remove(at);
+
     let queues: Vec<QueueId> = shares.keys().copied().collect();
     if !queues.is_empty() && random.below(2) == 0 {
         let queue = queues[random.below(queues.len() as u64) as usize];
         let gone = shares.remove(&queue).unwrap_or_default();
         undo(state, 0, &BTreeMap::from([(queue, gone)]));
-        state.transactor.in_doubt.push((xid.clone(), shares, true));
+        state.transactor.in_doubt.push(InDoubt {
+            xid: xid.clone(),
+            shares,
+            has_lost_part: true,
+        });
         let outcome = HeuristicOutcome::PartRolledBack(queue);
         return build.heuristic(&Heuristic {
             xid,
@@ -526,9 +552,10 @@ fn operate(random: &mut Random, state: &mut State, build: Build) -> Build {
             at_ms,
         });
     }
+
     let commit = random.below(2) == 0;
     let numbers = end(state, &shares, commit);
-    let outcome = match (lost, commit) {
+    let outcome = match (has_lost_part, commit) {
         (true, _) => HeuristicOutcome::Mixed,
         (false, true) => HeuristicOutcome::Committed,
         (false, false) => HeuristicOutcome::RolledBack,
@@ -551,6 +578,7 @@ fn forget(random: &mut Random, state: &mut State, build: Build) -> Build {
     if count == 0 {
         return build;
     }
+
     let xid = state
         .transactor
         .ended_xids

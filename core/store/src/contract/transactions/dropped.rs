@@ -2,8 +2,8 @@
 //! record that omits them.
 
 use super::{
-    Do, Part, add, ahead, churn, enqueued, figures, large, numbered, numbers, part, readable,
-    remove, told, txn, with_bodies, xid,
+    Do, Part, add, ahead, as_recovered, churn, delivery_states, enqueue_all, figures, large,
+    numbered, part, readable, remove, txn, with_bodies, xid,
 };
 use crate::Op;
 use crate::contract::{A, B, Build, Make, StoreUnderTest, bodies, recover, with_queues};
@@ -21,8 +21,8 @@ impl Build {
 /// queue.
 pub fn what_went_ahead_is_dropped_in_one_queue<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 2);
-    enqueued(&mut store, 2, A, &[0, 1, 2, 3]);
-    enqueued(&mut store, 2, B, &[0, 1]);
+    enqueue_all(&mut store, 2, A, &[0, 1, 2, 3]);
+    enqueue_all(&mut store, 2, B, &[0, 1]);
     let a = A.owner(2).0;
     let b = B.owner(2).0;
     let first = [add(0, &[1; 3_000]), remove(0), remove(1)];
@@ -40,6 +40,7 @@ pub fn what_went_ahead_is_dropped_in_one_queue<S: StoreUnderTest>(make: Make<'_,
         .submit(&mut store, a);
     store.settle();
     churn(&mut store, 2, 100);
+
     // Dropping a part that does not exist, or dropping one twice, is not an error.
     let build = Build::default()
         .drop_ahead(txn(1), A)
@@ -48,12 +49,14 @@ pub fn what_went_ahead_is_dropped_in_one_queue<S: StoreUnderTest>(make: Make<'_,
     build.drop_ahead(txn(1), A).submit(&mut store, a);
     store.settle();
     assert_eq!(bodies(&mut store, 2, A, 4), with_bodies(&[0, 2, 3]));
+
     let again = [add(0, b"again"), remove(3)];
     Build::default()
         .ahead(txn(1), A, 0, &again)
         .submit(&mut store, a);
     store.settle();
     churn(&mut store, 2, 200);
+
     let again = Part {
         ahead: ahead(&again),
         ..numbered(&[], 20, 1)
@@ -74,6 +77,7 @@ pub fn what_went_ahead_is_dropped_in_one_queue<S: StoreUnderTest>(make: Make<'_,
         .prepare_all(2, &[(A, all)])
         .submit(&mut store, b);
     store.settle();
+
     for crash in 0..3 {
         assert_eq!(
             bodies(&mut store, 2, A, 4),
@@ -86,7 +90,7 @@ pub fn what_went_ahead_is_dropped_in_one_queue<S: StoreUnderTest>(make: Make<'_,
         store = store.crash(2, crash);
         let found = recover(&mut store, 2);
         assert_eq!(
-            (numbers(&found, A), found.sequences(B)),
+            (delivery_states(&found, A), found.sequences(B)),
             (
                 vec![0, 2, 20].into_iter().map(undelivered).collect(),
                 vec![1, 300]
@@ -94,7 +98,7 @@ pub fn what_went_ahead_is_dropped_in_one_queue<S: StoreUnderTest>(make: Make<'_,
         );
         assert_eq!(
             (found.parts.len(), &found.parts[&(txn(2), A)]),
-            (1, &told(&other))
+            (1, &as_recovered(&other))
         );
     }
 }
@@ -110,7 +114,7 @@ pub fn a_crash_around_a_drop_leaves_one_state<S: StoreUnderTest>(make: Make<'_, 
     let mut met = [false; 2];
     for seed in 0..24u64 {
         let mut store = with_queues(make, 1);
-        enqueued(&mut store, 1, A, &[0, 1]);
+        enqueue_all(&mut store, 1, A, &[0, 1]);
         let first = [add(0, &[3; 2_000]), remove(1)];
         let again = [add(0, &[4; 2_000]), remove(0)];
         Build::default()
@@ -133,6 +137,7 @@ pub fn a_crash_around_a_drop_leaves_one_state<S: StoreUnderTest>(make: Make<'_, 
         Build::default()
             .commit_all(1, &[(A, all)])
             .submit(&mut store, 0);
+
         let mut store = if seed % 8 == 7 {
             store.restart(1)
         } else {
@@ -146,6 +151,7 @@ pub fn a_crash_around_a_drop_leaves_one_state<S: StoreUnderTest>(make: Make<'_, 
         };
         assert!(found.parts.is_empty() && found.branches.is_empty());
         met[usize::from(committed)] = true;
+
         Build::default().drop_ahead(txn(1), A).submit(&mut store, 0);
         store.settle();
         let expected = if committed {
@@ -154,6 +160,7 @@ pub fn a_crash_around_a_drop_leaves_one_state<S: StoreUnderTest>(make: Make<'_, 
             with_bodies(&[0, 1])
         };
         assert_eq!(bodies(&mut store, 1, A, 4), expected);
+
         let mut store = store.crash(1, seed + 1);
         assert_eq!(
             recover(&mut store, 1).entries,
@@ -181,15 +188,18 @@ pub fn files_of_what_never_will_be_go_at_once<S: StoreUnderTest>(make: Make<'_, 
         .ahead(txn(4), A, 0, &file(5))
         .submit(&mut store, 0);
     store.settle();
-    let there = |store: &mut S| [1, 2, 3, 4, 5, 6, 7, 8].map(|id| readable(store, id));
-    assert_eq!(there(&mut store), [true; 8]);
+
+    let existing_files = |store: &mut S| [1, 2, 3, 4, 5, 6, 7, 8].map(|id| readable(store, id));
+    assert_eq!(existing_files(&mut store), [true; 8]);
+
     Build::default().drop_ahead(txn(1), A).submit(&mut store, 0);
     store.settle();
     assert_eq!(
-        there(&mut store),
+        existing_files(&mut store),
         [false, true, true, true, true, true, true, true],
         "dropped"
     );
+
     let named = Part {
         ahead: ahead(&file(2)),
         ..numbered(&[], 5, 1)
@@ -201,10 +211,11 @@ pub fn files_of_what_never_will_be_go_at_once<S: StoreUnderTest>(make: Make<'_, 
     build.submit(&mut store, 0);
     store.settle();
     assert_eq!(
-        there(&mut store),
+        existing_files(&mut store),
         [false, true, false, false, true, true, true, true],
         "given up"
     );
+
     let build = Build::default()
         .op(Op::QueueDelete { id: A })
         .ahead(txn(5), A, 0, &file(6))
@@ -214,16 +225,17 @@ pub fn files_of_what_never_will_be_go_at_once<S: StoreUnderTest>(make: Make<'_, 
         .submit(&mut store, 0);
     store.settle();
     assert_eq!(
-        there(&mut store),
+        existing_files(&mut store),
         [false, true, false, false, false, false, false, true],
         "in a queue that is not there"
     );
+
     let mut store = store.crash(1, 1);
     let found = recover(&mut store, 1);
     assert_eq!((found.entries.len(), found.sequences(B)), (1, vec![5]));
     // Recovery deletes every unreferenced file, regardless of its origin.
     assert_eq!(
-        there(&mut store),
+        existing_files(&mut store),
         [false, true, false, false, false, false, false, false]
     );
     assert!(found.branches[&xid(3)].parts.is_empty());

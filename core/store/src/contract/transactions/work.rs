@@ -82,11 +82,12 @@ pub(in crate::contract) fn figures(work: &[Do]) -> Figures {
     for work in work {
         match work {
             Do::Add(_, _, body) => {
-                (figures.adds, figures.bytes) =
-                    (figures.adds + 1, figures.bytes + body.len() as u64)
+                figures.adds += 1;
+                figures.bytes += body.len() as u64;
             }
             Do::Large(_, _, length) => {
-                (figures.adds, figures.bytes) = (figures.adds + 1, figures.bytes + length)
+                figures.adds += 1;
+                figures.bytes += length;
             }
             Do::Remove(..) | Do::Return(..) => figures.removes += 1,
             Do::Number(..) | Do::Id(_) => {}
@@ -96,7 +97,7 @@ pub(in crate::contract) fn figures(work: &[Do]) -> Figures {
 }
 
 /// Returns `work` as recovery should report it.
-pub(in crate::contract) fn told(work: &[Do]) -> Vec<RecoveredWork> {
+pub(in crate::contract) fn as_recovered(work: &[Do]) -> Vec<RecoveredWork> {
     let one = |work: &Do| match work {
         Do::Add(index, priority, body) => {
             let content = not_in_memory(body.len());
@@ -117,28 +118,18 @@ pub(in crate::contract) fn told(work: &[Do]) -> Vec<RecoveredWork> {
                 content,
             }
         }
-        Do::Remove(sequence, deliveries, attempts) => {
-            let sequence = *sequence;
-            let deliveries = *deliveries;
-            let attempts = *attempts;
-            RecoveredWork::Acknowledge {
-                sequence,
-                deliveries,
-                attempts,
-                redelivery: None,
-            }
-        }
-        Do::Return(sequence, deliveries, attempts, redelivery) => {
-            let sequence = *sequence;
-            let deliveries = *deliveries;
-            let attempts = *attempts;
-            RecoveredWork::Acknowledge {
-                sequence,
-                deliveries,
-                attempts,
-                redelivery: Some(redelivery.clone()),
-            }
-        }
+        Do::Remove(sequence, deliveries, attempts) => RecoveredWork::Acknowledge {
+            sequence: *sequence,
+            deliveries: *deliveries,
+            attempts: *attempts,
+            redelivery: None,
+        },
+        Do::Return(sequence, deliveries, attempts, redelivery) => RecoveredWork::Acknowledge {
+            sequence: *sequence,
+            deliveries: *deliveries,
+            attempts: *attempts,
+            redelivery: Some(redelivery.clone()),
+        },
         Do::Number(producer, number, floor) => RecoveredWork::Number {
             producer: *producer,
             number: *number,
@@ -203,28 +194,18 @@ impl Build {
                     content,
                 }
             }
-            Do::Remove(sequence, deliveries, attempts) => {
-                let sequence = *sequence;
-                let deliveries = *deliveries;
-                let attempts = *attempts;
-                TxnOp::Acknowledge {
-                    sequence,
-                    deliveries,
-                    attempts,
-                    redelivery: None,
-                }
-            }
-            Do::Return(sequence, deliveries, attempts, redelivery) => {
-                let sequence = *sequence;
-                let deliveries = *deliveries;
-                let attempts = *attempts;
-                TxnOp::Acknowledge {
-                    sequence,
-                    deliveries,
-                    attempts,
-                    redelivery: Some(redelivery.clone()),
-                }
-            }
+            Do::Remove(sequence, deliveries, attempts) => TxnOp::Acknowledge {
+                sequence: *sequence,
+                deliveries: *deliveries,
+                attempts: *attempts,
+                redelivery: None,
+            },
+            Do::Return(sequence, deliveries, attempts, redelivery) => TxnOp::Acknowledge {
+                sequence: *sequence,
+                deliveries: *deliveries,
+                attempts: *attempts,
+                redelivery: Some(redelivery.clone()),
+            },
             Do::Number(producer, number, floor) => TxnOp::Number {
                 producer: *producer,
                 number: *number,
@@ -339,10 +320,12 @@ pub(in crate::contract) fn from(first: Sequence, count: u32) -> Numbers {
     Numbers { first, count }
 }
 
+/// Returns an operator's rollback of the part that branch `number` has in `queue`.
 pub(in crate::contract) fn force(number: u64, queue: QueueId) -> Heuristic {
     operator(number, HeuristicOutcome::PartRolledBack(queue), &[])
 }
 
+/// Returns an operator's decision for branch `number`.
 pub(in crate::contract) fn operator(
     number: u64,
     outcome: HeuristicOutcome,
@@ -363,6 +346,7 @@ pub(in crate::contract) fn operator(
     }
 }
 
+/// Returns what recovery should report of a part after [`force`].
 pub(in crate::contract) fn lost(queue: QueueId) -> LostPart {
     let Heuristic {
         who,
