@@ -1,10 +1,11 @@
-//! A block is what one flush writes: a header, the metadata of all its batches, and then their content unchanged
-//! (`docs/formats/journal.md`, "Blocks").
+//! A block is what one flush writes: a header, the metadata of all its batches, and then their
+//! content unchanged (`docs/formats/journal.md`, "Blocks").
 
 use crate::bytes_io::{Reader, crc};
 use bytes::Bytes;
 
-/// The alignment of blocks and segments, which ensures that appending never rewrites a confirmed block.
+/// The alignment of blocks and segments, which ensures that appending never rewrites a confirmed
+/// block.
 pub(crate) const UNIT: u64 = 4096;
 
 /// Bytes of a block's header.
@@ -41,8 +42,8 @@ impl BlockHeader {
         padded(u64::from(self.length))
     }
 
-    /// Decodes a header and returns it with its CRC. Returns `None` if the CRC does not match under `salt`, or the
-    /// lengths are invalid.
+    /// Decodes a header and returns it with its CRC. Returns `None` if the CRC does not match under
+    /// `salt`, or the lengths are invalid.
     pub(crate) fn decode(bytes: &[u8], salt: u32) -> Option<(BlockHeader, u32)> {
         let bytes = bytes.get(..HEADER)?;
         let mut reader = Reader::new(bytes);
@@ -90,7 +91,8 @@ pub(crate) fn padded(length: u64) -> u64 {
     length.next_multiple_of(UNIT)
 }
 
-/// Writes the header to the start of `out`, which holds the metadata from [`HEADER`] on. Returns the header's CRC.
+/// Writes the header to the start of `out`, which holds the metadata from [`HEADER`] on. Returns
+/// the header's CRC.
 pub(crate) fn finish(out: &mut [u8], header: &BlockHeader, salt: u32) -> u32 {
     let meta_crc = crc(salt, &out[HEADER..]);
     let mut bytes = [0u8; HEADER];
@@ -112,7 +114,8 @@ pub(crate) fn finish(out: &mut [u8], header: &BlockHeader, salt: u32) -> u32 {
     checksum
 }
 
-/// Returns the zeros that pad a block of `length` bytes to a whole unit, so that no page is partly written.
+/// Returns the zeros that pad a block of `length` bytes to a whole unit, so that no page is partly
+/// written.
 pub(crate) fn padding(length: u64) -> Option<Bytes> {
     match padded(length) - length {
         0 => None,

@@ -1,4 +1,5 @@
-//! Little-endian encoding, bounds-checked decoding, and checksums. Nothing here panics on bad input.
+//! Little-endian encoding, bounds-checked decoding, and checksums. Nothing here panics on bad
+//! input.
 
 use bytes::Bytes;
 
@@ -33,7 +34,8 @@ pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Appends a LEB128 varint: seven bits per byte, lowest first, with the high bit set if more bytes follow.
+/// Appends a LEB128 varint: seven bits per byte, lowest first, with the high bit set if more bytes
+/// follow.
 pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
@@ -147,7 +149,8 @@ impl Rng {
     }
 }
 
-/// Returns `n` zeros without allocating, for padding and zero-filling. `n` must not exceed [`ZEROS`].
+/// Returns `n` zeros without allocating, for padding and zero-filling. `n` must not exceed
+/// [`ZEROS`].
 pub(crate) fn zeros(n: usize) -> Bytes {
     static ZERO: [u8; ZEROS] = [0; ZEROS];
     Bytes::from_static(&ZERO).slice(..n)

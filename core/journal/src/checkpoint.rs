@@ -1,12 +1,14 @@
-//! A checkpoint stores the state that replaying the log up to one *covered* block would give. This module has its
-//! format and builds it from the live index (`docs/formats/journal.md`, "Checkpoints").
+//! A checkpoint stores the state that replaying the log up to one *covered* block would give. This
+//! module has its format and builds it from the live index
+//! (`docs/formats/journal.md`, "Checkpoints").
 //!
-//! A checkpoint is written in slices while the log keeps growing. Each slice records a queue's current state, so later
-//! slices may reflect blocks beyond the covered one. That is safe because recovery replays all blocks after the covered
-//! one, and replaying a record sets the resulting state regardless of the previous state.
+//! A checkpoint is written in slices while the log keeps growing. Each slice records a queue's
+//! current state, so later slices may reflect blocks beyond the covered one. That is safe because
+//! recovery replays all blocks after the covered one, and replaying a record sets the resulting
+//! state regardless of the previous state.
 //!
-//! The exception is Relocate, which needs the body of the entry that it moves. During a checkpoint, the index remembers
-//! those bodies, and each is written as a Moved item.
+//! The exception is Relocate, which needs the body of the entry that it moves. During a checkpoint,
+//! the index remembers those bodies, and each is written as a Moved item.
 //!
 //! This module must not know about files or when a checkpoint is due.
 
@@ -27,8 +29,8 @@ pub(crate) use walk::Walk;
 /// The size of a section's header: its length and checksum.
 pub(crate) const SECTION_HEADER: usize = 8;
 
-/// Writes the header of a section whose items begin at [`SECTION_HEADER`]. `sum` is the previous section's checksum.
-/// Returns this section's checksum, which seeds the next one.
+/// Writes the header of a section whose items begin at [`SECTION_HEADER`]. `sum` is the previous
+/// section's checksum. Returns this section's checksum, which seeds the next one.
 pub(crate) fn finish_section(section: &mut [u8], sum: u32) -> u32 {
     let items = &section[SECTION_HEADER..];
     let length = items.len() as u32;
@@ -38,7 +40,8 @@ pub(crate) fn finish_section(section: &mut [u8], sum: u32) -> u32 {
     sum
 }
 
-/// Splits `bytes` into sections. Returns `None` if their lengths or checksums do not match the header.
+/// Splits `bytes` into sections. Returns `None` if their lengths or checksums do not match the
+/// header.
 pub(crate) fn sections<'a>(header: &Header, mut bytes: &'a [u8]) -> Option<Vec<&'a [u8]>> {
     let mut sum = header.salt;
     let mut sections = Vec::new();

@@ -1,5 +1,5 @@
-//! Decides when a checkpoint is taken, and writes it beside the flushes, one slice and one disk operation at a time. A
-//! finished checkpoint says which segments are still needed.
+//! Decides when a checkpoint is taken, and writes it beside the flushes, one slice and one disk
+//! operation at a time. A finished checkpoint says which segments are still needed.
 //!
 //! Must not know: the content of a checkpoint, how segments are allocated and freed.
 
@@ -18,7 +18,8 @@ const RETRY_US: u64 = 10_000_000;
 /// While flushes wait for space that a checkpoint may free, one is taken this often.
 const FULL_DISK_INTERVAL_US: u64 = 1_000_000;
 
-/// While a backlog grows, each entry that is paged counts as this many bytes of journal. That keeps the replay short.
+/// While a backlog grows, each entry that is paged counts as this many bytes of journal. That keeps
+/// the replay short.
 const BYTES_PER_PAGED_ENTRY: u64 = 2048;
 
 /// When checkpoints are taken.
@@ -30,7 +31,8 @@ pub struct Checkpoints {
     pub every_us: u64,
     /// Take one at a graceful shutdown, if anything has changed.
     pub at_stop: bool,
-    /// Maximum entries that one slice visits. A slice holds the log's lock, and should take well under a millisecond.
+    /// Maximum entries that one slice visits. A slice holds the log's lock, and should take well
+    /// under a millisecond.
     pub slice_entries: usize,
 }
 
@@ -62,7 +64,8 @@ impl Checkpoints {
 pub(crate) struct SegmentInfo {
     pub(crate) size: u64,
     pub(crate) salt: u32,
-    /// The first block number after the segment: `u64::MAX` for the active segment, and 0 for a cold one.
+    /// The first block number after the segment: `u64::MAX` for the active segment, and 0 for a
+    /// cold one.
     pub(crate) end: u64,
 }
 
@@ -102,7 +105,8 @@ impl Summary {
     }
 }
 
-/// The steps of writing a checkpoint, in order. The header comes last, after a sync, so that it never describes sections that are not on the disk.
+/// The steps of writing a checkpoint, in order. The header comes last, after a sync, so that it
+/// never describes sections that are not on the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Create,
@@ -119,7 +123,8 @@ struct Job {
     stage: Stage,
     running: bool,
     walk: Walk,
-    /// Covers the sections written so far. `seen` and `next_queue` are set when the walk is complete.
+    /// Covers the sections written so far. `seen` and `next_queue` are set when the walk is
+    /// complete.
     header: Header,
     held: SortedSet<u32>,
 }
@@ -182,7 +187,8 @@ pub(crate) struct Checkpointer {
 }
 
 impl Checkpointer {
-    /// `newest` is the checkpoint that recovery began with, and `bytes` is the size of the segments after it.
+    /// `newest` is the checkpoint that recovery began with, and `bytes` is the size of the segments
+    /// after it.
     pub(crate) fn new(
         rules: Checkpoints,
         seed: u64,
@@ -212,12 +218,14 @@ impl Checkpointer {
         self.changed |= has_batches;
     }
 
-    /// Records a change that no block carries, so that a checkpoint follows even if the log is idle.
+    /// Records a change that no block carries, so that a checkpoint follows even if the log is
+    /// idle.
     pub(crate) fn mark_changed(&mut self) {
         self.changed = true;
     }
 
-    /// Returns whether checkpoints are taken while the log runs. Otherwise no segment is ever freed.
+    /// Returns whether checkpoints are taken while the log runs. Otherwise no segment is ever
+    /// freed.
     pub(crate) fn is_enabled(&self) -> bool {
         self.rules.every_us < u64::MAX
     }
@@ -253,7 +261,8 @@ impl Checkpointer {
         self.bytes = self.bytes.max(self.rules.every_bytes);
     }
 
-    /// Makes a checkpoint due unless one is running. Returns false if checkpoints are disabled or have just found the disk full.
+    /// Makes a checkpoint due unless one is running. Returns false if checkpoints are disabled or
+    /// have just found the disk full.
     pub(crate) fn request(&mut self, now_us: u64) -> bool {
         let failed_recently =
             self.not_before_us > 0 && now_us < self.begun_us.saturating_add(FULL_DISK_INTERVAL_US);
@@ -268,9 +277,9 @@ impl Checkpointer {
         self.requested = true;
     }
 
-    /// Returns whether a checkpoint should begin because flushes wait for space. It can free segments in two ways: it
-    /// records changes, or it makes the newest checkpoint the older one, which needs fewer `segments` than its
-    /// predecessor.
+    /// Returns whether a checkpoint should begin because flushes wait for space. It can free
+    /// segments in two ways: it records changes, or it makes the newest checkpoint the older one,
+    /// which needs fewer `segments` than its predecessor.
     pub(crate) fn is_due_for_space(
         &self,
         now_us: u64,
@@ -287,7 +296,8 @@ impl Checkpointer {
             && (self.changed || has_unneeded_segment())
     }
 
-    /// Returns whether a checkpoint should begin. `stop` means that a graceful shutdown has nothing else left to do.
+    /// Returns whether a checkpoint should begin. `stop` means that a graceful shutdown has nothing
+    /// else left to do.
     pub(crate) fn is_due(&self, now_us: u64, stop: bool) -> bool {
         let full = self.bytes >= self.rules.every_bytes;
         let old = now_us >= self.begun_us.saturating_add(self.rules.every_us);
@@ -323,7 +333,8 @@ impl Checkpointer {
         self.job.is_some()
     }
 
-    /// Begins a checkpoint in the file of the older one, so that the newest stays intact if this one is never finished.
+    /// Begins a checkpoint in the file of the older one, so that the newest stays intact if this
+    /// one is never finished.
     pub(crate) fn begin(&mut self, position: LogPosition, index: &mut Index, now_us: u64) {
         let slot = self
             .newest
@@ -359,8 +370,8 @@ impl Checkpointer {
         });
     }
 
-    /// Returns the next disk operation, if any. `next_block` is the log's next block, and `durable` its last durable
-    /// one.
+    /// Returns the next disk operation, if any. `next_block` is the log's next block, and `durable`
+    /// its last durable one.
     pub(crate) fn next_io(
         &mut self,
         index: &mut Index,
@@ -399,7 +410,8 @@ impl Checkpointer {
                 }
             }
             Stage::Sync => DiskOp::Sync { name },
-            // The header makes the checkpoint valid, so all blocks that it reflects must be durable first.
+            // The header makes the checkpoint valid, so all blocks that it reflects must be durable
+            // first.
             Stage::Header if job.header.seen > durable => return None,
             Stage::Header => DiskOp::Write {
                 name,
@@ -413,8 +425,8 @@ impl Checkpointer {
         Some(op)
     }
 
-    /// Takes the result of an operation. If that completes the checkpoint, returns the previous one, if any: a segment
-    /// that neither of the two needs can be freed. An error ends the log.
+    /// Takes the result of an operation. If that completes the checkpoint, returns the previous
+    /// one, if any: a segment that neither of the two needs can be freed. An error ends the log.
     pub(crate) fn on_io(
         &mut self,
         result: IoResult,
@@ -434,7 +446,8 @@ impl Checkpointer {
                 return Ok(None);
             }
             Err(error) if error.kind == IoErrorKind::NoSpace => {
-                // Abandon this checkpoint. The previous content of its file is lost, but the other file is intact.
+                // Abandon this checkpoint. The previous content of its file is lost, but the other
+                // file is intact.
                 self.exist[job.slot as usize] |= job.stage != Stage::Create;
                 self.job = None;
                 self.changed = true;

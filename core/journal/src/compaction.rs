@@ -1,8 +1,9 @@
 //! Compaction: copies what is still live in sparse segments to a *cold* segment, beside the log
 //! (`docs/decisions/0031-compaction.md`).
 //!
-//! The log records nothing about it. The index refers to a copy only once the copy is durable, and only checkpoints make that
-//! permanent. The original stays until neither checkpoint refers to its segment, so a start finds valid places in either one.
+//! The log records nothing about it. The index refers to a copy only once the copy is durable, and
+//! only checkpoints make that permanent. The original stays until neither checkpoint refers to its
+//! segment, so a start finds valid places in either one.
 //!
 //! Must not know: time, how segments come and go.
 
@@ -19,7 +20,8 @@ use step::{Admission, Copies, Step};
 pub(crate) use cold::{COLD_END, COLD_RUN, ColdSegment};
 pub(crate) use victims::{Occupancy, Selector};
 
-/// A pass remembers this many copies, so that a shared body is copied once. A sparse segment of the default size has fewer bodies.
+/// A pass remembers this many copies, so that a shared body is copied once. A sparse segment of the
+/// default size has fewer bodies.
 const MAX_COPIES: usize = 1 << 19;
 
 /// What compaction has done since the start.
@@ -32,7 +34,8 @@ pub struct Compaction {
     pub emptied_bytes: u64,
     /// Bytes written to cold segments.
     pub written_bytes: u64,
-    /// Attempts to copy a body or an index page that was unreadable or failed its checksum. It stays where it is.
+    /// Attempts to copy a body or an index page that was unreadable or failed its checksum. It
+    /// stays where it is.
     pub read_errors: u64,
 }
 
@@ -56,7 +59,8 @@ pub(crate) struct Pass {
     pub(crate) victims: SortedSet<u32>,
     /// Victims with something that cannot be copied.
     pub(crate) stuck: SortedSet<u32>,
-    /// Cold segments that hold copies of this pass. They must stay, because the index may yet come to refer to them.
+    /// Cold segments that hold copies of this pass. They must stay, because the index may yet come
+    /// to refer to them.
     pub(crate) targets: SortedSet<u32>,
     /// Bytes for blocks in a new cold segment.
     segment_capacity: u64,
@@ -82,7 +86,8 @@ impl Pass {
         }
     }
 
-    /// Continues the pass. No operation of it may be running, and `cold` may change only after [`Next::NeedsSegment`].
+    /// Continues the pass. No operation of it may be running, and `cold` may change only after
+    /// [`Next::NeedsSegment`].
     pub(crate) fn next(&mut self, index: &mut Index, cold: Option<&mut ColdSegment>) -> Next {
         if self.step.is_open() {
             self.step.set_capacity(
@@ -103,7 +108,8 @@ impl Pass {
             };
         }
 
-        // A step reads its bodies, writes the copies, and changes the index only once that write is durable.
+        // A step reads its bodies, writes the copies, and changes the index only once that write is
+        // durable.
         if let Some(read) = self.step.next_read() {
             return Next::Io(read);
         }

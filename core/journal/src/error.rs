@@ -1,5 +1,5 @@
-//! Errors that stop a journal from opening or running. Each message names what failed, the relevant value or limit, and
-//! the next step.
+//! Errors that stop a journal from opening or running. Each message names what failed, the relevant
+//! value or limit, and the next step.
 
 use crate::io::FileName;
 use crate::segment::KNOWN;

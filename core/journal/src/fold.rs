@@ -1,7 +1,8 @@
 //! Replays a checkpoint and the log after it, for recovery and repair.
 //!
-//! [`Index::apply_record`] applies every record, as it does for the running log. The fold adds only what differs in a
-//! replay: volatile messages are skipped, pages are read synchronously, and the start of a run is applied.
+//! [`Index::apply_record`] applies every record, as it does for the running log. The fold adds only
+//! what differs in a replay: volatile messages are skipped, pages are read synchronously, and the
+//! start of a run is applied.
 //!
 //! Must not know: files, how blocks are found.
 
@@ -151,7 +152,8 @@ impl Fold {
             _ => {}
         }
 
-        // The unlinks are ignored: recovery finds unreferenced files of large messages by listing their directory.
+        // The unlinks are ignored: recovery finds unreferenced files of large messages by listing
+        // their directory.
         let mut slice = usize::MAX;
         let unlinks = &mut Vec::new();
         self.index

@@ -1,7 +1,9 @@
-//! The `HEAD` file: the last block known to be durable, recorded outside the segments (`docs/formats/journal.md`, "HEAD").
+//! The `HEAD` file: the last block known to be durable, recorded outside the segments
+//! (`docs/formats/journal.md`, "HEAD").
 //!
-//! A log that has lost its end looks like a shorter log. `HEAD` lets recovery tell the two apart. It is written after each flush
-//! and synced only at a start, so it can lag after a power cut but never leads. A missing or unreadable `HEAD` proves nothing.
+//! A log that has lost its end looks like a shorter log. `HEAD` lets recovery tell the two apart.
+//! It is written after each flush and synced only at a start, so it can lag after a power cut but
+//! never leads. A missing or unreadable `HEAD` proves nothing.
 
 use crate::bytes_io::{Reader, crc, put_u32, put_u64};
 use crate::io::{DiskOp, FileName};

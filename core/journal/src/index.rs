@@ -1,9 +1,9 @@
-//! The index maps the entries of each queue to the places of their bodies. Nothing else knows these places, so moving
-//! stored bytes changes only the index.
+//! The index maps the entries of each queue to the places of their bodies. Nothing else knows these
+//! places, so moving stored bytes changes only the index.
 //!
-//! It holds the result of applying all blocks built so far, in order, and checkpoints are written from it. It therefore
-//! also keeps each queue's definition and dispatch marks, and the delivery counts and overlays of the entries that have
-//! any.
+//! It holds the result of applying all blocks built so far, in order, and checkpoints are written
+//! from it. It therefore also keeps each queue's definition and dispatch marks, and the delivery
+//! counts and overlays of the entries that have any.
 //!
 //! An entry is either in memory or in one [page](crate::page).
 //!
@@ -83,7 +83,8 @@ impl BatchSpan {
     }
 }
 
-/// The location of a message's content: a body in a segment with its checksum, or the file of a large message.
+/// The location of a message's content: a body in a segment with its checksum, or the file of a
+/// large message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stored {
     Body { place: Place, length: u32, crc: u32 },
@@ -115,17 +116,20 @@ pub(crate) struct Entry {
     pub(crate) head: Head,
 }
 
-/// Default number of operations of transactions that [`Index::catch_up`] applies at once: under a millisecond of work.
+/// Default number of operations of transactions that [`Index::catch_up`] applies at once: under a
+/// millisecond of work.
 pub(crate) const SLICE_OPERATIONS: usize = 1024;
 
-/// A segment id that never exists. It marks an entry whose content is a large message, which the entry's note names.
+/// A segment id that never exists. It marks an entry whose content is a large message, which the
+/// entry's note names.
 const LARGE: u32 = u32::MAX;
 /// The place of every entry whose content is a large message.
 const LARGE_PLACE: Place = Place {
     segment: LARGE,
     offset: 0,
 };
-/// Set in the length of an entry that recovery does not restore. The bit is free because a batch holds less than 2 GiB.
+/// Set in the length of an entry that recovery does not restore. The bit is free because a batch
+/// holds less than 2 GiB.
 const VOLATILE: u32 = 1 << 31;
 
 impl Entry {
@@ -249,7 +253,8 @@ impl Paged {
     }
 }
 
-/// An entry that may have been with a consumer when the process died, and has not come back from a delivery since.
+/// An entry that may have been with a consumer when the process died, and has not come back from a
+/// delivery since.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Suspect {
     pub(crate) blame: Blame,
@@ -268,8 +273,8 @@ pub(crate) struct QueueFacts {
     pub(crate) marks: Marks,
 }
 
-/// The inclusive ranges of a queue's sequences that may have been dispatched. A new range merges with the last one if
-/// they touch.
+/// The inclusive ranges of a queue's sequences that may have been dispatched. A new range merges
+/// with the last one if they touch.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Marks {
     pub(crate) ranges: Vec<(Sequence, Sequence)>,
@@ -305,7 +310,8 @@ impl Marks {
 
     /// Sorts and merges the ranges, and drops those far below `floor`.
     ///
-    /// Those just below it stay, because another shard may yet record an entry whose sequence was drawn earlier.
+    /// Those just below it stay, because another shard may yet record an entry whose sequence was
+    /// drawn earlier.
     pub(crate) fn normalize(&mut self, floor: Sequence) {
         self.ranges
             .retain(|range| range.1 >= floor.saturating_sub(packhorse_store::RESERVE));
@@ -321,7 +327,8 @@ impl Marks {
     }
 }
 
-/// The entries, queues, transactions, lanes and keyed values that result from the records applied so far.
+/// The entries, queues, transactions, lanes and keyed values that result from the records applied
+/// so far.
 #[derive(Default)]
 pub(crate) struct Index {
     queues: Map<QueueId, Box<QueueIndex>>,
@@ -332,7 +339,8 @@ pub(crate) struct Index {
     next_queue: u64,
     /// Reference counts of the files of large messages.
     references: SortedMap<LargeId, u32>,
-    /// For each segment, the bodies in it that entries (including volatile ones) and transactions refer to.
+    /// For each segment, the bodies in it that entries (including volatile ones) and transactions
+    /// refer to.
     live: Tally,
     pub(crate) transactions: Transactions,
     pub(crate) lanes: Lanes,
@@ -341,22 +349,24 @@ pub(crate) struct Index {
     backlog: VecDeque<backlog::Task>,
     /// Maximum operations of transactions to apply at once.
     slice: usize,
-    /// While a checkpoint is being written: the previous key and content of relocated entries, which a replay of the
-    /// relocation needs.
+    /// While a checkpoint is being written: the previous key and content of relocated entries,
+    /// which a replay of the relocation needs.
     moved: Option<Vec<(EntryKey, Stored)>>,
-    /// Replay only: the content of entries that later records relocate. It takes precedence over the queue, where the
-    /// checkpoint may lack the entry or hold a later one that was reinserted under the same key.
+    /// Replay only: the content of entries that later records relocate. It takes precedence over
+    /// the queue, where the checkpoint may lack the entry or hold a later one that was reinserted
+    /// under the same key.
     recorded_sources: SortedMap<EntryKey, Stored>,
     /// See [`Index::for_replay`].
     is_replay: bool,
     recent_marks: RecentMarks,
     pub(crate) pager: Pager,
-    /// No entry may move between memory and pages, because something other than a checkpoint walks them.
+    /// No entry may move between memory and pages, because something other than a checkpoint walks
+    /// them.
     pub(crate) frozen: bool,
 }
 
-/// Broker times in ms of the exact marks that are recent enough for a crash to be blamed on their suspects, ascending.
-/// Marks that are close together count as the last of them.
+/// Broker times in ms of the exact marks that are recent enough for a crash to be blamed on their
+/// suspects, ascending. Marks that are close together count as the last of them.
 #[derive(Debug, Default)]
 struct RecentMarks(VecDeque<u64>);
 
@@ -383,8 +393,8 @@ impl Index {
         }
     }
 
-    /// Applies the metadata of a block whose content begins at `content`. Appends to `unlinks` the files of large
-    /// messages that lose their last reference.
+    /// Applies the metadata of a block whose content begins at `content`. Appends to `unlinks` the
+    /// files of large messages that lose their last reference.
     pub(crate) fn apply(
         &mut self,
         meta: &[u8],
@@ -402,8 +412,9 @@ impl Index {
         Ok(())
     }
 
-    /// Applies one record. This is the only definition of what a record does: the running log, recovery and repair all
-    /// call it. At most `slice` operations of transactions are applied at once; [`Index::catch_up`] applies the rest.
+    /// Applies one record. This is the only definition of what a record does: the running log,
+    /// recovery and repair all call it. At most `slice` operations of transactions are applied at
+    /// once; [`Index::catch_up`] applies the rest.
     #[inline(always)]
     pub(crate) fn apply_record(
         &mut self,
@@ -528,7 +539,8 @@ impl Index {
         Ok(())
     }
 
-    /// Adds an entry, and counts its content as live. An invalid location is an error only if the queue exists.
+    /// Adds an entry, and counts its content as live. An invalid location is an error only if the
+    /// queue exists.
     #[inline(always)]
     fn enqueue(
         &mut self,
@@ -539,7 +551,8 @@ impl Index {
         unlinks: &mut Vec<LargeId>,
     ) -> Result<(), Malformed> {
         let Some(queue) = self.queues.get_mut(&key.queue) else {
-            // A message that arrives after its queue was deleted is dropped. Taking and releasing a reference deletes its file, unless another entry shares that.
+            // A message that arrives after its queue was deleted is dropped. Taking and releasing a
+            // reference deletes its file, unless another entry shares that.
             if let Ok(Stored::Large { id, .. }) = stored {
                 refer(&mut self.references, id);
                 release(&mut self.references, id, unlinks);
@@ -745,7 +758,8 @@ impl Index {
             return Some(taken);
         }
 
-        // The entry is in a page, if it exists. That page accounts for the body, so count the body separately before the entry leaves it.
+        // The entry is in a page, if it exists. That page accounts for the body, so count the body
+        // separately before the entry leaves it.
         queue.pages.find(key.sequence)?;
         let entry = self
             .pager
@@ -759,7 +773,8 @@ impl Index {
         Some(Paged { entry, note: None })
     }
 
-    /// Moves an entry to another key without copying its content. The entry is dropped if the target queue is gone.
+    /// Moves an entry to another key without copying its content. The entry is dropped if the
+    /// target queue is gone.
     fn relocate(
         &mut self,
         from: EntryKey,
@@ -878,8 +893,8 @@ impl Index {
         self.queues.get_mut(&id).map(Box::as_mut)
     }
 
-    /// Begins or ends a checkpoint's view. While it lasts, the index records relocations for [`Index::moved`] and keeps
-    /// a snapshot of the transactions.
+    /// Begins or ends a checkpoint's view. While it lasts, the index records relocations for
+    /// [`Index::moved`] and keeps a snapshot of the transactions.
     pub(crate) fn watch(&mut self, watch: bool) {
         if watch {
             self.pager.replay_cost = 0;
@@ -893,13 +908,14 @@ impl Index {
         self.moved.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// Counts the references to bodies in this segment, including those of volatile entries and transactions.
+    /// Counts the references to bodies in this segment, including those of volatile entries and
+    /// transactions.
     pub(crate) fn live_in(&self, segment: u32) -> u64 {
         self.live.get(segment)
     }
 
-    /// Records that a block with this broker time was built. A later crash is not blamed on marks that are [`BLAME_MS`]
-    /// older.
+    /// Records that a block with this broker time was built. A later crash is not blamed on marks
+    /// that are [`BLAME_MS`] older.
     pub(crate) fn expire_marks(&mut self, block_ms: u64) {
         let marks = &mut self.recent_marks.0;
         while let Some(at_ms) = marks.front()
@@ -909,7 +925,8 @@ impl Index {
         }
     }
 
-    /// The broker time in ms at which a block should be written so that the oldest recent mark expires.
+    /// The broker time in ms at which a block should be written so that the oldest recent mark
+    /// expires.
     pub(crate) fn mark_expiry_ms(&self) -> Option<u64> {
         self.recent_marks.0.front()?.checked_add(BLAME_MS)
     }

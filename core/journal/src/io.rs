@@ -1,8 +1,9 @@
-//! Disk operations as plain data: the journal's requests and their results. File names are relative to the data
-//! directory.
+//! Disk operations as plain data: the journal's requests and their results. File names are relative
+//! to the data directory.
 //!
-//! This module must not know about file handles, threads or time. The journal's driver may run the operations in any
-//! order, and reports each completion. The journal issues an operation only after those that must precede it.
+//! This module must not know about file handles, threads or time. The journal's driver may run the
+//! operations in any order, and reports each completion. The journal issues an operation only after
+//! those that must precede it.
 
 use crate::index::Place;
 use bytes::Bytes;
@@ -110,7 +111,8 @@ impl FileName {
         }
     }
 
-    /// Parses the base name of a file in `dir`. Returns `None` for a file that does not belong to the journal.
+    /// Parses the base name of a file in `dir`. Returns `None` for a file that does not belong to
+    /// the journal.
     pub fn parse(dir: Dir, base: &str) -> Option<FileName> {
         let number = |suffix: &str| {
             base.strip_suffix(suffix)
@@ -137,7 +139,8 @@ impl FileName {
             Dir::Attic => FileName::Attic(u64::from_str_radix(base, 16).ok()?),
         };
 
-        // Accept only the canonical spelling. Otherwise `1.seg` and `00000001.seg` would name the same segment.
+        // Accept only the canonical spelling. Otherwise `1.seg` and `00000001.seg` would name the
+        // same segment.
         if name.to_string().rsplit('/').next() != Some(base) {
             return None;
         }
@@ -167,7 +170,8 @@ impl fmt::Display for FileName {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IoId(pub u64);
 
-/// The worker that runs an operation. Lanes never wait for one another. They are unrelated to the lanes that move messages between brokers.
+/// The worker that runs an operation. Lanes never wait for one another. They are unrelated to the
+/// lanes that move messages between brokers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
     /// Block writes: producers wait for them. At most two in flight.
@@ -209,7 +213,8 @@ pub enum DiskOp {
         /// The file.
         name: FileName,
     },
-    /// Evicts a file's clean pages from the page cache, so that later reads come from the device. Used only at startup.
+    /// Evicts a file's clean pages from the page cache, so that later reads come from the device.
+    /// Used only at startup.
     Uncache {
         /// The file.
         name: FileName,
@@ -247,7 +252,8 @@ pub enum DiskOp {
         /// The new length in bytes.
         length: u64,
     },
-    /// Measures the file system. Answered by [`IoDone::Measured`], or by [`IoDone::Done`] if its size is unknown.
+    /// Measures the file system. Answered by [`IoDone::Measured`], or by [`IoDone::Done`] if its
+    /// size is unknown.
     Measure,
 }
 
@@ -375,7 +381,8 @@ pub type IoResult = Result<IoDone, IoError>;
 
 /// Runs disk operations synchronously, one at a time. Recovery uses it at startup.
 pub trait BlockingDisk {
-    /// Lists the journal's files in `dir` with their sizes in bytes. A missing directory counts as empty.
+    /// Lists the journal's files in `dir` with their sizes in bytes. A missing directory counts as
+    /// empty.
     fn list(&mut self, dir: Dir) -> Result<Vec<(FileName, u64)>, IoError>;
 
     /// Runs one operation.

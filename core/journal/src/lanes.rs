@@ -1,7 +1,7 @@
 //! The state of all lanes, for the live index and for recovery.
 //!
-//! Every operation sets or clears state regardless of what was there, or raises a floor. Replaying the log over a
-//! checkpoint that already contains some of it therefore gives the same result.
+//! Every operation sets or clears state regardless of what was there, or raises a floor. Replaying
+//! the log over a checkpoint that already contains some of it therefore gives the same result.
 
 use bytes::Bytes;
 use packhorse_model::{LaneId, QueueId, Sequence, SortedMap, SortedSet};
@@ -29,7 +29,8 @@ struct Epoch {
 }
 
 impl Lanes {
-    /// Applies an operation. Returns its origins, which belong to the queue's entries and not to the lane.
+    /// Applies an operation. Returns its origins, which belong to the queue's entries and not to
+    /// the lane.
     pub(crate) fn apply(&mut self, id: LaneId, op: LaneOp) -> Vec<OriginRun> {
         match op {
             LaneOp::Open { epoch, label } => {

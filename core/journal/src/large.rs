@@ -1,7 +1,9 @@
-//! Writes each large message to a file of its own while it arrives (`docs/formats/journal.md`, "Large messages").
+//! Writes each large message to a file of its own while it arrives
+//! (`docs/formats/journal.md`, "Large messages").
 //!
-//! A file is a header followed by units of 64 KiB. Each unit has its own length and checksum, so any part can be read
-//! and verified alone. A file has one disk operation running at a time, so its operations take effect in order.
+//! A file is a header followed by units of 64 KiB. Each unit has its own length and checksum, so
+//! any part can be read and verified alone. A file has one disk operation running at a time, so its
+//! operations take effect in order.
 //!
 //! Must not know: entries, references.
 
@@ -46,7 +48,8 @@ struct File {
     running: Option<DiskOp>,
     /// A write that found the file system full, and when to try it again.
     retry: Option<(DiskOp, u64)>,
-    /// The content of the last, partial unit. It has been written, and is written again when it grows.
+    /// The content of the last, partial unit. It has been written, and is written again when it
+    /// grows.
     tail: Vec<Bytes>,
     tail_bytes: usize,
     /// Content that has not been written.
@@ -166,12 +169,14 @@ impl LargeFiles {
                     file.running = Some(op.clone());
                     return Some((id, op));
                 }
-                // Even a file that was never created ends with an unlink, which reports the end of the wait.
+                // Even a file that was never created ends with an unlink, which reports the end of
+                // the wait.
                 file.stage = Stage::Open;
             }
 
             let name = FileName::Large(id.0);
-            // Content is synced first and the directory last. Only then may a batch refer to the file.
+            // Content is synced first and the directory last. Only then may a batch refer to the
+            // file.
             let op = match file.stage {
                 _ if file.aborted && file.stage == Stage::New => {
                     self.files.remove(&id);
@@ -221,7 +226,8 @@ impl LargeFiles {
             .min()
     }
 
-    /// Takes the result of an operation. Returns the event for the file's shard, if any. An error ends the log.
+    /// Takes the result of an operation. Returns the event for the file's shard, if any. An error
+    /// ends the log.
     pub(crate) fn on_io(
         &mut self,
         id: LargeId,
@@ -285,8 +291,8 @@ impl LargeFiles {
 }
 
 impl File {
-    /// Builds a write of the waiting content. It rewrites the partial unit with its new length, followed by further
-    /// units.
+    /// Builds a write of the waiting content. It rewrites the partial unit with its new length,
+    /// followed by further units.
     fn write(&mut self, id: LargeId, store: &[u8; 16]) -> DiskOp {
         let mut pieces = Vec::new();
         let offset = if self.written == 0 {
@@ -371,7 +377,8 @@ pub(crate) fn file_bytes(length: u64) -> u64 {
     HEADER + length + length.div_ceil(UNIT as u64) * UNIT_HEADER
 }
 
-/// Seeds a unit's checksum, so that a unit at another position or of another message fails the check.
+/// Seeds a unit's checksum, so that a unit at another position or of another message fails the
+/// check.
 fn unit_seed(id: LargeId, unit: u64) -> u32 {
     crc(crc(0, &id.0.to_le_bytes()), &unit.to_le_bytes())
 }

@@ -1,9 +1,10 @@
-//! The journal: the durable store, as a state machine over disk operations. It implements records, blocks, segments,
-//! group commit, checkpoints, compaction and recovery.
+//! The journal: the durable store, as a state machine over disk operations. It implements records,
+//! blocks, segments, group commit, checkpoints, compaction and recovery.
 //!
-//! [`recover()`] opens a [`Log`]. The log takes batches ([`Encoded`]), hands out disk operations ([`DiskOp`]) on three
-//! lanes, takes their results, and releases events in order. Its driver supplies the files, threads and clocks: real
-//! ones in `shell/disk`, simulated ones with the `sim` feature.
+//! [`recover()`] opens a [`Log`]. The log takes batches ([`Encoded`]), hands out disk operations
+//! ([`DiskOp`]) on three lanes, takes their results, and releases events in order. Its driver
+//! supplies the files, threads and clocks: real ones in `shell/disk`, simulated ones with the `sim`
+//! feature.
 //!
 //! Must not know: the rules of queues, protocols, file handles.
 //!
@@ -11,11 +12,14 @@
 //!
 //! # Where to start reading
 //!
-//! 1. `record.rs` encodes a batch, and `log/blocks.rs` groups batches into the block that one flush writes.
-//! 2. `log.rs` connects all parts. `Log::next_block_io` and `Log::on_flushed` are the path to a confirm.
+//! 1. `record.rs` encodes a batch, and `log/blocks.rs` groups batches into the block that one flush
+//!    writes.
+//! 2. `log.rs` connects all parts. `Log::next_block_io` and `Log::on_flushed` are the path to a
+//!    confirm.
 //! 3. `index.rs` applies each record, and knows where every body is.
 //! 4. `recover.rs` opens a data directory. `recover/scan.rs` tells a torn tail from damage.
-//! 5. `checkpointer.rs` and `compaction.rs` let segments be freed, and [`repair`] reads a damaged store.
+//! 5. `checkpointer.rs` and `compaction.rs` let segments be freed, and [`repair`] reads a damaged
+//!    store.
 //!
 //! # Terms
 //!

@@ -1,18 +1,20 @@
-//! A deque of index entries in ascending order of sequence, optimized for appending at the back and removing at the
-//! front. An entry takes 48 bytes in it, and needs no allocation of its own.
+//! A deque of index entries in ascending order of sequence, optimized for appending at the back and
+//! removing at the front. An entry takes 48 bytes in it, and needs no allocation of its own.
 
 use crate::index::{Entry, Place};
 use packhorse_model::Sequence;
 use std::collections::VecDeque;
 
-/// An insertion adds one placeholder for every this many items that it has to move, up to the maximum.
+/// An insertion adds one placeholder for every this many items that it has to move, up to the
+/// maximum.
 const MOVES_PER_PLACEHOLDER: usize = 64;
 const MAX_PLACEHOLDERS: usize = 8192;
 
 /// Up to this length a line grows in small steps, because there may be very many such lines.
 const SHORT: usize = 64;
 
-/// A segment id that never exists. It marks a removed entry, which stays in place until the line is compacted.
+/// A segment id that never exists. It marks a removed entry, which stays in place until the line is
+/// compacted.
 const DEAD: u32 = u32::MAX - 1;
 
 impl Entry {
@@ -58,8 +60,8 @@ impl Line {
         self.insert_inside(item);
     }
 
-    /// Inserts before the end. It puts placeholders in the next gaps, so that a backlog that returns over a lane does
-    /// not shift the rest of the line once for each message.
+    /// Inserts before the end. It puts placeholders in the next gaps, so that a backlog that
+    /// returns over a lane does not shift the rest of the line once for each message.
     #[cold]
     fn insert_inside(&mut self, item: Entry) {
         let at = self.position(item.sequence);
@@ -70,7 +72,8 @@ impl Line {
             return;
         }
 
-        // Rotate the insertion point to the front, and take off the next items with placeholders for the gaps between them.
+        // Rotate the insertion point to the front, and take off the next items with placeholders
+        // for the gaps between them.
         let length = (at.min(self.items.len() - at) / MOVES_PER_PLACEHOLDER).min(MAX_PLACEHOLDERS);
         self.items.rotate_left(at);
         let mut following = Vec::new();

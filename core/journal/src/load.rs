@@ -1,4 +1,5 @@
-//! Reads bodies back for a queue. Neighboring bodies are read together, each is verified, and the answer is one buffer.
+//! Reads bodies back for a queue. Neighboring bodies are read together, each is verified, and the
+//! answer is one buffer.
 //!
 //! Must not know: which entries are live (the index does), when a place can be read (the log does).
 
@@ -8,7 +9,8 @@ use crate::io::DiskOp;
 use bytes::Bytes;
 use packhorse_store::{Event, Load, Loaded, LoadedBody};
 
-/// Bodies at most this far apart are read together, because reading the gap is cheaper than another operation.
+/// Bodies at most this far apart are read together, because reading the gap is cheaper than another
+/// operation.
 const GAP_BYTES: u64 = 32 * 1024;
 /// Maximum size of a read of several bodies.
 const READ_BYTES: u64 = 4 << 20;
@@ -56,7 +58,8 @@ pub(crate) struct LoadJob {
 }
 
 impl LoadJob {
-    /// Plans the reads of `entries`. The caller runs the returned operations, and reports each by its position.
+    /// Plans the reads of `entries`. The caller runs the returned operations, and reports each by
+    /// its position.
     pub(crate) fn new(shard: u16, load: Load, entries: Vec<Entry>) -> (LoadJob, Vec<DiskOp>) {
         let mut reads: Vec<Read> = Vec::new();
         for entry in entries.iter().filter(|entry| entry.length > 0) {
@@ -111,8 +114,8 @@ impl LoadJob {
         self.pending_reads == 0
     }
 
-    /// Builds the answer. A single read with small gaps is passed on without a copy. Otherwise only the bodies are
-    /// copied.
+    /// Builds the answer. A single read with small gaps is passed on without a copy. Otherwise only
+    /// the bodies are copied.
     pub(crate) fn finish(self) -> Event {
         let wanted: u64 = self
             .entries
@@ -240,7 +243,8 @@ mod tests {
             (segment(1), 100, 103),
             (segment(1), u64::from(203 + far), 4),
             (segment(2), 300, 4),
-            // A body before its predecessor gets its own read. An entry that returns over a lane may lie anywhere.
+            // A body before its predecessor gets its own read. An entry that returns over a lane
+            // may lie anywhere.
             (segment(2), 50, 3),
         ];
         assert_eq!(reads, expected);

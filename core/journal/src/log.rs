@@ -1,6 +1,7 @@
 //! The running journal: [`Log`] takes batches, hands out disk operations and releases events.
 //!
-//! This file routes calls and I/O results between the components in `log/`, and decides which of them runs next on each I/O lane.
+//! This file routes calls and I/O results between the components in `log/`, and decides which of
+//! them runs next on each I/O lane.
 //!
 //! Must not know: file handles, clocks, the rules of queues.
 
@@ -48,7 +49,8 @@ use shards::Shards;
 use snapshot::Retention;
 use space::{Allocation, DiskSpace};
 
-/// From this many unflushed bytes a shard may be throttling its producers, unless the capacity is smaller.
+/// From this many unflushed bytes a shard may be throttling its producers, unless the capacity is
+/// smaller.
 const BACKLOG_BYTES: u64 = 8 << 20;
 
 /// The purpose of a disk operation, which decides the component that gets its result.
@@ -102,19 +104,23 @@ pub(crate) struct InitialState {
 
 /// The running journal, as a state machine that performs no I/O and reads no clock.
 ///
-/// A process has one log, which all shards share behind a lock that is held for microseconds. Its methods are of four kinds:
+/// A process has one log, which all shards share behind a lock that is held for microseconds. Its
+/// methods are of four kinds:
 ///
-/// 1. **Requests of shards:** [`submit`](Log::submit), [`large`](Log::large) and the loads. The answers arrive through
-///    [`poll`](Log::poll). Batches become durable in the order of their submission.
-/// 2. **Driving the disk:** for each [`Lane`], take an operation from [`next_io`](Log::next_io), run it outside the lock
-///    and pass the result to [`on_io`](Log::on_io). Then call [`catch_up`](Log::catch_up) while the log
-///    [`is_behind`](Log::is_behind), and wake the shards from [`take_wakes`](Log::take_wakes). A lane without work sleeps
-///    until [`next_deadline`](Log::next_deadline), or until [`flush_due`](Log::flush_due), [`side_due`](Log::side_due) or
-///    [`read_due`](Log::read_due) holds.
+/// 1. **Requests of shards:** [`submit`](Log::submit), [`large`](Log::large) and the loads. The
+///    answers arrive through [`poll`](Log::poll). Batches become durable in the order of their
+///    submission.
+/// 2. **Driving the disk:** for each [`Lane`], take an operation from [`next_io`](Log::next_io),
+///    run it outside the lock and pass the result to [`on_io`](Log::on_io). Then call
+///    [`catch_up`](Log::catch_up) while the log [`is_behind`](Log::is_behind), and wake the shards
+///    from [`take_wakes`](Log::take_wakes). A lane without work sleeps until
+///    [`next_deadline`](Log::next_deadline), or until [`flush_due`](Log::flush_due),
+///    [`side_due`](Log::side_due) or [`read_due`](Log::read_due) holds.
 /// 3. **Administration:** snapshots, the scrub and [`close`](Log::close).
 /// 4. **Queries,** which change nothing.
 ///
-/// A failed write, flush, rename or sync ends the log: nothing is retried, and every shard gets [`Event::Failed`].
+/// A failed write, flush, rename or sync ends the log: nothing is retried, and every shard gets
+/// [`Event::Failed`].
 pub struct Log {
     shards: Shards,
     index: Index,
@@ -181,7 +187,8 @@ impl Log {
     /// Queues a shard's batch. Batches become durable in the order of all submissions.
     ///
     /// # Panics
-    /// If the batch refers to a large message that is still being written, because a confirmed message could be lost.
+    /// If the batch refers to a large message that is still being written, because a confirmed
+    /// message could be lost.
     pub fn submit(&mut self, shard: ShardId, batch: Encoded, now: Now) -> Ticket {
         let ticket = self.shards.issue_ticket(shard);
         if self.failed.is_some() {
@@ -243,8 +250,9 @@ impl Log {
         }
     }
 
-    /// Like [`Log::load`], for all priority levels and including entries that a branch holds. With `txn`, it loads the
-    /// messages that this prepared branch adds to the queue, numbered by their index. No batch may be in flight.
+    /// Like [`Log::load`], for all priority levels and including entries that a branch holds. With
+    /// `txn`, it loads the messages that this prepared branch adds to the queue, numbered by their
+    /// index. No batch may be in flight.
     pub fn export(&mut self, shard: ShardId, load: Load, txn: Option<TxnId>) {
         self.with_loads(|loads, cx| match txn {
             Some(txn) => loads.read_bodies(shard.0, load, cx.index.export(&load, txn), cx),
@@ -423,13 +431,15 @@ impl Log {
         }
     }
 
-    /// Returns whether the index has not yet applied all transactions of the last block; see [`Log::catch_up`].
+    /// Returns whether the index has not yet applied all transactions of the last block; see
+    /// [`Log::catch_up`].
     pub fn is_behind(&self) -> bool {
         self.failed.is_none() && self.index.is_behind()
     }
 
-    /// Applies up to [`Options::slice_operations`] more operations of decided transactions to the index. Call it while the
-    /// log [`is_behind`](Log::is_behind), releasing the lock between calls. No further block is built until then.
+    /// Applies up to [`Options::slice_operations`] more operations of decided transactions to the
+    /// index. Call it while the log [`is_behind`](Log::is_behind), releasing the lock between
+    /// calls. No further block is built until then.
     pub fn catch_up(&mut self) {
         if !self.is_behind() {
             return;
@@ -462,13 +472,15 @@ impl Log {
 impl Log {
     /// Builds the next block if one is due, and applies it to the index.
     ///
-    /// The index changes before the block is written, so it runs ahead of the disk. Confirms, reads of bodies and deletions of files therefore wait for [`Log::on_flushed`].
+    /// The index changes before the block is written, so it runs ahead of the disk. Confirms, reads
+    /// of bodies and deletions of files therefore wait for [`Log::on_flushed`].
     fn next_block_io(&mut self, now: Now) -> Option<(Work, DiskOp)> {
         if !self.flush_due(now) {
             return None;
         }
 
-        // Use the rest of the active segment: on a small volume, skipping it could waste half of the space.
+        // Use the rest of the active segment: on a small volume, skipping it could waste half of
+        // the space.
         let preferred_bytes = if self.space.is_monitored() {
             Some(self.segments.active().free_bytes())
         } else {
@@ -546,19 +558,22 @@ impl Log {
         self.with_loads(Loads::unpark);
     }
 
-    /// Deletes files of large messages once the block that released them, which is the last one, is durable.
+    /// Deletes files of large messages once the block that released them, which is the last one, is
+    /// durable.
     fn remove_when_durable(&mut self, unlinks: Vec<LargeId>) {
         self.side_due |= self.retention.remove(self.writer.defer_unlinks(unlinks));
     }
 
-    /// Returns whether a block of `bytes` should begin the next segment although the active one has space.
+    /// Returns whether a block of `bytes` should begin the next segment although the active one has
+    /// space.
     fn is_roll_due(&self, bytes: u64) -> bool {
         self.segments.wants_roll()
             && !self.writer.is_closing()
             && self.supply.ready_bytes().is_some_and(|free| free >= bytes)
     }
 
-    /// Moves to the next segment if a block of `bytes` must or should begin it. Returns false if the block has to wait.
+    /// Moves to the next segment if a block of `bytes` must or should begin it. Returns false if
+    /// the block has to wait.
     fn roll_if_due(&mut self, bytes: u64, now_us: u64) -> bool {
         if bytes <= self.segments.active().free_bytes() && !self.is_roll_due(bytes) {
             return true;
@@ -584,7 +599,8 @@ impl Log {
 
     /// Returns when an idle log writes a block only to record the time, in monotonic µs.
     ///
-    /// Recovery takes the time of a crash from the last block. Once that time is past the expiry of an exact mark, the marked message is no longer blamed for a crash.
+    /// Recovery takes the time of a crash from the last block. Once that time is past the expiry of
+    /// an exact mark, the marked message is no longer blamed for a crash.
     fn mark_expiry_us(&self) -> Option<u64> {
         let expiry_ms = self.index.mark_expiry_ms()?;
         match self.writer.clock().mono_us(expiry_ms) {
@@ -597,12 +613,14 @@ impl Log {
         !self.writer.is_closing() && !self.segments.is_blocked() && self.capacity().body_bytes > 0
     }
 
-    /// Returns whether pages need a block even if no batch waits, as after an upgrade or a large commit.
+    /// Returns whether pages need a block even if no batch waits, as after an upgrade or a large
+    /// commit.
     fn pages_due(&self) -> bool {
         self.index.is_overfull() && self.may_write_pages()
     }
 
-    /// Trims the page cache, and schedules the refresh and the checkpoint that changes to pages call for.
+    /// Trims the page cache, and schedules the refresh and the checkpoint that changes to pages
+    /// call for.
     fn maintain_pages(&mut self, now_us: u64) {
         self.index.pager.trim_cache(self.writer.durable_end());
         self.side_due |= self.refresher.schedule(&self.index, now_us);
@@ -623,7 +641,8 @@ impl Log {
             self.review_soon(now_us);
         }
 
-        // An I/O error may be transient, so the read is repeated once. A wrong checksum would only repeat.
+        // An I/O error may be transient, so the read is repeated once. A wrong checksum would only
+        // repeat.
         if result.is_err() && !read.is_retry {
             self.reads.retry(read);
             return Ok(());
@@ -652,7 +671,8 @@ impl Log {
         Ok(())
     }
 
-    /// Resumes the waiters of a page. If the page is unreadable and still has entries, this returns an error that ends the log, because the entries are recorded nowhere else.
+    /// Resumes the waiters of a page. If the page is unreadable and still has entries, this returns
+    /// an error that ends the log, because the entries are recorded nowhere else.
     fn on_page_read(
         &mut self,
         queue: QueueId,
@@ -748,7 +768,8 @@ impl Log {
                 .prepare(bytes, self.writer.last_block() + 1, now_us);
         }
 
-        // A segment that flushes wait for goes first. Otherwise checkpoints alternate with all other work.
+        // A segment that flushes wait for goes first. Otherwise checkpoints alternate with all
+        // other work.
         if !self.segments.is_blocked()
             && std::mem::take(&mut self.is_checkpoint_turn)
             && let Some(op) = self.next_checkpoint_io(now)
@@ -830,7 +851,9 @@ impl Log {
             self.supply.release_for_large_files(now_us);
         }
 
-        // On a monitored disk, the next measurement reports a waiting file as low space, because the log itself can continue. Without a monitor, the disk counts as full until a write succeeds or the file is deleted.
+        // On a monitored disk, the next measurement reports a waiting file as low space, because
+        // the log itself can continue. Without a monitor, the disk counts as full until a write
+        // succeeds or the file is deleted.
         let ends_wait = is_unlink || matches!(event, Some((_, Event::LargeWritten { .. })));
         if !self.space.is_monitored() && (self.large.is_waiting_for_space() || ends_wait) {
             self.space.set_full(
@@ -856,7 +879,8 @@ impl Log {
                     .checkpoints
                     .is_due_for_space(now.mono_us, self.segments.all()));
 
-        // Wait for the index, because a checkpoint covers whole blocks. Wait for due pages too, or the checkpoint would copy the entries that are about to be paged.
+        // Wait for the index, because a checkpoint covers whole blocks. Wait for due pages too, or
+        // the checkpoint would copy the entries that are about to be paged.
         if is_due && !self.index.is_behind() && !self.pages_due() && !self.supply.is_reclaiming() {
             let position = self.writer.position(self.segments.active().end(), now);
             self.checkpoints
@@ -949,7 +973,8 @@ impl Log {
         self.space
             .on_measured(available, now_us, &mut self.supply, &mut self.shards);
 
-        // Freeing a segment takes two checkpoints. Begin once the empty segments hold more than is available, or producers could reach the watermark first.
+        // Freeing a segment takes two checkpoints. Begin once the empty segments hold more than is
+        // available, or producers could reach the watermark first.
         let is_scarce =
             |available| available < self.empty_segments().iter().map(|(_, size)| size).sum();
         if self.space.is_tight() || available.is_some_and(is_scarce) {
@@ -1001,7 +1026,8 @@ impl Log {
         self.request_early_checkpoint(now_us);
     }
 
-    /// Requests a roll if the active segment is used but holds nothing live, so that it can be freed.
+    /// Requests a roll if the active segment is used but holds nothing live, so that it can be
+    /// freed.
     fn roll_past_empty_segment(&mut self) {
         let active = self.segments.active();
         // The supply prepares the next segment once the active one is half full.
@@ -1015,7 +1041,8 @@ impl Log {
         }
     }
 
-    /// The id and size of each segment before the active one that the index does not refer to and never will.
+    /// The id and size of each segment before the active one that the index does not refer to and
+    /// never will.
     fn empty_segments(&self) -> Vec<(u32, u64)> {
         let full = self
             .segments
@@ -1062,8 +1089,8 @@ impl Log {
         !self.empty_segments().is_empty() && self.checkpoints.request(now_us)
     }
 
-    /// Returns whether the next segment must wait for one that is being freed. Otherwise fast acknowledgements could outrun
-    /// the checkpoints and use up the reserve.
+    /// Returns whether the next segment must wait for one that is being freed. Otherwise fast
+    /// acknowledgements could outrun the checkpoints and use up the reserve.
     fn must_reclaim_first(&mut self, now_us: u64) -> bool {
         self.supply.is_idle()
             && self.supply.is_nearly_exhausted()
@@ -1073,14 +1100,15 @@ impl Log {
 
 /// Administration.
 impl Log {
-    /// Begins a graceful shutdown. Waiting batches are flushed without delay, followed by a block that records the shutdown,
-    /// and by a checkpoint.
+    /// Begins a graceful shutdown. Waiting batches are flushed without delay, followed by a block
+    /// that records the shutdown, and by a checkpoint.
     pub fn close(&mut self) {
         self.writer.close();
         self.side_due = true;
     }
 
-    /// Pins everything that is durable now, until [`Log::end_snapshot`]. Returns `None` if a snapshot exists already.
+    /// Pins everything that is durable now, until [`Log::end_snapshot`]. Returns `None` if a
+    /// snapshot exists already.
     pub fn begin_snapshot(&mut self) -> Option<Snapshot> {
         self.retention.begin_snapshot(
             self.head(),
@@ -1090,8 +1118,9 @@ impl Log {
         )
     }
 
-    /// Releases a file that was copied, in the order of [`Snapshot::files`]. Returns false if the snapshot was revoked because
-    /// space ran low. What was read of the file must then be discarded.
+    /// Releases a file that was copied, in the order of [`Snapshot::files`]. Returns false if the
+    /// snapshot was revoked because space ran low. What was read of the file must then be
+    /// discarded.
     pub fn release_snapshot_file(&mut self, name: FileName) -> bool {
         let is_valid = self.retention.release(name);
         self.side_due |= is_valid && matches!(name, FileName::Segment(_));
@@ -1196,7 +1225,8 @@ impl Log {
         self.compactor.statistics()
     }
 
-    /// The durable end of the log. The driver records it with [`LogHead::write`] after each flush, before it wakes the shards.
+    /// The durable end of the log. The driver records it with [`LogHead::write`] after each flush,
+    /// before it wakes the shards.
     pub fn head(&self) -> LogHead {
         // A skipped flush must reach the harnesses as lost messages, not as a refused start.
         let block = if planted(Planted::SkipFlush) {
@@ -1221,8 +1251,8 @@ impl Log {
         self.writer.is_drained()
     }
 
-    /// Returns whether all batches are durable, or the log has failed. After [`Log::close`], the last block and the
-    /// checkpoint must be written too.
+    /// Returns whether all batches are durable, or the log has failed. After [`Log::close`], the
+    /// last block and the checkpoint must be written too.
     pub fn settled(&self) -> bool {
         let is_closed = self.writer.is_closed() && !self.checkpoints.delays_shutdown();
         is_closed
@@ -1230,7 +1260,8 @@ impl Log {
             || self.failed.is_some()
     }
 
-    /// Returns whether all batches, loads and operations on large messages are complete, or the log has failed.
+    /// Returns whether all batches, loads and operations on large messages are complete, or the log
+    /// has failed.
     pub fn quiet(&self) -> bool {
         let is_request = |running: &Running| {
             matches!(

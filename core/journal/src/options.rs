@@ -9,7 +9,8 @@ use packhorse_store::Remember;
 pub struct Options {
     /// The number of shards that use the log.
     pub shards: u16,
-    /// The size of a segment: a multiple of 4096, less than 4 GiB. A small volume gets smaller segments.
+    /// The size of a segment: a multiple of 4096, less than 4 GiB. A small volume gets smaller
+    /// segments.
     pub segment_bytes: u64,
     /// The number of pre-written segments kept in reserve.
     pub spare_segments: u32,
@@ -19,7 +20,8 @@ pub struct Options {
     pub checkpoints: Checkpoints,
     /// How long and how many outcomes of completed transactions are kept.
     pub remember: Remember,
-    /// Maximum operations of transactions that are applied to the index at once; see [`crate::Log::catch_up`].
+    /// Maximum operations of transactions that are applied to the index at once; see
+    /// [`crate::Log::catch_up`].
     pub slice_operations: usize,
 }
 

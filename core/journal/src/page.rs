@@ -1,8 +1,8 @@
 //! Index pages: the entries of a long queue, kept in the log instead of in memory
 //! (`docs/decisions/0029-paged-index.md`).
 //!
-//! The bytes of a page never change. A [`Page`] records what has happened to its entries since they were written, so that
-//! acknowledgements and returns need no read.
+//! The bytes of a page never change. A [`Page`] records what has happened to its entries since they
+//! were written, so that acknowledgements and returns need no read.
 //!
 //! This module must not know about files, blocks, or when a page is written or read.
 
@@ -36,8 +36,8 @@ pub struct Paging {
 }
 
 impl Paging {
-    /// Pages hold up to `page_entries` entries. Full pages are written once all queues together have an eighth of
-    /// `resident_entries` in memory, and partial pages above `resident_entries`.
+    /// Pages hold up to `page_entries` entries. Full pages are written once all queues together
+    /// have an eighth of `resident_entries` in memory, and partial pages above `resident_entries`.
     pub fn new(page_entries: usize, resident_entries: usize) -> Paging {
         Paging {
             page_entries: page_entries.clamp(2, MAX_ENTRIES),
@@ -45,7 +45,8 @@ impl Paging {
         }
     }
 
-    /// The defaults. They shrink with the segments, so that checkpoints fit the reserve of a small volume.
+    /// The defaults. They shrink with the segments, so that checkpoints fit the reserve of a small
+    /// volume.
     pub(crate) fn for_segments(bytes: u64) -> Paging {
         Paging::new(
             (bytes / 4096).clamp(4, 1024) as usize,
@@ -67,7 +68,8 @@ impl Paging {
         self.page_entries / 4
     }
 
-    /// How long a page may be stale: time for a consumer to finish it, which makes the refresh unnecessary.
+    /// How long a page may be stale: time for a consumer to finish it, which makes the refresh
+    /// unnecessary.
     pub(crate) fn refresh_us(self) -> u64 {
         self.page_entries as u64 * 2000
     }
@@ -213,7 +215,8 @@ impl Page {
         .read(bytes)
     }
 
-    /// Makes the page refer to new bytes. These hold `entries`: an earlier result of [`Page::read_stored`] with other places.
+    /// Makes the page refer to new bytes. These hold `entries`: an earlier result of
+    /// [`Page::read_stored`] with other places.
     pub(crate) fn replace_bytes(&mut self, extent: Extent, entries: &[Paged]) {
         let live: Vec<Entry> = entries
             .iter()
@@ -274,8 +277,9 @@ impl Page {
         returns.insert(sequence, redelivery);
     }
 
-    /// Recomputes the page's statistics. Returns the refreshed page unless it is empty, and the entries that move from
-    /// it to memory: those that were returned and those that `extract` selects.
+    /// Recomputes the page's statistics. Returns the refreshed page unless it is empty, and the
+    /// entries that move from it to memory: those that were returned and those that `extract`
+    /// selects.
     pub(crate) fn refresh(
         &self,
         bytes: &[u8],

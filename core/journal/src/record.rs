@@ -1,7 +1,9 @@
-//! Encodes operations as the records of a block's metadata (`docs/formats/journal.md`, "Records"). Encoding runs on the
-//! shard's thread without a lock. The live index and recovery share one decoder.
+//! Encodes operations as the records of a block's metadata (`docs/formats/journal.md`, "Records").
+//! Encoding runs on the shard's thread without a lock. The live index and recovery share one
+//! decoder.
 //!
-//! This module must not know about blocks, disk locations or files. Body offsets are relative to the batch's content.
+//! This module must not know about blocks, disk locations or files. Body offsets are relative to
+//! the batch's content.
 
 pub(crate) mod lanes;
 pub(crate) mod transactions;
@@ -65,8 +67,8 @@ mod meta {
 const VOLATILE: u8 = 1;
 const LARGE: u8 = 2;
 const OVERLAY: u8 = 4;
-/// Flag of a DispatchMark record: the queue's earlier marks are void. The count is 0, so a reader that does not know
-/// the flag ignores the record.
+/// Flag of a DispatchMark record: the queue's earlier marks are void. The count is 0, so a reader
+/// that does not know the flag ignores the record.
 const CLEARS_MARKS: u8 = 1;
 /// Flag of a Producer record: the number of a stored message follows.
 const STORED: u8 = 1;
@@ -77,7 +79,8 @@ pub(crate) const ENQUEUE_BYTES: usize = 64;
 pub(crate) const BATCH_BYTES: usize = 24;
 pub(crate) const PAGE_BYTES: usize = 32;
 
-/// An encoded batch, ready to be added to a block: its metadata, and its content in pieces that are written unchanged.
+/// An encoded batch, ready to be added to a block: its metadata, and its content in pieces that are
+/// written unchanged.
 #[derive(Debug)]
 pub struct Encoded {
     pub(crate) meta: Vec<u8>,
@@ -86,7 +89,8 @@ pub struct Encoded {
     pub(crate) urgent: bool,
     /// The large messages that the batch refers to. Usually empty.
     pub(crate) large: Vec<LargeId>,
-    /// The entries that the batch relocates. The index must read their pages before it applies the batch.
+    /// The entries that the batch relocates. The index must read their pages before it applies the
+    /// batch.
     pub(crate) relocated: Vec<EntryKey>,
 }
 
@@ -94,8 +98,8 @@ impl Encoded {
     /// Encodes a batch and computes the checksums of its bodies. Needs no lock.
     ///
     /// # Panics
-    /// If an operation refers to bytes outside its batch, or the content reaches 2 GiB. Both are bugs in the caller,
-    /// and a partial batch must never be written.
+    /// If an operation refers to bytes outside its batch, or the content reaches 2 GiB. Both are
+    /// bugs in the caller, and a partial batch must never be written.
     #[must_use]
     pub fn new(batch: Batch) -> Encoded {
         let urgent = batch.urgent();
@@ -194,8 +198,8 @@ pub(crate) fn stop_meta() -> Vec<u8> {
     out
 }
 
-/// Returns the metadata of the Start block of `run`. It records how the previous run ended, and reserves `jump` more
-/// sequence numbers for every queue.
+/// Returns the metadata of the Start block of `run`. It records how the previous run ended, and
+/// reserves `jump` more sequence numbers for every queue.
 pub(crate) fn start_meta(run: u32, jump: u64, before: RunEnd) -> Vec<u8> {
     let (crashed, at_ms) = match before {
         RunEnd::Stop => (0, 0),
@@ -208,7 +212,8 @@ pub(crate) fn start_meta(run: u32, jump: u64, before: RunEnd) -> Vec<u8> {
     out
 }
 
-/// The metadata of a batch whose content is the bodies of these entries, followed by these index pages.
+/// The metadata of a batch whose content is the bodies of these entries, followed by these index
+/// pages.
 pub(crate) fn copies_meta(entries: &[(QueueId, Entry)], pages: &[(QueueId, Extent)]) -> Vec<u8> {
     let bodies = entries
         .iter()
@@ -251,7 +256,8 @@ pub(crate) fn copies_meta(entries: &[(QueueId, Entry)], pages: &[(QueueId, Exten
     out
 }
 
-/// Returns the Batch record for `content` bytes of content, with capacity for `record_bytes` of further records.
+/// Returns the Batch record for `content` bytes of content, with capacity for `record_bytes` of
+/// further records.
 #[inline]
 fn begin_batch(content: u32, record_bytes: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(BATCH_BYTES + record_bytes);
@@ -298,8 +304,8 @@ pub(crate) fn unzigzag(value: u64) -> i64 {
     (value >> 1) as i64 ^ -((value & 1) as i64)
 }
 
-/// Returns whether the planted fault drops the last operation. It applies only to a message operation in a batch of
-/// several.
+/// Returns whether the planted fault drops the last operation. It applies only to a message
+/// operation in a batch of several.
 fn is_last_record_dropped(ops: &[Op]) -> bool {
     let message = |op: &Op| {
         matches!(
@@ -533,7 +539,8 @@ pub(crate) fn put_overlay(out: &mut Vec<u8>, overlay: &Overlay) {
     }
 }
 
-/// The location of an enqueued message's content: a range of its batch's content, or a large-message file.
+/// The location of an enqueued message's content: a range of its batch's content, or a
+/// large-message file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BatchContent {
     Body { offset: u32, length: u32, crc: u32 },
@@ -627,7 +634,8 @@ pub(crate) enum Record<'a> {
     },
 }
 
-/// Appends a count, then two varints per range: its distance from the previous range, and last minus first.
+/// Appends a count, then two varints per range: its distance from the previous range, and last
+/// minus first.
 pub(crate) fn put_ranges(out: &mut Vec<u8>, ranges: impl Iterator<Item = (Sequence, Sequence)>) {
     let start = out.len();
     put_u32(out, 0);
@@ -694,7 +702,8 @@ impl<'a> Records<'a> {
         self.next_with(decode)
     }
 
-    /// Decodes the next record from its code, flags and body. The items of a checkpoint have the same framing.
+    /// Decodes the next record from its code, flags and body. The items of a checkpoint have the
+    /// same framing.
     #[inline]
     pub(crate) fn next_with<T>(
         &mut self,

@@ -1,11 +1,15 @@
-//! Recovery: finds or creates the store, loads the newest checkpoint, replays the log after it, distinguishes a torn
-//! tail from damage, and writes the *cut*, a new segment that declares where the valid log of earlier runs ends.
+//! Recovery: finds or creates the store, loads the newest checkpoint, replays the log after it,
+//! distinguishes a torn tail from damage, and writes the *cut*, a new segment that declares where
+//! the valid log of earlier runs ends.
 //!
-//! This is the only part of the running journal that blocks. Its rules (`docs/formats/journal.md`, "Recovery") are:
+//! This is the only part of the running journal that blocks. Its rules
+//! (`docs/formats/journal.md`, "Recovery") are:
 //!
-//! * A block counts only if its number and its chained checksum continue those of the previous block.
+//! * A block counts only if its number and its chained checksum continue those of the previous
+//!   block.
 //! * Blocks beyond the cut of a later start are void.
-//! * An unreadable block is a torn tail if nothing proves that it was confirmed, and damage otherwise.
+//! * An unreadable block is a torn tail if nothing proves that it was confirmed, and damage
+//!   otherwise.
 //! * Nothing is ever appended after a torn tail.
 
 mod bit_flip;
@@ -43,13 +47,14 @@ pub(crate) use bit_flip::{POLYNOMIAL, flipped_bit};
 pub(crate) use space::TRIM_MARGIN;
 pub(crate) use verify::{Replayed, replay_as_start};
 
-/// Without a spare, a start pre-writes its first segment to this size. Flushes are then fast at once, and the start
-/// stays short.
+/// Without a spare, a start pre-writes its first segment to this size. Flushes are then fast at
+/// once, and the start stays short.
 const FIRST_BYTES: u64 = 16 << 20;
 /// A checkpoint is read in pieces of this size.
 const READ_BYTES: u32 = 4 << 20;
 
-/// A start checks the blocks before the checkpoint only if their segments are no larger than this in all.
+/// A start checks the blocks before the checkpoint only if their segments are no larger than this
+/// in all.
 const CHECKED_BYTES: u64 = 256 << 20;
 
 /// Maximum size of a block in which a flipped bit is corrected. One flush never writes more.
@@ -88,17 +93,19 @@ pub struct Report {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Safeguards {
-    /// Free space below which producers stop; never less than three segments. `None`: a tenth of the volume, at most 1 GiB.
+    /// Free space below which producers stop; never less than three segments. `None`: a tenth of
+    /// the volume, at most 1 GiB.
     pub min_free_bytes: Option<u64>,
-    /// Whether a missing, truncated or overwritten file of a large message fails the start. Otherwise the message is reported as
-    /// damaged when it is read.
+    /// Whether a missing, truncated or overwritten file of a large message fails the start.
+    /// Otherwise the message is reported as damaged when it is read.
     pub verify_large_files: bool,
-    /// Whether the caller accepts [`packhorse_store::Recovered::Page`]. Otherwise a start reads all pages and lists every entry.
+    /// Whether the caller accepts [`packhorse_store::Recovered::Page`]. Otherwise a start reads all
+    /// pages and lists every entry.
     pub paged: bool,
     /// When the index moves entries to disk. `None`: in proportion to the segment size.
     pub paging: Option<Paging>,
-    /// Compaction begins when sparse segments exceed twice their live bytes by more than this. `None`: one segment, at least
-    /// 256 KiB.
+    /// Compaction begins when sparse segments exceed twice their live bytes by more than this.
+    /// `None`: one segment, at least 256 KiB.
     pub compaction_allowance: Option<u64>,
 }
 
@@ -120,7 +127,8 @@ pub fn recover(
     )
 }
 
-/// Like [`recover()`], with explicit safeguards. `exit` says how the previous run ended if it did not shut down gracefully.
+/// Like [`recover()`], with explicit safeguards. `exit` says how the previous run ended if it did
+/// not shut down gracefully.
 ///
 /// # Errors
 /// See [`recover()`].
@@ -160,8 +168,8 @@ pub fn recover_after(
     let mut rng = Rng::new(options.seed);
     let store = find_store(&mut disk, &mut rng, predecessor)?;
 
-    // An earlier process may have died between creating a file and syncing its name. Recovery relies only on durable
-    // names.
+    // An earlier process may have died between creating a file and syncing its name. Recovery
+    // relies only on durable names.
     for dir in [Dir::Root, Dir::Journal] {
         disk.run(DiskOp::SyncDir { dir })?;
     }
@@ -398,7 +406,8 @@ pub fn recover_after(
     Ok(Recovery { log, report })
 }
 
-/// Applies the Start record in `meta`. Unless the caller accepts pages, also reads all their entries.
+/// Applies the Start record in `meta`. Unless the caller accepts pages, also reads all their
+/// entries.
 fn apply_start(
     disk: &mut Disk<'_>,
     fold: &mut Fold,
@@ -413,7 +422,8 @@ fn apply_start(
     Ok(())
 }
 
-/// Creates this run's first segment and writes the Start block to it. Returns the segment and the block's header checksum.
+/// Creates this run's first segment and writes the Start block to it. Returns the segment and the
+/// block's header checksum.
 ///
 /// Each step is durable before the next begins, so a crash between them is harmless:
 ///
@@ -458,7 +468,8 @@ fn write_cut(
 /// Wraps the disk, so that errors name the operation and the file.
 struct Disk<'a> {
     inner: &'a mut dyn BlockingDisk,
-    /// Segments found under another name, by their proper name. They are renamed only once the start is certain.
+    /// Segments found under another name, by their proper name. They are renamed only once the
+    /// start is certain.
     misnamed: SortedMap<FileName, FileName>,
 }
 
@@ -595,7 +606,8 @@ fn damaged(name: FileName, offset: u64, what: String, fold: &Fold) -> JournalErr
     }
 }
 
-/// Moves the files of large messages that no entry refers to into the attic, where an operator can inspect them.
+/// Moves the files of large messages that no entry refers to into the attic, where an operator can
+/// inspect them.
 fn set_aside_orphans(disk: &mut Disk<'_>, fold: &Fold) -> Result<u64, JournalError> {
     let wanted = fold.large();
     let mut orphans = 0;

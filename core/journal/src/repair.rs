@@ -1,7 +1,8 @@
-//! Reads a stopped store that may be damaged: verifies it, lists its messages, or salvages them into a new store.
+//! Reads a stopped store that may be damaged: verifies it, lists its messages, or salvages them
+//! into a new store.
 //!
-//! The store is first read exactly as a start reads it. Only if that fails is it read again, skipping what is unreadable.
-//! The source is never written to.
+//! The store is first read exactly as a start reads it. Only if that fails is it read again,
+//! skipping what is unreadable. The source is never written to.
 
 mod blocks;
 pub(crate) mod content;
@@ -60,7 +61,8 @@ impl<'a> Inspection<'a> {
     /// Reads the checkpoints, the log after the newest one, and the index pages.
     ///
     /// # Errors
-    /// The directory is no store, has a newer format or is an unfinished copy. Damage is not an error.
+    /// The directory is no store, has a newer format or is an unfinished copy. Damage is not an
+    /// error.
     pub fn open(
         disk: &'a mut dyn BlockingDisk,
         progress: &'a mut dyn FnMut(Progress),
@@ -76,7 +78,8 @@ impl<'a> Inspection<'a> {
                 None
             }
         };
-        // A start does not read every page. A damaged one needs the tolerant replay, which rebuilds it.
+        // A start does not read every page. A damaged one needs the tolerant replay, which rebuilds
+        // it.
         if let Some(replayed) = &mut strict {
             let read = &mut |extent| layout.read_page(&mut source, extent);
             if !replayed.fold.take_damaged_pages(read).is_empty() {
@@ -142,7 +145,8 @@ impl<'a> Inspection<'a> {
         Ok(self.finish())
     }
 
-    /// Visits the messages of one queue or of all, queue by queue and in order, until `visit` returns false.
+    /// Visits the messages of one queue or of all, queue by queue and in order, until `visit`
+    /// returns false.
     ///
     /// # Errors
     /// As [`Inspection::verify`].

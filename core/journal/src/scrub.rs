@@ -1,7 +1,9 @@
-//! The scrub: checks the bodies, index pages and large messages of a running log, a little at a time.
+//! The scrub: checks the bodies, index pages and large messages of a running log, a little at a
+//! time.
 //!
-//! [`crate::Log::next_scrub_step`] copies locations under the lock, and [`ScrubStep::check`] reads without it. Files may be
-//! recycled meanwhile, so a failed check counts only if [`crate::Log::is_still_stored`] afterwards.
+//! [`crate::Log::next_scrub_step`] copies locations under the lock, and [`ScrubStep::check`] reads
+//! without it. Files may be recycled meanwhile, so a failed check counts only if
+//! [`crate::Log::is_still_stored`] afterwards.
 
 use crate::index::{Place, Stored};
 use crate::io::{BlockingDisk, FileName};
@@ -15,7 +17,8 @@ use std::sync::Arc;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ScrubCursor(pub(crate) Stage);
 
-/// What the scrub checks next. `last` is the queue's highest sequence when its turn began, so that producers cannot keep the pass there.
+/// What the scrub checks next. `last` is the queue's highest sequence when its turn began, so that
+/// producers cannot keep the pass there.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) enum Stage {
     #[default]

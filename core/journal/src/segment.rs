@@ -20,7 +20,8 @@ const STORE_MAGIC: &[u8; 8] = b"phSTORE\n";
 /// The number of header bytes that the CRC covers. The CRC follows them.
 const CHECKSUMMED_BYTES: usize = 72;
 
-/// A segment's header, in its first 4 KiB. The fields fit in one sector, which a disk writes atomically.
+/// A segment's header, in its first 4 KiB. The fields fit in one sector, which a disk writes
+/// atomically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     pub(crate) store: [u8; 16],
@@ -28,13 +29,15 @@ pub(crate) struct SegmentHeader {
     pub(crate) salt: u32,
     /// The run that created the segment.
     pub(crate) run: u32,
-    /// Whether recovery created the segment, which voids the blocks from `first` on in older segments.
+    /// Whether recovery created the segment, which voids the blocks from `first` on in older
+    /// segments.
     pub(crate) cut: bool,
     /// A lower bound for the number of the segment's first block. Exact if `cut` is set.
     pub(crate) first: u64,
     /// The file size in bytes.
     pub(crate) size: u64,
-    /// The block up to which a checkpoint is required because earlier segments were reclaimed, or 1 if none were.
+    /// The block up to which a checkpoint is required because earlier segments were reclaimed, or 1
+    /// if none were.
     pub(crate) covers: u64,
 }
 
@@ -127,7 +130,8 @@ pub(crate) fn encode_store(uuid: [u8; 16]) -> Vec<u8> {
     out
 }
 
-/// Decodes the STORE file. Returns the store's identity, or a description of what was found instead.
+/// Decodes the STORE file. Returns the store's identity, or a description of what was found
+/// instead.
 pub(crate) fn decode_store(bytes: &[u8]) -> Result<[u8; 16], String> {
     let mut reader = Reader::new(bytes);
     let magic = reader.take(8);

@@ -1,4 +1,5 @@
-//! The files of a backup: the newest checkpoint, the segments that it needs, and the log up to the last durable block.
+//! The files of a backup: the newest checkpoint, the segments that it needs, and the log up to the
+//! last durable block.
 //!
 //! They are what a power cut at that moment would have left, so an ordinary start restores them.
 
@@ -29,8 +30,8 @@ pub struct Snapshot {
 pub struct SnapshotFile {
     /// The file's name.
     pub name: FileName,
-    /// The file begins with this many bytes of the store's file of the same name. A large message's file may be shorter
-    /// or missing if no entry refers to it.
+    /// The file begins with this many bytes of the store's file of the same name. A large message's
+    /// file may be shorter or missing if no entry refers to it.
     pub copied_bytes: u64,
     /// The bytes that follow the copied ones.
     pub suffix: Bytes,
@@ -44,11 +45,12 @@ fn error(text: String) -> IoError {
 }
 
 impl Snapshot {
-    /// Lists the files, large messages first. They belong between [`begin_copy`](crate::repair::begin_copy) and
-    /// [`finish_copy`](crate::repair::finish_copy).
+    /// Lists the files, large messages first. They belong between
+    /// [`begin_copy`](crate::repair::begin_copy) and [`finish_copy`](crate::repair::finish_copy).
     ///
     /// # Errors
-    /// A file is missing or unreadable, or a later checkpoint has already overwritten that of the snapshot.
+    /// A file is missing or unreadable, or a later checkpoint has already overwritten that of the
+    /// snapshot.
     pub fn files(&self, disk: &mut dyn BlockingDisk) -> Result<Vec<SnapshotFile>, IoError> {
         let checkpoint = self
             .checkpoint

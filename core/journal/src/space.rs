@@ -1,11 +1,13 @@
-//! Disk space policy: how the journal is sized for its volume, and when producers must stop (`docs/formats/journal.md`, "Space").
+//! Disk space policy: how the journal is sized for its volume, and when producers must stop
+//! (`docs/formats/journal.md`, "Space").
 //!
 //! Two things keep a full disk from blocking the operations that free space:
 //!
-//! * The *watermark* is free space that the broker leaves alone. Below it producers lose their credit, and messages already in
-//!   flight use what remains.
-//! * The *reserve* is a few spare segments, allocated in advance so that no other process can take them. Acknowledgements rotate
-//!   through them, because two checkpoints free a segment that holds no live body.
+//! * The *watermark* is free space that the broker leaves alone. Below it producers lose their
+//!   credit, and messages already in flight use what remains.
+//! * The *reserve* is a few spare segments, allocated in advance so that no other process can take
+//!   them. Acknowledgements rotate through them, because two checkpoints free a segment that holds
+//!   no live body.
 
 use crate::block::UNIT;
 use crate::io::Volume;
@@ -93,7 +95,8 @@ impl SpaceMonitor {
             min_free_bytes.unwrap_or((volume.total_bytes / 10).min(MAX_DEFAULT_WATERMARK));
         SpaceMonitor {
             segment_bytes,
-            // If another process takes all free space, what is unflushed must leave two spare segments without bodies.
+            // If another process takes all free space, what is unflushed must leave two spare
+            // segments without bodies.
             max_unflushed_bytes: if options.spare_segments >= 4 {
                 segment_bytes
             } else {
@@ -112,7 +115,8 @@ impl SpaceMonitor {
         self.low
     }
 
-    /// Returns whether the watermark is near, so that unused space should be reclaimed without delay.
+    /// Returns whether the watermark is near, so that unused space should be reclaimed without
+    /// delay.
     pub(crate) fn is_tight(&self) -> bool {
         self.available / 2 < self.watermark
     }
@@ -126,7 +130,8 @@ impl SpaceMonitor {
     }
 
     pub(crate) fn capacity(&self) -> Capacity {
-        // Up to one and a half segments of `available` lie inside journal files, where a large message cannot go.
+        // Up to one and a half segments of `available` lie inside journal files, where a large
+        // message cannot go.
         let body_bytes = self.available.saturating_sub(self.segment_bytes * 3 / 2);
         Capacity {
             body_bytes,

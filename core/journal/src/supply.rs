@@ -1,7 +1,8 @@
-//! Prepares the next segment before the log needs it, and pre-writes spare files in the background. A flush into space
-//! that was written before is twice as fast as one into fresh space.
+//! Prepares the next segment before the log needs it, and pre-writes spare files in the background.
+//! A flush into space that was written before is twice as fast as one into fresh space.
 //!
-//! A segment is allocated completely before it is used, so a full disk fails an operation here and never a flush.
+//! A segment is allocated completely before it is used, so a full disk fails an operation here and
+//! never a flush.
 //!
 //! Must not know: blocks, batches.
 
@@ -18,11 +19,13 @@ use std::collections::VecDeque;
 
 /// Zeros per write while a start waits for its segment.
 const ZERO_STEP: u64 = 1 << 20;
-/// Zeros per write to a spare. A flush of the log waits behind one such write, so it sets the tail latency.
+/// Zeros per write to a spare. A flush of the log waits behind one such write, so it sets the tail
+/// latency.
 const FILL_STEP: u64 = 256 << 10;
 /// The least interval between those writes, which gives 50 MB/s.
 const FILL_PACE_US: u64 = 5_000;
-/// On a slow disk the interval is this many times what the write took, which leaves most of the disk's time to the log.
+/// On a slow disk the interval is this many times what the write took, which leaves most of the
+/// disk's time to the log.
 const FILL_DUTY_FACTOR: u64 = 3;
 /// After an allocation has found the disk full, the next one waits this long.
 const RETRY_US: u64 = 1_000_000;
@@ -182,13 +185,14 @@ impl Supply {
         }
     }
 
-    /// Records that segments were freed which only a checkpoint of this block replaces. New segment headers state it.
+    /// Records that segments were freed which only a checkpoint of this block replaces. New segment
+    /// headers state it.
     pub(crate) fn set_covered_block(&mut self, block: u64) {
         self.covers = self.covers.max(block);
     }
 
-    /// Moves a segment that holds nothing needed to the pool. Deletes it instead if the pool is full or its size
-    /// differs.
+    /// Moves a segment that holds nothing needed to the pool. Deletes it instead if the pool is
+    /// full or its size differs.
     pub(crate) fn recycle(&mut self, id: u32, size: u64) {
         let max_spares = POOL_SURPLUS + self.spares as usize;
         if size == self.segment_bytes && self.pool.len() + self.recycled.len() < max_spares {
@@ -204,7 +208,8 @@ impl Supply {
         }
     }
 
-    /// Syncs the renames before the files are reused. Otherwise a file could have two names after a crash.
+    /// Syncs the renames before the files are reused. Otherwise a file could have two names after a
+    /// crash.
     pub(crate) fn end_recycling(&mut self) {
         if !self.recycled.is_empty() {
             self.recycling
@@ -216,7 +221,8 @@ impl Supply {
         }
     }
 
-    /// Hands the pending moves and deletions to a caller that runs them before it uses the supply again.
+    /// Hands the pending moves and deletions to a caller that runs them before it uses the supply
+    /// again.
     pub(crate) fn take_recycling_steps(&mut self) -> VecDeque<DiskOp> {
         self.end_recycling();
         self.pool.extend(self.recycled.drain(..));
@@ -228,8 +234,9 @@ impl Supply {
         self.recycling.steps.push_back(DiskOp::Unlink { name });
     }
 
-    /// Plans a new segment that fits a block of `bytes`. For `cut`, see [`SegmentHeader`]. With `pre_write`, a file
-    /// that does not come from the pool has at most that size and is filled with zeros.
+    /// Plans a new segment that fits a block of `bytes`. For `cut`, see [`SegmentHeader`]. With
+    /// `pre_write`, a file that does not come from the pool has at most that size and is filled
+    /// with zeros.
     pub(crate) fn plan(
         &mut self,
         bytes: u64,
@@ -270,7 +277,8 @@ impl Supply {
             }
         }
 
-        // The header and the file's name become durable before the segment takes a block. Otherwise a crash could lose the file, with confirmed blocks in it.
+        // The header and the file's name become durable before the segment takes a block. Otherwise
+        // a crash could lose the file, with confirmed blocks in it.
         let salt = self.rng.next() as u32;
         let header = SegmentHeader {
             store: self.store,
@@ -302,8 +310,8 @@ impl Supply {
         (segment, steps)
     }
 
-    /// Takes the ready segment if a block of `bytes` fits in it. One that is too small is recycled, so that a larger
-    /// one can be prepared.
+    /// Takes the ready segment if a block of `bytes` fits in it. One that is too small is recycled,
+    /// so that a larger one can be prepared.
     pub(crate) fn take(&mut self, bytes: u64) -> Option<Segment> {
         let Next::Ready(segment) = self.next else {
             return None;
@@ -335,8 +343,8 @@ impl Supply {
         self.segment_bytes - UNIT
     }
 
-    /// Begins to prepare a segment for a block of `bytes` with the number `first`, unless one is ready or being
-    /// prepared.
+    /// Begins to prepare a segment for a block of `bytes` with the number `first`, unless one is
+    /// ready or being prepared.
     pub(crate) fn prepare(&mut self, bytes: u64, first: u64, now_us: u64) {
         let spare_fits =
             self.reserve.is_some() && !self.pool.is_empty() && bytes <= self.max_block_bytes();
@@ -437,7 +445,8 @@ impl Supply {
                 let offset = *written;
                 let length = FILL_STEP.min(self.segment_bytes - offset);
                 *written += length;
-                // Each step is synced, because a flush of the log waits behind whatever one sync writes.
+                // Each step is synced, because a flush of the log waits behind whatever one sync
+                // writes.
                 Some(DiskOp::Write {
                     name: FileName::PoolTemp(*number),
                     offset,
@@ -523,7 +532,8 @@ impl Supply {
         Ok(())
     }
 
-    /// Deletes a segment that found the disk full, and schedules the next attempt. That comes at once if deleting a spare makes space for it.
+    /// Deletes a segment that found the disk full, and schedules the next attempt. That comes at
+    /// once if deleting a spare makes space for it.
     fn abandon_next_segment(&mut self, segment: Segment, source: Option<FileName>, now_us: u64) {
         let released = if self.spares_can_make_space(segment.size) {
             self.take_spare()
@@ -660,7 +670,8 @@ mod tests {
         Supply::new([0; 16], 1, 1, segment_bytes, spares, 1, 1)
     }
 
-    /// Runs all operations up to `until_us`, completing each at once. Returns them with their times.
+    /// Runs all operations up to `until_us`, completing each at once. Returns them with their
+    /// times.
     fn run(supply: &mut Supply, from_us: u64, until_us: u64) -> Vec<(u64, DiskOp)> {
         let mut now = from_us;
         let mut done = Vec::new();

@@ -8,7 +8,8 @@ struct Count {
     bytes: u64,
 }
 
-/// A count for each segment from `first` on. Segment ids are dense and only increase, so the counts are a deque.
+/// A count for each segment from `first` on. Segment ids are dense and only increase, so the counts
+/// are a deque.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tally {
     first: u32,

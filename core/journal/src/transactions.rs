@@ -1,5 +1,6 @@
-//! The stored state of transactions: operations written ahead of their commit, branches that are in doubt or decided
-//! heuristically, outcomes of completed branches, client sessions, numbered producers and duplicate ids.
+//! The stored state of transactions: operations written ahead of their commit, branches that are in
+//! doubt or decided heuristically, outcomes of completed branches, client sessions, numbered
+//! producers and duplicate ids.
 //!
 //! Must not know: entries, the counts of segments. The index applies the outcomes to the queues.
 
@@ -234,10 +235,12 @@ pub(crate) struct ProducerRecord {
     pub(crate) at_ms: u64,
 }
 
-/// One queue's part of a commit: the operations that were written ahead, and the part as the commit record holds it.
+/// One queue's part of a commit: the operations that were written ahead, and the part as the commit
+/// record holds it.
 type Committed = (Part, Recorded);
 
-/// All transactions that have stored state, and what is remembered to detect repeated commits and messages.
+/// All transactions that have stored state, and what is remembered to detect repeated commits and
+/// messages.
 #[derive(Debug, Default)]
 pub(crate) struct Transactions {
     remember: Remember,
@@ -286,7 +289,8 @@ impl Transactions {
         self.branches.insert(txn, branch);
     }
 
-    /// Applies a commit record. Returns its parts, and the parts written ahead that it does not refer to.
+    /// Applies a commit record. Returns its parts, and the parts written ahead that it does not
+    /// refer to.
     pub(crate) fn commit(
         &mut self,
         commit: Commit,
@@ -318,8 +322,8 @@ impl Transactions {
         Ok((committed, self.take_unreferenced(txn)))
     }
 
-    /// Applies a prepare record whose batch has its content at `batch`. Returns the parts written ahead that it does
-    /// not refer to.
+    /// Applies a prepare record whose batch has its content at `batch`. Returns the parts written
+    /// ahead that it does not refer to.
     pub(crate) fn prepare(
         &mut self,
         prepare: Prepare,
@@ -379,7 +383,8 @@ impl Transactions {
         Ok(self.take_unreferenced(txn))
     }
 
-    /// Removes and returns the operations written ahead of `part`. They must be those that `part` expects.
+    /// Removes and returns the operations written ahead of `part`. They must be those that `part`
+    /// expects.
     fn take_written_ahead(
         &mut self,
         txn: TxnId,
@@ -431,8 +436,8 @@ impl Transactions {
         })
     }
 
-    /// Applies the start of a run. Drops the open parts, which can never be committed now, and the removals of entries
-    /// that no longer exist.
+    /// Applies the start of a run. Drops the open parts, which can never be committed now, and the
+    /// removals of entries that no longer exist.
     pub(crate) fn start(&mut self, exists: impl Fn(QueueId, Sequence) -> bool) {
         let open: Vec<(TxnId, QueueId)> = self.open.iter().map(|(key, _)| *key).collect();
         for key in &open {
@@ -482,7 +487,8 @@ impl Transactions {
         ))
     }
 
-    /// Applies an operator's decision of a branch or of one part. Returns the parts that it decides.
+    /// Applies an operator's decision of a branch or of one part. Returns the parts that it
+    /// decides.
     pub(crate) fn heuristic(&mut self, heuristic: Heuristic) -> Result<Vec<EndedPart>, ApplyError> {
         let txn = self.in_doubt(&heuristic.xid, "heuristic decision")?;
         let Some(branch) = self.branches.get_mut(&txn) else {
@@ -608,7 +614,8 @@ impl Transactions {
         self.ids.expire(at_ms, self.remember.ids_ms);
     }
 
-    /// Records the producer numbers and duplicate ids among committed operations. The queue must exist.
+    /// Records the producer numbers and duplicate ids among committed operations. The queue must
+    /// exist.
     pub(crate) fn record_deduplication(
         &mut self,
         queue: QueueId,
@@ -639,7 +646,8 @@ impl Transactions {
         }
     }
 
-    /// Records a producer's floor and number if its queue `exists`. Expires old producers in any case.
+    /// Records a producer's floor and number if its queue `exists`. Expires old producers in any
+    /// case.
     #[cold]
     pub(crate) fn record_producer(&mut self, numbering: ProducerRecord, exists: bool) {
         let ProducerRecord {
@@ -665,7 +673,8 @@ impl Transactions {
         }
     }
 
-    /// The parts of open transactions and then those of branches, each with whether it belongs to a branch.
+    /// The parts of open transactions and then those of branches, each with whether it belongs to a
+    /// branch.
     pub(crate) fn parts(&self) -> impl Iterator<Item = (QueueId, &Part, bool)> {
         let open = self
             .open

@@ -1,5 +1,6 @@
-//! A map with an incremental snapshot. The state at one moment can be read a few entries at a time while the map keeps
-//! changing, because a change saves the old value until the snapshot has returned it.
+//! A map with an incremental snapshot. The state at one moment can be read a few entries at a time
+//! while the map keeps changing, because a change saves the old value until the snapshot has
+//! returned it.
 //!
 //! Must not know: what the map holds, who reads the snapshot.
 
@@ -78,7 +79,8 @@ impl<K: Ord + Clone, V: Clone> Watched<K, V> {
         self.entries.remove(key).map(|(_, value)| value)
     }
 
-    /// Saves a value that is about to change, if the snapshot contains it and has not returned it yet.
+    /// Saves a value that is about to change, if the snapshot contains it and has not returned it
+    /// yet.
     fn save_for_snapshot(&mut self, key: &K) {
         let Some(watch) = &mut self.watch else { return };
         if watch.after.as_ref().is_none_or(|after| after < key)
@@ -102,8 +104,9 @@ impl<K: Ord + Clone, V: Clone> Watched<K, V> {
         }
     }
 
-    /// Returns the snapshot's next entry. Each entry that is visited decrements `budget`. `None` means that the snapshot
-    /// is complete if `budget` is still positive, and that `budget` has run out otherwise.
+    /// Returns the snapshot's next entry. Each entry that is visited decrements `budget`. `None`
+    /// means that the snapshot is complete if `budget` is still positive, and that `budget` has run
+    /// out otherwise.
     pub(crate) fn next_in_snapshot(&mut self, budget: &mut usize) -> Option<(K, V)> {
         let watch = self.watch.as_mut()?;
         while *budget > 0 {
@@ -119,7 +122,8 @@ impl<K: Ord + Clone, V: Clone> Watched<K, V> {
             let Some((key, (changed, value))) = self.entries.range((from, Bound::Unbounded)).next()
             else {
                 self.watch = None;
-                // This step visited nothing. The refund also keeps `budget` positive for a complete snapshot.
+                // This step visited nothing. The refund also keeps `budget` positive for a complete
+                // snapshot.
                 *budget += 1;
                 return None;
             };
@@ -157,7 +161,8 @@ mod tests {
                     }
                 }
             };
-            // Take two snapshots, because the second must return the same entries again. The first may end early.
+            // Take two snapshots, because the second must return the same entries again. The first
+            // may end early.
             for ended in [rng.next().is_multiple_of(4), false] {
                 for _ in 0..rng.next() % 30 {
                     change(&mut map, &mut rng);

@@ -1,5 +1,5 @@
-//! Tests the fault planted in the journal. There is only one test, because the choice of fault is global to the
-//! process.
+//! Tests the fault planted in the journal. There is only one test, because the choice of fault is
+//! global to the process.
 
 use packhorse_journal::sim::{CrashMode, Sim, SimDisk};
 use packhorse_journal::{Checkpoints, Options};

@@ -17,8 +17,8 @@ impl Ticket {
     }
 }
 
-/// An ordered list of operations, with their bodies in buffers called pieces. Small bodies are copied into piece 0, and
-/// all other pieces are shared without copying.
+/// An ordered list of operations, with their bodies in buffers called pieces. Small bodies are
+/// copied into piece 0, and all other pieces are shared without copying.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     ops: Vec<Op>,
@@ -48,8 +48,8 @@ impl Batch {
         self.small.len()
     }
 
-    /// Shrinks the buffer of copied bodies if more than half of it is unused, because it stays allocated as long as any
-    /// of those bodies.
+    /// Shrinks the buffer of copied bodies if more than half of it is unused, because it stays
+    /// allocated as long as any of those bodies.
     pub fn shrink(&mut self) {
         if self.small.len() < self.small.capacity() / 2 {
             self.small.shrink_to_fit();
@@ -86,8 +86,8 @@ impl Batch {
         self.urgent
     }
 
-    /// Marks the batch as urgent because a caller waits for an operation that is not urgent by itself, such as an
-    /// acknowledgement that needs a reply.
+    /// Marks the batch as urgent because a caller waits for an operation that is not urgent by
+    /// itself, such as an acknowledgement that needs a reply.
     pub fn require_flush(&mut self) {
         self.urgent = true;
     }
@@ -133,12 +133,14 @@ impl Batch {
         self.ops.push(op);
     }
 
-    /// Takes the last operation back if it matches, so that the caller can extend it and push it again.
+    /// Takes the last operation back if it matches, so that the caller can extend it and push it
+    /// again.
     pub fn pop_if(&mut self, matches: impl FnOnce(&Op) -> bool) -> Option<Op> {
         self.ops.pop_if(|op| matches(op))
     }
 
-    /// Appends an acknowledgement, or extends the previous operation if that acknowledges the preceding entry.
+    /// Appends an acknowledgement, or extends the previous operation if that acknowledges the
+    /// preceding entry.
     #[inline]
     pub fn acknowledge(&mut self, queue: QueueId, sequence: Sequence) {
         if let Some(Op::Acknowledge {
@@ -160,8 +162,8 @@ impl Batch {
         });
     }
 
-    /// Closes the batch to further bodies and returns its pieces, so that a cache can share them. Piece 0 holds the
-    /// copied bodies.
+    /// Closes the batch to further bodies and returns its pieces, so that a cache can share them.
+    /// Piece 0 holds the copied bodies.
     pub fn seal(&mut self) -> &[Bytes] {
         if !self.sealed {
             self.sealed = true;

@@ -1,16 +1,17 @@
-//! Decides which suspects are blamed for a crash (`docs/decisions/0010-poison-guard.md`). Every store applies this rule
-//! at startup.
+//! Decides which suspects are blamed for a crash (`docs/decisions/0010-poison-guard.md`). Every
+//! store applies this rule at startup.
 
 use packhorse_model::{Planted, planted};
 
 /// A suspect is blamed for a crash within this many ms of broker time after its exact mark.
 pub const BLAME_MS: u64 = 10_000;
 
-/// Flag in the time of an exact mark: the suspect was dispatched at that time and then passed its probation, during
-/// which the queue dispatched nothing else and the broker did not crash.
+/// Flag in the time of an exact mark: the suspect was dispatched at that time and then passed its
+/// probation, during which the queue dispatched nothing else and the broker did not crash.
 pub const PASSED: u64 = 1 << 63;
 
-/// Returns the delivery count after a delivery that a restart or a lost connection has interrupted, without charging an attempt.
+/// Returns the delivery count after a delivery that a restart or a lost connection has interrupted,
+/// without charging an attempt.
 ///
 /// All such interruptions together add one, because clients dead-letter by this count.
 pub fn after_interruption(deliveries: u32, attempts: u32) -> u32 {
@@ -20,18 +21,21 @@ pub fn after_interruption(deliveries: u32, attempts: u32) -> u32 {
     deliveries.max(attempts.saturating_add(1))
 }
 
-/// Why the previous run ended, if it did not shut down gracefully. A store cannot tell; whoever opens it says so.
+/// Why the previous run ended, if it did not shut down gracefully. A store cannot tell; whoever
+/// opens it says so.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UncleanExit {
-    /// A panic or abort, which a message may have caused. Messages that were in flight become suspects.
+    /// A panic or abort, which a message may have caused. Messages that were in flight become
+    /// suspects.
     Crash,
-    /// A kill or power cut. Messages that were in flight are flagged as redelivered, and none is a suspect.
+    /// A kill or power cut. Messages that were in flight are flagged as redelivered, and none is a
+    /// suspect.
     Kill,
 }
 
-/// The crash counts of a suspect, in their stored form. The lower 16 bits count the consecutive crashes that it was
-/// blamed for. The upper 16 bits count the crashes in the same series that happened after it had passed its probation.
-/// Such a crash caps the blame count at one.
+/// The crash counts of a suspect, in their stored form. The lower 16 bits count the consecutive
+/// crashes that it was blamed for. The upper 16 bits count the crashes in the same series that
+/// happened after it had passed its probation. Such a crash caps the blame count at one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Blame(pub u32);
 
@@ -41,8 +45,8 @@ impl Blame {
         self.0 & 0xffff
     }
 
-    /// Returns the number of crashes that followed the suspect's delivery but came after its probation, when other
-    /// messages were in delivery too.
+    /// Returns the number of crashes that followed the suspect's delivery but came after its
+    /// probation, when other messages were in delivery too.
     pub fn passed(self) -> u32 {
         self.0 >> 16
     }
@@ -53,8 +57,8 @@ impl Blame {
         Blame(self.crashes().min(crashes) | self.passed() << 16)
     }
 
-    /// Returns the counts after a crash at broker time `crashed_ms`. `marked_ms` is the time of the suspect's exact
-    /// mark in the crashed run, possibly with [`PASSED`] set.
+    /// Returns the counts after a crash at broker time `crashed_ms`. `marked_ms` is the time of the
+    /// suspect's exact mark in the crashed run, possibly with [`PASSED`] set.
     #[must_use]
     pub fn after_crash(self, marked_ms: Option<u64>, crashed_ms: u64) -> Blame {
         let Some(marked_ms) = marked_ms else {

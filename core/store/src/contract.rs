@@ -1,7 +1,8 @@
-//! The store contract: a suite of rules that every store must pass. Enabled by the `contract` feature, for tests.
+//! The store contract: a suite of rules that every store must pass. Enabled by the `contract`
+//! feature, for tests.
 //!
-//! A store implements [`StoreUnderTest`] to say how it is settled, restarted and crashed, and `contract_tests!`
-//! generates one test per rule. The rules must not depend on how a store works.
+//! A store implements [`StoreUnderTest`] to say how it is settled, restarted and crashed, and
+//! `contract_tests!` generates one test per rule. The rules must not depend on how a store works.
 
 use self::found::{Found, FoundQueue, kind, not_in_memory, recover};
 use crate::memory::mix;
@@ -38,19 +39,20 @@ pub trait StoreUnderTest: Sized {
     /// The handle of a shard.
     fn handle(&mut self, shard: ShardId) -> &mut dyn Store;
 
-    /// Blocks until all submitted batches are durable and all loads are answered, so that each handle's next
-    /// [`Store::poll`] reports them.
+    /// Blocks until all submitted batches are durable and all loads are answered, so that each
+    /// handle's next [`Store::poll`] reports them.
     fn settle(&mut self);
 
-    /// Shuts down gracefully, which makes all submitted batches durable, and restarts with `shards` shards.
+    /// Shuts down gracefully, which makes all submitted batches durable, and restarts with `shards`
+    /// shards.
     fn restart(self, shards: u16) -> Self;
 
-    /// Crashes and restarts with `shards` shards. Batches that were not durable may be lost, as far as the contract
-    /// allows. `seed` determines which.
+    /// Crashes and restarts with `shards` shards. Batches that were not durable may be lost, as far
+    /// as the contract allows. `seed` determines which.
     fn crash(self, shards: u16, seed: u64) -> Self;
 
-    /// Advances broker time by `ms` and runs the store's background work. Returns false if the store's clock cannot be
-    /// moved, in which case the rules skip their time-dependent checks.
+    /// Advances broker time by `ms` and runs the store's background work. Returns false if the
+    /// store's clock cannot be moved, in which case the rules skip their time-dependent checks.
     fn pass(&mut self, ms: u64) -> bool {
         let _ = ms;
         false
@@ -65,9 +67,11 @@ pub trait StoreUnderTest: Sized {
 /// Creates an empty store in its first run, with the given number of shards.
 pub type Make<'a, S> = &'a mut dyn FnMut(u16) -> S;
 
-/// Generates one test per rule. Call `contract_tests!(|shards| MyStore::new(shards));` in a test module.
+/// Generates one test per rule. Call `contract_tests!(|shards| MyStore::new(shards));` in a test
+/// module.
 ///
-/// For a store whose rules must share a server, `contract_tests!(list of MyStore)` is an array of each rule's name and function.
+/// For a store whose rules must share a server, `contract_tests!(list of MyStore)` is an array of
+/// each rule's name and function.
 #[macro_export]
 macro_rules! contract_tests {
     (list of $store:ty) => {
@@ -470,7 +474,8 @@ pub fn acknowledged_is_gone<S: StoreUnderTest>(make: Make<'_, S>) {
     }
     build.submit(&mut store, 0);
 
-    // Acknowledge single entries out of order, a range with unused numbers, and an entry in the batch that enqueues it.
+    // Acknowledge single entries out of order, a range with unused numbers, and an entry in the
+    // batch that enqueues it.
     Build::default()
         .acknowledge(A, 7)
         .acknowledge(A, 3)
@@ -689,8 +694,8 @@ pub fn a_relocated_entry_is_in_one_place_at_any_crash<S: StoreUnderTest>(make: M
     }
 }
 
-/// A load returns the live entries of one level in ascending order without gaps. It respects its limits but returns at
-/// least one entry.
+/// A load returns the live entries of one level in ascending order without gaps. It respects its
+/// limits but returns at least one entry.
 pub fn loads_are_ascending_complete_and_of_one_level<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     for n in 0..30u64 {
@@ -766,7 +771,8 @@ pub fn loads_are_ascending_complete_and_of_one_level<S: StoreUnderTest>(make: Ma
     assert_eq!(answers, 2);
 }
 
-/// Each startup gives a queue sequence numbers above all earlier reservations. A reservation counts once it is durable.
+/// Each startup gives a queue sequence numbers above all earlier reservations. A reservation counts
+/// once it is durable.
 pub fn numbers_jump_at_each_start<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     for start in 1..4u64 {
@@ -960,8 +966,8 @@ pub fn a_deleted_queue_takes_its_entries<S: StoreUnderTest>(make: Make<'_, S>) {
     assert_eq!(bodies(&mut store, 1, QueueId(12), 4), [(5, b"z".to_vec())]);
 }
 
-/// A large message's file is reported as written and then as synced, and stays readable after a crash. It is deleted as
-/// soon as its entry is removed, without waiting for a restart.
+/// A large message's file is reported as written and then as synced, and stays readable after a
+/// crash. It is deleted as soon as its entry is removed, without waiting for a restart.
 pub fn large_files_are_whole_once_synced<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let id = LargeId(5);
@@ -1124,7 +1130,8 @@ pub fn an_aborted_large_file_leaves_nothing<S: StoreUnderTest>(make: Make<'_, S>
     }));
 }
 
-/// Each recovery call returns at most the requested number of items, and the last call reports the end.
+/// Each recovery call returns at most the requested number of items, and the last call reports the
+/// end.
 pub fn recovery_comes_in_pages_queues_first<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let mut build = Build::default();

@@ -14,9 +14,9 @@ use packhorse_model::{
     QueueSettings, Sequence, Xid,
 };
 
-/// A request for the bodies of up to `count` live entries of one queue and priority level, in ascending order from
-/// `from`. The reply has at most `bytes` bytes unless its first body is larger. Entries held by an in-doubt branch are
-/// omitted.
+/// A request for the bodies of up to `count` live entries of one queue and priority level, in
+/// ascending order from `from`. The reply has at most `bytes` bytes unless its first body is
+/// larger. Entries held by an in-doubt branch are omitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Load {
     /// The queue.
@@ -60,8 +60,8 @@ pub struct Loaded {
     pub load: Load,
     /// The bytes of all bodies.
     pub buffer: Bytes,
-    /// The bodies in ascending order. The list may include entries that were removed meanwhile, but skips no live
-    /// entry.
+    /// The bodies in ascending order. The list may include entries that were removed meanwhile, but
+    /// skips no live entry.
     pub bodies: Vec<LoadedBody>,
 }
 
@@ -96,20 +96,22 @@ pub enum Event {
         /// The bytes, or `None` if the file is corrupt or unreadable.
         bytes: Option<Bytes>,
     },
-    /// The file system has become full, or has space again. Sent to every shard on each change. While it is full,
-    /// submitted batches wait and are not durable. The store resumes automatically.
+    /// The file system has become full, or has space again. Sent to every shard on each change.
+    /// While it is full, submitted batches wait and are not durable. The store resumes
+    /// automatically.
     Space {
         /// Whether the file system is full.
         full: bool,
     },
-    /// Free space has fallen below the watermark (`low`), or has recovered. While it is low, producers must get no credit;
-    /// messages already in flight may use what [`Capacity`] allows. Sent to every shard when it changes, and with the first
-    /// poll after a start if space is low.
+    /// Free space has fallen below the watermark (`low`), or has recovered. While it is low,
+    /// producers must get no credit; messages already in flight may use what [`Capacity`] allows.
+    /// Sent to every shard when it changes, and with the first poll after a start if space is low.
     LowSpace {
         /// Free space is below the watermark.
         low: bool,
     },
-    /// The store has failed permanently. Nothing more becomes durable, and the process must exit with code 70.
+    /// The store has failed permanently. Nothing more becomes durable, and the process must exit
+    /// with code 70.
     Failed(Failure),
     /// An event for an address in the store's outbox. Shard 0 only.
     Outbox(Box<(Arc<str>, OutboxEvent)>),
@@ -120,9 +122,11 @@ pub enum Event {
 /// How much more a store can take and still record the operations that free space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Capacity {
-    /// Bytes of new message bodies that still fit. [`Event::LowSpace`] comes before this reaches zero.
+    /// Bytes of new message bodies that still fit. [`Event::LowSpace`] comes before this reaches
+    /// zero.
     pub body_bytes: u64,
-    /// Limit for [`crate::Store::unflushed_bytes`]: this much can be written even if another process fills the disk.
+    /// Limit for [`crate::Store::unflushed_bytes`]: this much can be written even if another
+    /// process fills the disk.
     pub unflushed_bytes: u64,
 }
 
@@ -198,7 +202,8 @@ pub enum Recovered {
     Lane(Box<RecoveredLane>),
     /// A keyed value. Every shard gets all of them.
     Meta(Box<Meta>),
-    /// Entries of this shard that stay in a [paged](crate::Store::is_paged) store. Pages come among the entries, in any order.
+    /// Entries of this shard that stay in a [paged](crate::Store::is_paged) store. Pages come among
+    /// the entries, in any order.
     Page(Box<RecoveredPage>),
 }
 
@@ -215,14 +220,16 @@ pub struct RecoveredEntry {
     pub deliveries: u32,
     /// The attempt count.
     pub attempts: u32,
-    /// The entry's crash counts if it is a suspect: the process crashed while the entry may have been in delivery, and
-    /// no consumer has returned it since. A suspect may only be dispatched under an [`crate::Op::ExactMark`].
+    /// The entry's crash counts if it is a suspect: the process crashed while the entry may have
+    /// been in delivery, and no consumer has returned it since. A suspect may only be dispatched
+    /// under an [`crate::Op::ExactMark`].
     pub suspect: Option<Blame>,
     /// The annotations and dead-letter information added since the message was stored.
     pub overlay: Option<Box<Overlay>>,
 }
 
-/// The message numbers that a queue has stored for one producer, within the limits of [`crate::Remember`].
+/// The message numbers that a queue has stored for one producer, within the limits of
+/// [`crate::Remember`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveredProducer {
     /// The queue.

@@ -1,5 +1,5 @@
-//! The reference semantics of all operations: replays a log into the state that recovery returns. The code is
-//! deliberately simple, because every other store is tested against it.
+//! The reference semantics of all operations: replays a log into the state that recovery returns.
+//! The code is deliberately simple, because every other store is tested against it.
 //!
 //! This module must not know about tickets, flushes or shards.
 
@@ -37,8 +37,8 @@ struct Entry {
     attempts: u32,
     overlay: Option<Box<Overlay>>,
     suspect: Option<Suspect>,
-    /// Whether an in-doubt branch removes this entry. A held entry is not loaded, and dispatch marks do not change its
-    /// counts.
+    /// Whether an in-doubt branch removes this entry. A held entry is not loaded, and dispatch
+    /// marks do not change its counts.
     held: bool,
     origin: Option<Origin>,
 }
@@ -136,8 +136,8 @@ impl Entry {
         }
     }
 
-    /// Updates the entry for a restart. `marked` is whether a dispatch mark covers it, and `crashed_ms` is `None` after
-    /// a graceful shutdown.
+    /// Updates the entry for a restart. `marked` is whether a dispatch mark covers it, and
+    /// `crashed_ms` is `None` after a graceful shutdown.
     fn on_restart(&mut self, marked: bool, crashed_ms: Option<u64>) {
         // Entries that are held, or leaving for the dead-letter queue, are never dispatched.
         if self.held
@@ -435,7 +435,8 @@ impl Image {
             .get_mut(&key.sequence)
     }
 
-    /// Applies an operation to a large-message file. Returns the file's new length, or `None` if it no longer exists.
+    /// Applies an operation to a large-message file. Returns the file's new length, or `None` if it
+    /// no longer exists.
     pub(crate) fn large(&mut self, op: &LargeOp) -> Option<u64> {
         match op {
             LargeOp::Begin { id } => {
@@ -486,8 +487,8 @@ impl Image {
         self.files.retain(|_, file| !file.bytes.is_empty());
     }
 
-    /// Applies a restart at broker time `started_ms`, and reserves new sequence numbers for every queue. `crashed_ms`
-    /// is the time of the crash, or `None` after a graceful shutdown.
+    /// Applies a restart at broker time `started_ms`, and reserves new sequence numbers for every
+    /// queue. `crashed_ms` is the time of the crash, or `None` after a graceful shutdown.
     pub(crate) fn start(&mut self, crashed_ms: Option<u64>, started_ms: u64) {
         let moving = self.moving();
         for (id, queue) in &mut self.queues {
@@ -576,8 +577,8 @@ impl Image {
         None
     }
 
-    /// Returns the in-doubt operations, producers and duplicate ids of the queues that `owned` accepts. With `all`,
-    /// also returns the branches, remembered outcomes and sessions.
+    /// Returns the in-doubt operations, producers and duplicate ids of the queues that `owned`
+    /// accepts. With `all`, also returns the branches, remembered outcomes and sessions.
     pub(crate) fn recover_transactions(
         &self,
         owned: impl Fn(QueueId) -> bool,
@@ -602,8 +603,8 @@ impl Image {
         out
     }
 
-    /// Loads bodies of one priority level. Skips held entries, which cannot be dispatched, and large messages, whose
-    /// content is in files.
+    /// Loads bodies of one priority level. Skips held entries, which cannot be dispatched, and
+    /// large messages, whose content is in files.
     pub(crate) fn load(&self, load: Load) -> Loaded {
         let mut buffer = Vec::new();
         let mut bodies = Vec::new();

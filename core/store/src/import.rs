@@ -1,4 +1,5 @@
-//! Rebuilds what a store has recovered in an empty store, using only the operations that every store has.
+//! Rebuilds what a store has recovered in an empty store, using only the operations that every
+//! store has.
 
 use crate::{
     Ahead, Batch, Body, Commit, Decide, Figures, Heuristic, HeuristicOutcome, LaneOp, Op,
@@ -17,10 +18,11 @@ use packhorse_model::{
 
 const BATCH_BYTES: usize = 2 << 20;
 const BATCH_OPS: usize = 16_384;
-/// An import replays every remembered commit, and a long-lived client has millions. Clients query only their latest
-/// commits, so only this many are copied.
+/// An import replays every remembered commit, and a long-lived client has millions. Clients query
+/// only their latest commits, so only this many are copied.
 const COMMITS_PER_SESSION: u64 = 1024;
-/// A queue that exists only during the import, for the non-persistent totals of branches. It is transient, so it uses up no id.
+/// A queue that exists only during the import, for the non-persistent totals of branches. It is
+/// transient, so it uses up no id.
 const SCRATCH_QUEUE: QueueId = QueueId(1 << 62);
 
 /// The empty store that an [`Importer`] fills.
@@ -90,7 +92,8 @@ impl<T: ImportTarget> Importer<T> {
         Ok(importer)
     }
 
-    /// Returns the target, to which a large message's content must be written before its entry is added.
+    /// Returns the target, to which a large message's content must be written before its entry is
+    /// added.
     pub fn target(&mut self) -> &mut T {
         &mut self.target
     }
@@ -331,7 +334,8 @@ impl<T: ImportTarget> Importer<T> {
             decided,
         } = branch;
 
-        // A store derives the non-persistent count from the difference between a part's totals and its operations.
+        // A store derives the non-persistent count from the difference between a part's totals and
+        // its operations.
         if volatile > 0 {
             let totals = Figures {
                 adds: volatile,
@@ -453,7 +457,8 @@ fn create_placeholder(id: QueueId) -> Op {
 }
 
 impl RecoveredSession {
-    /// Keeps only the latest commits by raising the session's floor, below which the broker answers that the outcome is unknown. Returns `None` if no commit remains.
+    /// Keeps only the latest commits by raising the session's floor, below which the broker answers
+    /// that the outcome is unknown. Returns `None` if no commit remains.
     pub fn latest_commits(mut self: Box<Self>) -> Option<Box<RecoveredSession>> {
         let &(_, latest) = self.runs.last()?;
         let floor = self
@@ -469,7 +474,8 @@ impl RecoveredSession {
 }
 
 impl Remember {
-    /// The limits for copying a store, during which nothing may expire. The broker applies its own limits when it starts.
+    /// The limits for copying a store, during which nothing may expire. The broker applies its own
+    /// limits when it starts.
     pub fn unexpiring() -> Remember {
         Remember {
             branches_ms: u64::MAX,

@@ -1,8 +1,9 @@
 //! Operations of lanes, and what recovery returns of them.
 //!
-//! These operations only do a lane's bookkeeping. Messages enter and leave queues through the ordinary operations in
-//! the same batch, which makes both atomic: an arrival is [`Op::Enqueue`] with [`LaneOp::Arrive`], and a completed
-//! handover is [`Op::Acknowledge`] with [`LaneOp::Release`].
+//! These operations only do a lane's bookkeeping. Messages enter and leave queues through the
+//! ordinary operations in the same batch, which makes both atomic: an arrival is [`Op::Enqueue`]
+//! with [`LaneOp::Arrive`], and a completed handover is [`Op::Acknowledge`] with
+//! [`LaneOp::Release`].
 
 use crate::{Op, Run};
 use alloc::boxed::Box;
@@ -14,23 +15,27 @@ use packhorse_model::LaneId;
 /// The state of entries that were handed to a peer without an answer so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Handover {
-    /// The entries are withheld from consumers. A restart neither flags them as redelivered nor keeps them as suspects.
+    /// The entries are withheld from consumers. A restart neither flags them as redelivered nor
+    /// keeps them as suspects.
     Moving,
-    /// The entries were taken back, although the peer may have them too. They are ordinary entries, and may be gone.
+    /// The entries were taken back, although the peer may have them too. They are ordinary entries,
+    /// and may be gone.
     InDoubt,
 }
 
 /// Maps consecutive numbers of an epoch to sequence numbers of the source queue.
 pub type HandoverRun = Run<Handover>;
 
-/// Maps consecutive sequence numbers of a queue to those in the messages' first queue. The tag is their route.
+/// Maps consecutive sequence numbers of a queue to those in the messages' first queue. The tag is
+/// their route.
 pub type OriginRun = Run<Bytes>;
 
-/// A change to one end of a lane. A lane outlives its queue, whose deletion only ends the handovers.
+/// A change to one end of a lane. A lane outlives its queue, whose deletion only ends the
+/// handovers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LaneOp {
-    /// Creates the lane if necessary, and makes `epoch` its current epoch, open and with floor 0 unless it is open already.
-    /// At a target, this is the fence.
+    /// Creates the lane if necessary, and makes `epoch` its current epoch, open and with floor 0
+    /// unless it is open already. At a target, this is the fence.
     Open {
         /// The new epoch.
         epoch: u64,
@@ -59,7 +64,8 @@ pub enum LaneOp {
         epoch: u64,
         /// Raises the epoch's floor.
         floor: u64,
-        /// Origins of persistent entries that this batch has added before. An origin is removed with its entry.
+        /// Origins of persistent entries that this batch has added before. An origin is removed
+        /// with its entry.
         origins: Vec<OriginRun>,
     },
     /// Drops epochs with their floors and handovers. The number of the current epoch is kept.

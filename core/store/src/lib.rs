@@ -1,9 +1,9 @@
-//! Defines durability: operations, batches, tickets, and the [`Store`] trait that the journal, memory and SQL stores
-//! implement.
+//! Defines durability: operations, batches, tickets, and the [`Store`] trait that the journal,
+//! memory and SQL stores implement.
 //!
-//! A *batch* holds the operations of one turn of one shard, and is applied atomically and in order. A *ticket* numbers
-//! a shard's batches consecutively. `Durable { up_to }` always covers a prefix of that shard's tickets. This crate must
-//! not know about files, SQL, queue logic or protocols.
+//! A *batch* holds the operations of one turn of one shard, and is applied atomically and in order.
+//! A *ticket* numbers a shard's batches consecutively. `Durable { up_to }` always covers a prefix
+//! of that shard's tickets. This crate must not know about files, SQL, queue logic or protocols.
 //!
 //! Every implementation must follow three rules:
 //!
@@ -13,8 +13,10 @@
 //!
 //! # Where to start reading
 //!
-//! 1. [`Store`] is a shard's handle. It takes a [`Batch`] of [`Op`]s, reports [`Event`]s, and lists the [`Recovered`] state at startup.
-//! 2. `image.rs` defines what each operation means. It is the state of the memory store (feature `memory`).
+//! 1. [`Store`] is a shard's handle. It takes a [`Batch`] of [`Op`]s, reports [`Event`]s, and lists
+//!    the [`Recovered`] state at startup.
+//! 2. `image.rs` defines what each operation means. It is the state of the memory store (feature
+//!    `memory`).
 //! 3. `contract.rs` holds the tests that every store must pass (feature `contract`).
 //!
 //! [`Importer`] turns recovered state back into batches, for migration and salvage.
@@ -70,8 +72,8 @@ use packhorse_model::{BrokerClock, BrokerId};
 /// How many additional sequence numbers each startup reserves for every queue.
 pub const RESERVE: u64 = 1 << 20;
 
-/// One shard's handle to the store. It is called per turn rather than per message, never blocks, and does not reveal
-/// where data is stored.
+/// One shard's handle to the store. It is called per turn rather than per message, never blocks,
+/// and does not reveal where data is stored.
 pub trait Store {
     /// The ticket that the next [`submit`](Store::submit) will return.
     fn next_ticket(&self) -> Ticket;
@@ -79,14 +81,17 @@ pub trait Store {
     /// Submits a batch. [`poll`](Store::poll) reports [`Event::Durable`] once it is durable.
     fn submit(&mut self, batch: Batch) -> Ticket;
 
-    /// Performs one operation on a large message's file. Operations on the same file take effect in order.
+    /// Performs one operation on a large message's file. Operations on the same file take effect in
+    /// order.
     fn large(&mut self, op: LargeOp);
 
-    /// Requests message bodies. The reply is [`Event::Loaded`], which may omit entries whose batch is not yet durable.
+    /// Requests message bodies. The reply is [`Event::Loaded`], which may omit entries whose batch
+    /// is not yet durable.
     fn load(&mut self, load: Load);
 
-    /// Returns whether the store answers [`Store::load_entries`] and may recover [`Recovered::Page`]s.
-    /// Whoever opens a store chooses that. Without it, queues keep all their entries in memory.
+    /// Returns whether the store answers [`Store::load_entries`] and may recover
+    /// [`Recovered::Page`]s. Whoever opens a store chooses that. Without it, queues keep all their
+    /// entries in memory.
     fn is_paged(&self) -> bool {
         false
     }
@@ -100,30 +105,34 @@ pub trait Store {
     /// Appends the events since the last call to `out`.
     fn poll(&mut self, out: &mut Vec<Event>);
 
-    /// Appends up to `limit` recovered items to `out`, and returns false when there are no more. Must only be called
-    /// before the first submit. Items arrive in this order:
+    /// Appends up to `limit` recovered items to `out`, and returns false when there are no more.
+    /// Must only be called before the first submit. Items arrive in this order:
     ///
     /// 1. All queues.
     /// 2. This shard's entries, in sequence order within each queue.
-    /// 3. The operations of in-doubt branches in this shard's queues, in their original order within each part.
+    /// 3. The operations of in-doubt branches in this shard's queues, in their original order
+    ///    within each part.
     /// 4. The producers and duplicate ids of this shard's queues.
-    /// 5. On shard 0 only: the branches, the completed branches in time order, and the client sessions.
+    /// 5. On shard 0 only: the branches, the completed branches in time order, and the client
+    ///    sessions.
     /// 6. The origins and lanes of this shard's queues, and all keyed values.
     ///
-    /// Each startup gives every queue sequence numbers that no earlier run could have assigned: it continues at the
-    /// highest reserved number and reserves [`RESERVE`] more.
+    /// Each startup gives every queue sequence numbers that no earlier run could have assigned: it
+    /// continues at the highest reserved number and reserves [`RESERVE`] more.
     fn recover(&mut self, limit: usize, out: &mut Vec<Recovered>) -> bool;
 
     /// Returns the broker's id, which is the store's permanent identity.
     fn broker(&self) -> BrokerId;
 
-    /// Returns the run number. It is 1 at the first startup, grows by 1 with each startup, and is never reused.
+    /// Returns the run number. It is 1 at the first startup, grows by 1 with each startup, and is
+    /// never reused.
     fn run(&self) -> u64;
 
     /// Returns the broker time at this startup, in ms.
     fn started_at_ms(&self) -> u64;
 
-    /// Returns the clock that the store stamps its writes with. By default the store started at monotonic time 0.
+    /// Returns the clock that the store stamps its writes with. By default the store started at
+    /// monotonic time 0.
     fn clock(&self) -> BrokerClock {
         BrokerClock::new(self.started_at_ms(), 0)
     }

@@ -1,7 +1,8 @@
 //! An in-memory store for tests and simulations. It is the reference model for the other stores.
 //!
-//! A [`Memory`] is the store, and each shard has a [`MemoryStore`] handle to it. Batches become durable immediately or
-//! when the test flushes them. A crash keeps all durable batches and an arbitrary prefix of each shard's other batches.
+//! A [`Memory`] is the store, and each shard has a [`MemoryStore`] handle to it. Batches become
+//! durable immediately or when the test flushes them. A crash keeps all durable batches and an
+//! arbitrary prefix of each shard's other batches.
 #![expect(
     clippy::disallowed_types,
     reason = "the handles of all shards and the test share one store, on one thread"
@@ -87,8 +88,8 @@ pub struct MemoryStore {
 }
 
 impl Memory {
-    /// Creates an empty store for `shards` shards, in its first run. With `auto`, batches are durable as soon as they
-    /// are submitted. Otherwise [`Memory::flush`] makes them durable.
+    /// Creates an empty store for `shards` shards, in its first run. With `auto`, batches are
+    /// durable as soon as they are submitted. Otherwise [`Memory::flush`] makes them durable.
     pub fn new(shards: u16, auto: bool) -> Memory {
         Memory::remembering(shards, auto, Remember::default())
     }
@@ -136,7 +137,8 @@ impl Memory {
         self.world.borrow_mut().auto = auto;
     }
 
-    /// While `hold` is true, delays the replies to large-message reads. Passing `false` releases them in request order.
+    /// While `hold` is true, delays the replies to large-message reads. Passing `false` releases
+    /// them in request order.
     pub fn hold_parts(&self, hold: bool) {
         let mut world = self.world.borrow_mut();
         world.hold_parts = hold;
@@ -147,8 +149,8 @@ impl Memory {
         }
     }
 
-    /// While `hold` is true, large-message files do not become durable, even if batches do. Passing `false` releases
-    /// them.
+    /// While `hold` is true, large-message files do not become durable, even if batches do. Passing
+    /// `false` releases them.
     pub fn hold_files(&self, hold: bool) {
         let mut world = self.world.borrow_mut();
         world.hold_files = hold;
@@ -186,7 +188,8 @@ impl Memory {
         }
     }
 
-    /// Simulates a store failure: nothing more becomes durable, and every shard gets [`Event::Failed`].
+    /// Simulates a store failure: nothing more becomes durable, and every shard gets
+    /// [`Event::Failed`].
     pub fn fail(&self, what: &str) {
         let mut world = self.world.borrow_mut();
         world.failed = true;
@@ -197,7 +200,8 @@ impl Memory {
         }
     }
 
-    /// Sends [`Event::LowSpace`] to every shard, and leaves no capacity for bodies while `low`. Batches still become durable.
+    /// Sends [`Event::LowSpace`] to every shard, and leaves no capacity for bodies while `low`.
+    /// Batches still become durable.
     pub fn set_low_space(&self, low: bool) {
         self.world.borrow_mut().capacity.body_bytes = if low { 0 } else { u64::MAX };
         for shard in &mut self.world.borrow_mut().shards {
@@ -210,7 +214,8 @@ impl Memory {
         self.world.borrow_mut().broker = broker;
     }
 
-    /// Makes the store [paged](Store::is_paged), in this run and all later ones. Call it before recovery.
+    /// Makes the store [paged](Store::is_paged), in this run and all later ones. Call it before
+    /// recovery.
     pub fn set_paged(&self, page_entries: usize) {
         self.world.borrow_mut().page_entries = Some(page_entries);
     }
@@ -225,7 +230,8 @@ impl Memory {
         self.world.borrow().image.large_files()
     }
 
-    /// Returns the number of transaction parts that were written ahead and are not yet committed, prepared or dropped.
+    /// Returns the number of transaction parts that were written ahead and are not yet committed,
+    /// prepared or dropped.
     pub fn parts_ahead(&self) -> usize {
         self.world.borrow().image.parts_ahead()
     }
@@ -240,9 +246,9 @@ impl Memory {
         self.world.borrow_mut().now_ms = now_ms;
     }
 
-    /// Simulates a crash and returns the store restarted with `shards` shards. Each shard keeps a prefix of its
-    /// non-durable batches, chosen by `seed`. Existing handles still refer to the old store, like those of a dead
-    /// process.
+    /// Simulates a crash and returns the store restarted with `shards` shards. Each shard keeps a
+    /// prefix of its non-durable batches, chosen by `seed`. Existing handles still refer to the old
+    /// store, like those of a dead process.
     pub fn crash(&self, shards: u16, seed: u64) -> Memory {
         let crashed_ms = self.world.borrow().now_ms;
         self.next_run(shards, seed, Some(crashed_ms))

@@ -1,4 +1,5 @@
-//! Keyed values that the store keeps for the broker without interpreting them, such as bridges and cluster members.
+//! Keyed values that the store keeps for the broker without interpreting them, such as bridges and
+//! cluster members.
 
 use crate::Op;
 use alloc::boxed::Box;
@@ -8,10 +9,11 @@ use core::fmt;
 /// Declares [`MetaKind`] and its decoder from one list.
 macro_rules! meta_kinds {
     ($($(#[$doc:meta])* $name:ident = $number:literal,)*) => {
-        /// The namespaces of keyed values. The numbers are stored, so they must never change or be reused.
+        /// The namespaces of keyed values. The numbers are stored, so they must never change or be
+        /// reused.
         ///
-        /// A store keeps values of every kind, including kinds that are not listed here. Keys and values are specified
-        /// in `docs/formats`.
+        /// A store keeps values of every kind, including kinds that are not listed here. Keys and
+        /// values are specified in `docs/formats`.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[non_exhaustive]
         #[repr(u8)]
@@ -50,11 +52,13 @@ meta_kinds! {
     CatalogCursor = 22,
     /// What the users file held when it was last compared with the catalog.
     UsersFile = 23,
-    /// A binding, declaration or exchange that another node has deleted with a queue which may stay in the cluster.
+    /// A binding, declaration or exchange that another node has deleted with a queue which may stay
+    /// in the cluster.
     KeptRoute = 24,
     /// A fact about this node's place in its cluster. The key is its name.
     NodeFact = 29,
-    /// Another node may hold messages that a queue has lent it. The key is the queue id and the broker id.
+    /// Another node may hold messages that a queue has lent it. The key is the queue id and the
+    /// broker id.
     Loan = 28,
     /// The definition of a durable subscription.
     Subscription = 32,
@@ -84,7 +88,8 @@ meta_kinds! {
     OutboxRow = 56,
 }
 
-/// Sets or deletes one value. All changes of one key must come from the same shard, because only its batches are ordered.
+/// Sets or deletes one value. All changes of one key must come from the same shard, because only
+/// its batches are ordered.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Meta {
     /// The namespace of the key: the number of a [`MetaKind`], or one that a later version defines.

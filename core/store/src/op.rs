@@ -49,8 +49,8 @@ pub enum Op {
         /// Whether the message is stored only to free memory. Recovery skips such messages.
         volatile: bool,
     },
-    /// Removes an inclusive range of entries that were acknowledged or purged. Sequence numbers without an entry are
-    /// ignored.
+    /// Removes an inclusive range of entries that were acknowledged or purged. Sequence numbers
+    /// without an entry are ignored.
     Acknowledge {
         /// The queue.
         queue: QueueId,
@@ -59,8 +59,8 @@ pub enum Op {
         /// The last sequence number.
         last: Sequence,
     },
-    /// An entry was returned after a delivery that counts, or a suspect was returned after any delivery. The entry is
-    /// no longer a suspect.
+    /// An entry was returned after a delivery that counts, or a suspect was returned after any
+    /// delivery. The entry is no longer a suspect.
     Redeliver {
         /// The entry.
         entry: EntryKey,
@@ -86,7 +86,8 @@ pub enum Op {
         /// The overlay in the target queue, including the reason for the move.
         overlay: Box<Overlay>,
     },
-    /// Records that entries in this range may be dispatched from now on, so that recovery flags them as redelivered.
+    /// Records that entries in this range may be dispatched from now on, so that recovery flags
+    /// them as redelivered.
     DispatchMark {
         /// The queue.
         queue: QueueId,
@@ -95,13 +96,14 @@ pub enum Op {
         /// The length of the range.
         count: u32,
     },
-    /// The queue's earlier dispatch marks cover nothing any more, because the outcome of every delivery is recorded.
+    /// The queue's earlier dispatch marks cover nothing any more, because the outcome of every
+    /// delivery is recorded.
     ClearMarks {
         /// The queue.
         queue: QueueId,
     },
-    /// Records exactly which suspects (`docs/decisions/0010-poison-guard.md`) are about to be dispatched. The range is
-    /// inclusive, and sequence numbers that are not suspects are ignored.
+    /// Records exactly which suspects (`docs/decisions/0010-poison-guard.md`) are about to be
+    /// dispatched. The range is inclusive, and sequence numbers that are not suspects are ignored.
     ExactMark {
         /// The queue.
         queue: QueueId,
@@ -109,13 +111,14 @@ pub enum Op {
         first: Sequence,
         /// The last sequence number.
         last: Sequence,
-        /// Broker time of the dispatch, in ms. If [`crate::PASSED`] is set, the suspects have since passed their
-        /// probation.
+        /// Broker time of the dispatch, in ms. If [`crate::PASSED`] is set, the suspects have since
+        /// passed their probation.
         at_ms: u64,
     },
     /// Creates a queue.
     QueueCreate {
-        /// The queue's id, never used before. A transient id does not count towards [`crate::Recovered::NextQueueId`].
+        /// The queue's id, never used before. A transient id does not count towards
+        /// [`crate::Recovered::NextQueueId`].
         id: QueueId,
         /// The queue's name.
         name: QueueName,
@@ -131,9 +134,9 @@ pub enum Op {
         /// All settings.
         settings: QueueSettings,
     },
-    /// Deletes a queue with its entries and all transaction parts in it. An in-doubt branch remains, without its part
-    /// in this queue. That part should first be rolled back by force ([`crate::HeuristicOutcome::PartRolledBack`]),
-    /// because only then is its loss recorded.
+    /// Deletes a queue with its entries and all transaction parts in it. An in-doubt branch
+    /// remains, without its part in this queue. That part should first be rolled back by force
+    /// ([`crate::HeuristicOutcome::PartRolledBack`]), because only then is its loss recorded.
     QueueDelete {
         /// The queue.
         id: QueueId,
@@ -145,22 +148,25 @@ pub enum Op {
         /// The queue may assign sequence numbers below this one.
         up_to: Sequence,
     },
-    /// Records the state of a producer that numbers its messages ([`crate::RecoveredProducer`]). Ignored if the queue
-    /// does not exist.
+    /// Records the state of a producer that numbers its messages ([`crate::RecoveredProducer`]).
+    /// Ignored if the queue does not exist.
     Producer {
         /// The queue.
         queue: QueueId,
         /// The producer.
         producer: ProducerId,
-        /// Numbers below this are no longer tracked: the producer will not resend them, or their state is unknown.
+        /// Numbers below this are no longer tracked: the producer will not resend them, or their
+        /// state is unknown.
         floor: u64,
-        /// The number of a message that this batch enqueues. It is ignored if the producer is not registered. `None`
-        /// registers the producer, and states that none of its numbers from `floor` on has been stored.
+        /// The number of a message that this batch enqueues. It is ignored if the producer is not
+        /// registered. `None` registers the producer, and states that none of its numbers from
+        /// `floor` on has been stored.
         stored: Option<u64>,
         /// Broker time, ms.
         at_ms: u64,
     },
-    /// Records the duplicate id of a message that this batch enqueues. Ignored if the queue does not exist.
+    /// Records the duplicate id of a message that this batch enqueues. Ignored if the queue does
+    /// not exist.
     DuplicateId {
         /// The queue.
         queue: QueueId,
@@ -171,8 +177,8 @@ pub enum Op {
     },
     /// Writes operations of a transaction ahead of its commit or prepare record.
     TxOps(Box<TxOps>),
-    /// Discards what a transaction wrote ahead in a queue, because it was rolled back. If the transaction writes ahead
-    /// in that queue again, its record numbers restart at 0.
+    /// Discards what a transaction wrote ahead in a queue, because it was rolled back. If the
+    /// transaction writes ahead in that queue again, its record numbers restart at 0.
     TxDrop {
         /// The transaction.
         txn: TxnId,
@@ -185,15 +191,17 @@ pub enum Op {
     Prepare(Box<Prepare>),
     /// A prepared branch is decided by its transaction manager.
     Decide(Box<Decide>),
-    /// A prepared branch is decided by an operator, or by its transaction manager after an operator rolled back a part.
+    /// A prepared branch is decided by an operator, or by its transaction manager after an operator
+    /// rolled back a part.
     Heuristic(Box<Heuristic>),
     /// Deletes a branch and any remembered outcome for its xid.
     Forget {
         /// The branch.
         xid: Xid,
     },
-    /// A persistent message returns from another broker to the key that it had before. The queue exists, and the key's earlier
-    /// entry is gone. Dispatch marks from before this operation may no longer cover the key.
+    /// A persistent message returns from another broker to the key that it had before. The queue
+    /// exists, and the key's earlier entry is gone. Dispatch marks from before this operation may
+    /// no longer cover the key.
     Reinsert {
         /// The key.
         entry: EntryKey,
@@ -219,8 +227,8 @@ impl Op {
         }
     }
 
-    /// Returns whether a caller may be waiting for this operation to become durable. A batch without urgent operations
-    /// may wait up to 5 ms to share a flush.
+    /// Returns whether a caller may be waiting for this operation to become durable. A batch
+    /// without urgent operations may wait up to 5 ms to share a flush.
     pub fn urgent(&self) -> bool {
         match self {
             Op::Acknowledge { .. }
@@ -265,7 +273,8 @@ pub enum LargeOp {
         /// The bytes.
         bytes: Bytes,
     },
-    /// Completes the file, and syncs it and its directory entry. The reply is [`crate::Event::LargeSynced`].
+    /// Completes the file, and syncs it and its directory entry. The reply is
+    /// [`crate::Event::LargeSynced`].
     End {
         /// The file.
         id: LargeId,

@@ -1,7 +1,9 @@
-//! A store's outbox: a table into which applications insert messages within their own database transactions.
+//! A store's outbox: a table into which applications insert messages within their own database
+//! transactions.
 //!
-//! The store offers an address to shard 0, which then alternates [`OutboxRequest::Fetch`] and [`OutboxRequest::Finish`]
-//! until it closes the address. A row is deleted in the batch that enqueues its message; see [`Op::outbox_taken`].
+//! The store offers an address to shard 0, which then alternates [`OutboxRequest::Fetch`] and
+//! [`OutboxRequest::Finish`] until it closes the address. A row is deleted in the batch that
+//! enqueues its message; see [`Op::outbox_taken`].
 
 use crate::{MetaKind, Op};
 use alloc::string::String;
@@ -30,7 +32,8 @@ pub enum OutboxEvent {
     Offer,
     /// Answers a fetch with the oldest rows.
     Rows(Vec<OutboxRow>),
-    /// Answers a fetch for a topic with the oldest rows, and with subscriptions that were read after them.
+    /// Answers a fetch for a topic with the oldest rows, and with subscriptions that were read
+    /// after them.
     TopicRows(Vec<OutboxRow>, Vec<OtherNode>),
     /// Answers a look-up.
     Found {
@@ -52,12 +55,14 @@ pub enum OutboxRequest {
     LookUp(String),
     /// The fetched rows are confirmed, except these. A row with an error is not offered again.
     Finish(Vec<(u64, Option<String>)>),
-    /// Ends the offer. Rows of an unfinished fetch were not used. An error applies to all rows of the address.
+    /// Ends the offer. Rows of an unfinished fetch were not used. An error applies to all rows of
+    /// the address.
     Close(Option<String>),
 }
 
 impl Op {
-    /// Returns the operation that deletes a fetched row. For a store without an outbox it deletes a key that was never set.
+    /// Returns the operation that deletes a fetched row. For a store without an outbox it deletes a
+    /// key that was never set.
     pub fn outbox_taken(row: u64) -> Op {
         Op::meta(
             MetaKind::OutboxRow,

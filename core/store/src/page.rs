@@ -1,4 +1,5 @@
-//! Entries that stay in the store until their queue asks for them (`docs/decisions/0030-queue-paging.md`).
+//! Entries that stay in the store until their queue asks for them
+//! (`docs/decisions/0030-queue-paging.md`).
 
 use crate::RecoveredEntry;
 use alloc::vec::Vec;
@@ -84,8 +85,9 @@ impl Summary {
 
 /// A group of entries that recovery summarizes instead of listing them individually.
 ///
-/// Pages may overlap each other and listed entries in range, but every entry is recovered exactly once. A page has no
-/// suspect, and no entry that a branch holds, that is moving over a lane, or whose overlay says that it is leaving.
+/// Pages may overlap each other and listed entries in range, but every entry is recovered exactly
+/// once. A page has no suspect, and no entry that a branch holds, that is moving over a lane, or
+/// whose overlay says that it is leaving.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RecoveredPage {
@@ -136,7 +138,8 @@ impl RecoveredPage {
     }
 }
 
-/// A request for the first `count` entries of one queue and priority level in `first..=last`, without their bodies.
+/// A request for the first `count` entries of one queue and priority level in `first..=last`,
+/// without their bodies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LoadEntries {
     /// The queue.
@@ -151,12 +154,14 @@ pub struct LoadEntries {
     pub count: u32,
 }
 
-/// The answer to [`LoadEntries`]. It reflects every batch, of any shard, that was reported durable before the request.
+/// The answer to [`LoadEntries`]. It reflects every batch, of any shard, that was reported durable
+/// before the request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoadedEntries {
     /// The request.
     pub load: LoadEntries,
-    /// The entries in ascending order, volatile and large ones included, with their current counts and overlays.
-    /// Fewer than `count` means that there are no more. `suspect` is `None`. Those that a branch holds may be missing.
+    /// The entries in ascending order, volatile and large ones included, with their current counts
+    /// and overlays. Fewer than `count` means that there are no more. `suspect` is `None`. Those
+    /// that a branch holds may be missing.
     pub entries: Vec<RecoveredEntry>,
 }

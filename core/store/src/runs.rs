@@ -120,7 +120,8 @@ impl<T: Clone + PartialEq> Runs<T> {
         }
         self.remove(run.keys());
 
-        // Merge with the run before. A merge with the run after has that run's last key, so the insertion replaces it.
+        // Merge with the run before. A merge with the run after has that run's last key, so the
+        // insertion replaces it.
         if let Some(key) = run.first.checked_sub(1)
             && self
                 .by_last

@@ -1,8 +1,8 @@
 //! The contents of transaction records, and the transaction state that recovery returns.
 //!
-//! A transaction's work in one queue is its *part*. Most of a large part is *written ahead* in [`TxOps`] records of
-//! about 1 MiB, so that no record is long. The commit or prepare record states how much was written ahead, and a log
-//! that contains less is corrupt.
+//! A transaction's work in one queue is its *part*. Most of a large part is *written ahead* in
+//! [`TxOps`] records of about 1 MiB, so that no record is long. The commit or prepare record states
+//! how much was written ahead, and a log that contains less is corrupt.
 
 use crate::{Batch, Body, Stored};
 use alloc::boxed::Box;
@@ -20,15 +20,17 @@ use packhorse_model::{
 pub enum TxnOp {
     /// A persistent message that the transaction adds.
     Enqueue {
-        /// The zero-based position among the messages that the part adds. Non-persistent messages use up an index but
-        /// have no operation. The message's sequence number will be the part's first sequence number plus this index.
+        /// The zero-based position among the messages that the part adds. Non-persistent messages
+        /// use up an index but have no operation. The message's sequence number will be the part's
+        /// first sequence number plus this index.
         index: u32,
         /// The message's head.
         head: Head,
         /// The message's content.
         content: Stored,
     },
-    /// The transaction settles a delivery of a stored entry, and withholds the entry from other consumers.
+    /// The transaction settles a delivery of a stored entry, and withholds the entry from other
+    /// consumers.
     Acknowledge {
         /// The entry.
         sequence: Sequence,
@@ -39,14 +41,15 @@ pub enum TxnOp {
         /// How a commit returns the entry to its queue. `None` means that a commit removes it.
         redelivery: Option<Arc<Redelivery>>,
     },
-    /// The producer's number for a message that the transaction adds. On commit it takes effect like
-    /// [`crate::Op::Producer`], with the time of the committing record.
+    /// The producer's number for a message that the transaction adds. On commit it takes effect
+    /// like [`crate::Op::Producer`], with the time of the committing record.
     Number {
         /// The producer.
         producer: ProducerId,
         /// The message's number.
         number: u64,
-        /// Numbers below this are no longer tracked: the producer will not resend them, or their state is unknown.
+        /// Numbers below this are no longer tracked: the producer will not resend them, or their
+        /// state is unknown.
         floor: u64,
     },
     /// The duplicate id of a message that the transaction adds. On commit it takes effect like
@@ -62,9 +65,9 @@ impl TxnOp {
     }
 }
 
-/// The state of an entry that was released, modified or rejected in a transaction. The commit applies it like
-/// [`crate::Op::Redeliver`]. A rejected entry's overlay marks it as leaving for the dead-letter queue
-/// ([`packhorse_model::DeadLetter::leaving`]).
+/// The state of an entry that was released, modified or rejected in a transaction. The commit
+/// applies it like [`crate::Op::Redeliver`]. A rejected entry's overlay marks it as leaving for the
+/// dead-letter queue ([`packhorse_model::DeadLetter::leaving`]).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Redelivery {
     /// The new delivery count.
@@ -100,14 +103,15 @@ pub struct Numbers {
 pub struct TxnPart {
     /// The operations, in their original order.
     pub ops: Vec<TxnOp>,
-    /// The buffers that the bodies in `ops` refer to while the part travels between shards. Empty once the part is in a
-    /// batch, where the bodies refer to the batch's pieces.
+    /// The buffers that the bodies in `ops` refer to while the part travels between shards. Empty
+    /// once the part is in a batch, where the bodies refer to the batch's pieces.
     pub pieces: Vec<Bytes>,
     /// How much of the part was written ahead.
     pub ahead: Ahead,
     /// For a commit, the sequence numbers of the added messages, if there are any.
     pub numbers: Option<Numbers>,
-    /// Messages that were dropped from the part as duplicates. Only used while the part travels between shards.
+    /// Messages that were dropped from the part as duplicates. Only used while the part travels
+    /// between shards.
     pub duplicates: Figures,
 }
 
@@ -133,10 +137,12 @@ impl TxnPart {
 
 /// Operations of a part that are written ahead of the commit or prepare record.
 ///
-/// The store keeps them until that record refers to them or [`crate::Op::TxDrop`] discards them. Recovery drops any
-/// that no record refers to. Until then they have no effect, so an entry that they remove is still an ordinary entry.
+/// The store keeps them until that record refers to them or [`crate::Op::TxDrop`] discards them.
+/// Recovery drops any that no record refers to. Until then they have no effect, so an entry that
+/// they remove is still an ordinary entry.
 ///
-/// In this and all other transaction records, a part is ignored if its queue has been deleted meanwhile.
+/// In this and all other transaction records, a part is ignored if its queue has been deleted
+/// meanwhile.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TxOps {
     /// The transaction.
@@ -191,12 +197,12 @@ impl AddAssign for Figures {
     }
 }
 
-/// Prepares a branch, which is then in doubt. The store keeps the bodies that it adds, and *holds* the entries that it
-/// removes.
+/// Prepares a branch, which is then in doubt. The store keeps the bodies that it adds, and *holds*
+/// the entries that it removes.
 ///
-/// A held entry stays stored, is no longer a suspect, is unaffected by dispatch marks, and is not loaded. A commit
-/// removes it, or returns it as the operation's [`Redelivery`] specifies. A rollback returns it with the operation's
-/// delivery and attempt counts.
+/// A held entry stays stored, is no longer a suspect, is unaffected by dispatch marks, and is not
+/// loaded. A commit removes it, or returns it as the operation's [`Redelivery`] specifies. A
+/// rollback returns it with the operation's delivery and attempt counts.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Prepare {
     /// The transaction.
@@ -205,7 +211,8 @@ pub struct Prepare {
     pub xid: Xid,
     /// The name of the client that started the branch.
     pub client: Arc<str>,
-    /// The parts, sorted by queue id. Each has the totals for the whole part, including non-persistent messages.
+    /// The parts, sorted by queue id. Each has the totals for the whole part, including
+    /// non-persistent messages.
     pub parts: Vec<(QueueId, TxnPart, Figures)>,
     /// Wall clock, ms.
     pub wall_ms: i64,
@@ -239,8 +246,8 @@ pub enum HeuristicOutcome {
     PartRolledBack(QueueId),
 }
 
-/// Like [`Decide`], but the branch stays, without its parts, until [`crate::Op::Forget`]. The exception is
-/// [`HeuristicOutcome::PartRolledBack`], which ends only one part.
+/// Like [`Decide`], but the branch stays, without its parts, until [`crate::Op::Forget`]. The
+/// exception is [`HeuristicOutcome::PartRolledBack`], which ends only one part.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Heuristic {
     /// The branch.
@@ -261,7 +268,8 @@ pub struct Heuristic {
     pub at_ms: u64,
 }
 
-/// A part of a branch that an operator rolled back separately, by forcing the purge or deletion of its queue.
+/// A part of a branch that an operator rolled back separately, by forcing the purge or deletion of
+/// its queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LostPart {
     /// The queue.
@@ -287,15 +295,16 @@ pub struct RecoveredBranch {
     pub wall_ms: i64,
     /// Broker time of the prepare, ms.
     pub at_ms: u64,
-    /// The totals of the surviving operations in each in-doubt part. Parts without surviving operations are omitted.
+    /// The totals of the surviving operations in each in-doubt part. Parts without surviving
+    /// operations are omitted.
     pub parts: Vec<(QueueId, Figures)>,
     /// Parts that an operator rolled back.
     pub lost: Vec<LostPart>,
-    /// Number of operations that were lost because their messages were not persistent. It refers to the branch as
-    /// prepared, regardless of what happened to its parts later.
+    /// Number of operations that were lost because their messages were not persistent. It refers to
+    /// the branch as prepared, regardless of what happened to its parts later.
     pub volatile: u64,
-    /// An operator's decision for the whole branch. Never [`HeuristicOutcome::PartRolledBack`], which is listed in
-    /// `lost`.
+    /// An operator's decision for the whole branch. Never [`HeuristicOutcome::PartRolledBack`],
+    /// which is listed in `lost`.
     pub decided: Option<Box<Heuristic>>,
 }
 
@@ -313,7 +322,8 @@ pub struct RecoveredOp {
 /// The recovered form of a [`TxnOp`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum RecoveredWork {
-    /// A message that the branch adds. Its body is not in memory, which buffer 0 in `content` indicates.
+    /// A message that the branch adds. Its body is not in memory, which buffer 0 in `content`
+    /// indicates.
     Enqueue {
         /// As in [`TxnOp::Enqueue`].
         index: u32,
@@ -322,8 +332,8 @@ pub enum RecoveredWork {
         /// The length of the body, or the file of a large message.
         content: Content,
     },
-    /// An entry that the branch removes. The entry itself was recovered earlier, with the counts that it had when it
-    /// was dispatched, because dispatch marks do not affect it.
+    /// An entry that the branch removes. The entry itself was recovered earlier, with the counts
+    /// that it had when it was dispatched, because dispatch marks do not affect it.
     Acknowledge {
         /// The entry's sequence number.
         sequence: Sequence,
@@ -360,17 +370,18 @@ pub struct RecoveredSession {
     pub used_ms: u64,
 }
 
-/// Limits on how long and how many branch outcomes, client sessions, producers and duplicate ids a store remembers. The
-/// store must never remember a branch outcome that the transaction home has forgotten.
+/// Limits on how long and how many branch outcomes, client sessions, producers and duplicate ids a
+/// store remembers. The store must never remember a branch outcome that the transaction home has
+/// forgotten.
 ///
-/// - An item expires when it reaches its age limit. Ages are checked at startup and, against the record's time, before
-///   a record adds an item.
-/// - Above the count limit, the oldest items are evicted first. Ties between branches go to the earlier record, and
-///   ties between sessions to the lower id.
-/// - An unknown session may be a forgotten one, so its first commit number becomes its floor, and lower numbers stay
-///   unknown.
-/// - A message number from an unknown producer is ignored. A record without a message registers the producer and its
-///   floor.
+/// - An item expires when it reaches its age limit. Ages are checked at startup and, against the
+///   record's time, before a record adds an item.
+/// - Above the count limit, the oldest items are evicted first. Ties between branches go to the
+///   earlier record, and ties between sessions to the lower id.
+/// - An unknown session may be a forgotten one, so its first commit number becomes its floor, and
+///   lower numbers stay unknown.
+/// - A message number from an unknown producer is ignored. A record without a message registers the
+///   producer and its floor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Remember {
     /// How long the outcome of a completed branch is remembered, ms of broker time.
@@ -381,15 +392,19 @@ pub struct Remember {
     pub sessions_ms: u64,
     /// Maximum number of remembered sessions.
     pub sessions_max: u32,
-    /// Maximum gaps between the numbers of one session or producer. Beyond that, the lowest numbers are forgotten.
+    /// Maximum gaps between the numbers of one session or producer. Beyond that, the lowest numbers
+    /// are forgotten.
     pub gaps_max: u32,
-    /// How long a producer that numbers its messages is remembered after its last use, ms of broker time.
+    /// How long a producer that numbers its messages is remembered after its last use, ms of broker
+    /// time.
     pub producers_ms: u64,
-    /// Maximum number of remembered producers over all queues. A producer counts once for each queue that it uses.
+    /// Maximum number of remembered producers over all queues. A producer counts once for each
+    /// queue that it uses.
     pub producers_max: u32,
     /// How long a duplicate id is remembered after its message was stored, ms of broker time.
     pub ids_ms: u64,
-    /// Maximum number of remembered duplicate ids over all queues. An id counts once for each queue that has it.
+    /// Maximum number of remembered duplicate ids over all queues. An id counts once for each queue
+    /// that has it.
     pub ids_max: u32,
 }
 

@@ -18,11 +18,12 @@ pub(crate) struct LogPosition {
     pub(crate) store: [u8; 16],
     /// The number of the current run.
     pub(crate) run: u32,
-    /// The covered block: the last one issued. Recovery replays from the next block on. `chain` is this block's header
-    /// CRC.
+    /// The covered block: the last one issued. Recovery replays from the next block on. `chain` is
+    /// this block's header CRC.
     pub(crate) block: u64,
     pub(crate) chain: u32,
-    /// The position after the covered block. The next block is there, or at the start of the next segment.
+    /// The position after the covered block. The next block is there, or at the start of the next
+    /// segment.
     pub(crate) place: Place,
     pub(crate) broker_ms: u64,
     pub(crate) wall_ms: i64,
@@ -30,8 +31,8 @@ pub(crate) struct LogPosition {
     pub(crate) stopped: bool,
 }
 
-/// A checkpoint's header. It lies within the first sector of the file's first 4 KiB, and is written after everything
-/// else is durable.
+/// A checkpoint's header. It lies within the first sector of the file's first 4 KiB, and is written
+/// after everything else is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) position: LogPosition,
@@ -78,7 +79,8 @@ impl Header {
         out
     }
 
-    /// Decodes a header. Returns `None` if it is corrupt, and its version as the error if that is unsupported.
+    /// Decodes a header. Returns `None` if it is corrupt, and its version as the error if that is
+    /// unsupported.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Result<Header, u32>> {
         let mut reader = Reader::new(bytes);
         let magic = reader.take(8).ok()?;

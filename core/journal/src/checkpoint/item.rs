@@ -46,7 +46,8 @@ pub(crate) enum Item<'a> {
         id: QueueId,
         facts: QueueFacts,
     },
-    /// Entries that are live, and described by their Enqueue in the log. Formats 1 to 6 only, like `Numbers`.
+    /// Entries that are live, and described by their Enqueue in the log. Formats 1 to 6 only, like
+    /// `Numbers`.
     Listed {
         queue: QueueId,
         ranges: Ranges<'a>,

@@ -1,4 +1,5 @@
-//! Unit tests of checkpoints: what the walk writes, slice by slice, and what recovery rebuilds from it.
+//! Unit tests of checkpoints: what the walk writes, slice by slice, and what recovery rebuilds from
+//! it.
 
 mod compaction;
 mod lanes;
@@ -266,7 +267,8 @@ fn place(n: u32) -> Place {
     }
 }
 
-/// Returns the items of a complete checkpoint, taken in slices of `most` entries. Calls `between` between slices.
+/// Returns the items of a complete checkpoint, taken in slices of `most` entries. Calls `between`
+/// between slices.
 fn take(
     index: &mut Index,
     boundary: Place,
@@ -356,8 +358,8 @@ fn a_checkpoint_plus_later_blocks_equals_the_whole_log() {
             with_lanes: seed >= 640,
             ..empty()
         };
-        // The checkpoint is taken in the third of four runs. The first three end in a crash or, for the highest seeds,
-        // a kill.
+        // The checkpoint is taken in the third of four runs. The first three end in a crash or, for
+        // the highest seeds, a kill.
         let starts = [(2, 6), (3, FIRST), (4, 39)];
         let blocks = (0..40).map(|n| match starts.iter().find(|(_, at)| *at == n) {
             Some((run, _)) => {
@@ -381,7 +383,8 @@ fn a_checkpoint_plus_later_blocks_equals_the_whole_log() {
         for (meta, content) in all[..=FIRST].iter() {
             before.apply(meta, *content).unwrap();
         }
-        // The index applies transactions in slices, some of which fall between the checkpoint's slices.
+        // The index applies transactions in slices, some of which fall between the checkpoint's
+        // slices.
         let mut slices = Rng::new(seed + 1);
         let mut index = Index::new(2);
         index.set_slice(1 + (slices.next() % 3) as usize);
@@ -437,7 +440,8 @@ fn a_checkpoint_plus_later_blocks_equals_the_whole_log() {
                 _ => {}
             }
         }
-        // A queue that is created after the covered block is accounted for again when its block is replayed.
+        // A queue that is created after the covered block is accounted for again when its block is
+        // replayed.
         let next_queue = index.next_queue();
         let mut whole = Fold::new(REMEMBER);
         for (meta, content) in all.iter() {
@@ -743,7 +747,8 @@ fn a_large_branch_is_written_in_slices_while_it_completes() {
             }
         }
         slices += 1;
-        // The branch is rolled back after the first slice, but the checkpoint still records it as it was.
+        // The branch is rolled back after the first slice, but the checkpoint still records it as
+        // it was.
         if !std::mem::replace(&mut ended, true) {
             let decide = Decide {
                 xid: xid.clone(),

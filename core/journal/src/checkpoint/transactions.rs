@@ -1,5 +1,5 @@
-//! The checkpoint items for transactions. They reflect the moment at which the checkpoint began, because the effect of
-//! a transaction record depends on the state before it.
+//! The checkpoint items for transactions. They reflect the moment at which the checkpoint began,
+//! because the effect of a transaction record depends on the state before it.
 
 use super::item::{Item, put_stored, read_stored};
 use super::walk::SLICE_BYTES;
@@ -173,8 +173,8 @@ pub(super) struct TransactionWriter {
 }
 
 impl TransactionWriter {
-    /// Writes more items while `budget` (in entries) and the slice's size allow. Returns true once all are written.
-    /// Counts the referenced bodies per segment in `referenced`.
+    /// Writes more items while `budget` (in entries) and the slice's size allow. Returns true once
+    /// all are written. Counts the referenced bodies per segment in `referenced`.
     pub(super) fn write_slice(
         &mut self,
         transactions: &mut Transactions,
@@ -194,8 +194,8 @@ impl TransactionWriter {
         false
     }
 
-    /// Writes the next item, and queues its operations for later. Returns false if the budget is used up or no item is
-    /// left.
+    /// Writes the next item, and queues its operations for later. Returns false if the budget is
+    /// used up or no item is left.
     fn write_next_item(
         &mut self,
         transactions: &mut Transactions,

@@ -53,7 +53,8 @@ enum Cursor {
 /// An incremental walk over the index that produces a checkpoint's items.
 #[derive(Debug)]
 pub(crate) struct Walk {
-    /// The end of the covered block. Entries stored beyond it are left out, because replay restores them.
+    /// The end of the covered block. Entries stored beyond it are left out, because replay restores
+    /// them.
     boundary: Place,
     cursor: Cursor,
     writer: TransactionWriter,
@@ -62,7 +63,8 @@ pub(crate) struct Walk {
 }
 
 impl Walk {
-    /// Starts a walk. From now on, the index remembers relocated entries and the current state of the transactions.
+    /// Starts a walk. From now on, the index remembers relocated entries and the current state of
+    /// the transactions.
     pub(crate) fn new(index: &mut Index, boundary: Place) -> Walk {
         index.watch(true);
         Walk {
@@ -88,8 +90,8 @@ impl Walk {
         self.referenced.iter().map(|(id, _)| id)
     }
 
-    /// Appends the next slice to a section. It visits up to `max_entries` entries, or fewer if it reaches the limit on queues
-    /// or bytes.
+    /// Appends the next slice to a section. It visits up to `max_entries` entries, or fewer if it
+    /// reaches the limit on queues or bytes.
     pub(crate) fn slice(&mut self, index: &mut Index, out: &mut Vec<u8>, max_entries: usize) {
         let mut steps = SLICE_QUEUES;
         let mut budget = max_entries;
@@ -174,7 +176,8 @@ impl Walk {
         out: &mut Vec<u8>,
     ) {
         self.cursor = Cursor::Entries { queue: id, from: 0 };
-        // If the queue was deleted meanwhile, replaying the blocks after the covered one deletes it too.
+        // If the queue was deleted meanwhile, replaying the blocks after the covered one deletes it
+        // too.
         let Some(queue) = index.queue(id) else { return };
 
         for (key, page) in queue.pages.iter_after(after) {
@@ -222,7 +225,8 @@ impl Walk {
 
             let note = queue.note(entry.sequence);
             *budget = budget.saturating_sub(if note.is_some() { NOTE_COST } else { 1 });
-            // Volatile entries do not survive a start, and the replay restores those stored beyond the boundary.
+            // Volatile entries do not survive a start, and the replay restores those stored beyond
+            // the boundary.
             if entry.is_volatile() || (!entry.is_large() && entry.place > self.boundary) {
                 continue;
             }
@@ -272,8 +276,8 @@ impl Walk {
         }
     }
 
-    /// Writes a Moved item for each entry relocated since the last call. Must also be called after the last slice,
-    /// until the checkpoint ends.
+    /// Writes a Moved item for each entry relocated since the last call. Must also be called after
+    /// the last slice, until the checkpoint ends.
     pub(crate) fn moved(&mut self, index: &mut Index, out: &mut Vec<u8>) {
         for (key, stored) in index.moved() {
             if let Stored::Body { place, .. } = stored {

@@ -7,7 +7,8 @@ use crate::io::{DiskOp, FileName};
 use crate::supply::Segment;
 use bytes::Bytes;
 
-/// The run in the header of a cold block. Real runs begin at 1, so recovery never takes one for a block of the log.
+/// The run in the header of a cold block. Real runs begin at 1, so recovery never takes one for a
+/// block of the log.
 pub(crate) const COLD_RUN: u32 = 0;
 /// The first block of the log beyond a cold segment: it holds none.
 pub(crate) const COLD_END: u64 = 0;

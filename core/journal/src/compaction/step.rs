@@ -1,4 +1,5 @@
-//! One step of a pass: reads a bounded amount of bodies and pages, writes them as one cold block, and moves the references.
+//! One step of a pass: reads a bounded amount of bodies and pages, writes them as one cold block,
+//! and moves the references.
 
 use super::ColdSegment;
 use crate::block::HEADER;
@@ -10,7 +11,8 @@ use crate::record::{BATCH_BYTES, ENQUEUE_BYTES, PAGE_BYTES, copies_meta};
 use packhorse_model::{QueueId, Sequence, SortedMap};
 use std::collections::VecDeque;
 
-/// Limits of a step, which bound its memory and its work under the log's lock. Its first body or page may exceed them.
+/// Limits of a step, which bound its memory and its work under the log's lock. Its first body or
+/// page may exceed them.
 const MAX_BYTES: usize = 1 << 20;
 const MAX_ENTRIES: usize = 1024;
 /// Bodies at most this far apart are read together, up to this many bytes.
@@ -49,7 +51,8 @@ struct PageCopy {
     entries: Vec<Paged>,
 }
 
-/// The bodies and pages of one cold block. A step is filled until it closes, and is then read, written and applied to the index.
+/// The bodies and pages of one cold block. A step is filled until it closes, and is then read,
+/// written and applied to the index.
 #[derive(Debug, Default)]
 pub(super) struct Step {
     is_closed: bool,
@@ -150,8 +153,8 @@ impl Step {
         self.page_read == Some(page.extent)
     }
 
-    /// Adds a page with the bodies that are `wanted` by sequence and segment. With [`Admission::Full`], the bodies from the
-    /// returned sequence on are left for a later step.
+    /// Adds a page with the bodies that are `wanted` by sequence and segment. With
+    /// [`Admission::Full`], the bodies from the returned sequence on are left for a later step.
     pub(super) fn add_page(
         &mut self,
         queue: QueueId,
@@ -224,7 +227,8 @@ impl Step {
         Some(DiskOp::read_at(start, end - start.offset))
     }
 
-    /// Keeps the bodies of a read that match their checksums. Returns the segment of each other one.
+    /// Keeps the bodies of a read that match their checksums. Returns the segment of each other
+    /// one.
     pub(super) fn on_bodies(&mut self, bytes: &[u8]) -> Vec<u32> {
         let start = self
             .reading

@@ -22,7 +22,8 @@ impl Occupancy {
         self.bytes + self.bodies * ENQUEUE_BYTES as u64
     }
 
-    /// Less than half of it is live. The allowance for header and padding keeps a filled cold segment from counting as sparse.
+    /// Less than half of it is live. The allowance for header and padding keeps a filled cold
+    /// segment from counting as sparse.
     fn is_sparse(&self) -> bool {
         self.bodies > 0 && 2 * self.weight() < self.size.saturating_sub(2 * UNIT).max(UNIT)
     }
@@ -35,7 +36,8 @@ pub(crate) struct Selector {
     allowance: u64,
     /// The weights of the sparse segments at the last selection.
     previous: Map<u32, u64>,
-    /// A sparse segment was new or shrinking at the last selection, so the next may choose differently.
+    /// A sparse segment was new or shrinking at the last selection, so the next may choose
+    /// differently.
     pub(crate) is_unsettled: bool,
 }
 
@@ -47,8 +49,9 @@ impl Selector {
         }
     }
 
-    /// Returns the victims of the next pass, the emptiest first, if the segments that consumers have left alone since the last
-    /// call exceed twice their live bytes by more than the allowance. `segments` are in order of id.
+    /// Returns the victims of the next pass, the emptiest first, if the segments that consumers
+    /// have left alone since the last call exceed twice their live bytes by more than the
+    /// allowance. `segments` are in order of id.
     pub(crate) fn select(
         &mut self,
         segments: impl Iterator<Item = Occupancy>,
@@ -61,7 +64,8 @@ impl Selector {
             .collect();
         let previous = std::mem::replace(&mut self.previous, weights);
 
-        // Skip segments that are new or have shrunk by more than an eighth: consumers may empty them without any copying.
+        // Skip segments that are new or have shrunk by more than an eighth: consumers may empty
+        // them without any copying.
         sparse.retain(|segment| {
             previous
                 .get(&segment.id)

@@ -11,7 +11,8 @@ use crate::transactions::Open;
 use packhorse_model::{EntryKey, Head, Map, QueueId, Sequence, SortedMap};
 use packhorse_store::Runs;
 
-/// Entries that a checkpoint of format 6 or older lists by sequence only. [`Fold::fill`] finds them in the log.
+/// Entries that a checkpoint of format 6 or older lists by sequence only. [`Fold::fill`] finds them
+/// in the log.
 #[derive(Default)]
 pub(super) struct Listed {
     /// Inclusive ranges, sorted.
@@ -40,8 +41,8 @@ fn with_note(sequence: Sequence, head: Head, stored: Stored, note: Note) -> Page
 }
 
 impl Fold {
-    /// Loads the sections of a checkpoint. Returns the segments that hold live data. The blocks of those with listed
-    /// entries must be passed to [`Fold::fill`].
+    /// Loads the sections of a checkpoint. Returns the segments that hold live data. The blocks of
+    /// those with listed entries must be passed to [`Fold::fill`].
     pub(crate) fn load(
         &mut self,
         next_queue: u64,

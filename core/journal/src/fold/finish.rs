@@ -30,8 +30,8 @@ pub(super) fn recovered_queue(id: QueueId, queue: &QueueIndex) -> Recovered {
 }
 
 impl Fold {
-    /// Fills the empty `live` index at broker time `now_ms`. Returns what each shard recovers, queues first, and the
-    /// number of entries.
+    /// Fills the empty `live` index at broker time `now_ms`. Returns what each shard recovers,
+    /// queues first, and the number of entries.
     pub(crate) fn finish(
         mut self,
         live: &mut Index,
@@ -91,7 +91,8 @@ impl Fold {
         (recovered, total)
     }
 
-    /// Moves a queue into the live index, and appends what its shard recovers besides the pages on disk.
+    /// Moves a queue into the live index, and appends what its shard recovers besides the pages on
+    /// disk.
     fn finish_queue(
         &mut self,
         id: QueueId,
@@ -204,8 +205,9 @@ impl Fold {
         by_shard
     }
 
-    /// Returns for each shard the operations of branches, the producers and the duplicate ids. The second result is for
-    /// shard 0: the branches themselves, completed branches and client sessions.
+    /// Returns for each shard the operations of branches, the producers and the duplicate ids. The
+    /// second result is for shard 0: the branches themselves, completed branches and client
+    /// sessions.
     pub(super) fn recovered_transactions(
         &self,
         shards: u16,

@@ -77,7 +77,8 @@ impl Fold {
             .flat_map(|(id, queue)| queue.pages.iter().map(move |page| (id, page)))
     }
 
-    /// Reads all pages, so that [`Fold::finish`] lists their entries too. They stay paged in the index.
+    /// Reads all pages, so that [`Fold::finish`] lists their entries too. They stay paged in the
+    /// index.
     pub(crate) fn list_pages(&mut self, read: ReadPage<'_>) -> Result<(), ApplyError> {
         for (id, queue) in self.index.queues() {
             for page in queue.pages.iter() {

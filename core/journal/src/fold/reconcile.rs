@@ -17,7 +17,8 @@ const SKIPPED_QUEUE_IDS: u64 = 1 << 16;
 /// A fold that rebuilds pages drops other entries once it has this many.
 const MAX_HISTORY_ENTRIES: u64 = 1 << 19;
 
-/// An entry whose location is lost. Later records treat it like any other, and its body never passes a check.
+/// An entry whose location is lost. Later records treat it like any other, and its body never
+/// passes a check.
 fn unlocated(sequence: Sequence) -> Paged {
     let flags = HeadFlags::PERSISTENT;
     let format = ContentFormat::default();
@@ -97,7 +98,8 @@ impl Fold {
         }
     }
 
-    /// Adds the entries of damaged pages as `history` has them. They count as delivered, because the pages' counts are lost.
+    /// Adds the entries of damaged pages as `history` has them. They count as delivered, because
+    /// the pages' counts are lost.
     pub(crate) fn replace_pages(&mut self, pages: &[(QueueId, Page)], history: &mut Fold) {
         for (id, page) in pages {
             for sequence in sequences(page) {
@@ -139,7 +141,8 @@ impl Fold {
         self.substitute_conflicting_queues(tolerance)
     }
 
-    /// Renames the queues that have lost their definition, or whose name a newer queue has. Returns their new ids.
+    /// Renames the queues that have lost their definition, or whose name a newer queue has. Returns
+    /// their new ids.
     fn substitute_conflicting_queues(
         &mut self,
         tolerance: &mut Tolerance,
@@ -182,7 +185,8 @@ impl Fold {
         renamed
     }
 
-    /// Replaces a queue by an ordinary one with its messages and a substitute name, or drops it if nothing uses it.
+    /// Replaces a queue by an ordinary one with its messages and a substitute name, or drops it if
+    /// nothing uses it.
     fn substitute(&mut self, id: QueueId) -> Option<QueueId> {
         let mut queue = self.index.take_queue(id)?;
         let new = QueueId(id.serial());
@@ -228,7 +232,8 @@ impl Fold {
         branches.iter().map(|(txn, _)| *txn).collect()
     }
 
-    /// If two branches remove the same entry, the earlier one was rolled back in a gap. Only the later one keeps it.
+    /// If two branches remove the same entry, the earlier one was rolled back in a gap. Only the
+    /// later one keeps it.
     fn drop_repeated_removals(&mut self) {
         let mut held = SortedSet::new();
         for txn in self.branch_ids().iter().rev() {

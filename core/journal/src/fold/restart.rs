@@ -1,5 +1,5 @@
-//! Applies the start of a run: counts a delivery for the entries that the previous run may have dispatched, and after a
-//! crash makes them suspects.
+//! Applies the start of a run: counts a delivery for the entries that the previous run may have
+//! dispatched, and after a crash makes them suspects.
 
 use super::pages::damage;
 use super::{Fold, ReadPage};
@@ -33,7 +33,8 @@ impl Fold {
             queue.facts.next = queue.facts.reserved;
             queue.facts.reserved = queue.facts.reserved.saturating_add(jump);
 
-            // Marks take effect once. The next run uses higher sequences, and marks older entries again.
+            // Marks take effect once. The next run uses higher sequences, and marks older entries
+            // again.
             let mut marks = std::mem::take(&mut queue.facts.marks);
             marks.normalize(0);
 
@@ -48,8 +49,8 @@ impl Fold {
     }
 }
 
-/// Takes the entries that need individual treatment out of their pages and returns them. Counts a delivery for the other
-/// marked entries. Afterwards no page is stale.
+/// Takes the entries that need individual treatment out of their pages and returns them. Counts a
+/// delivery for the other marked entries. Afterwards no page is stale.
 fn restart_pages(
     queue: &mut QueueIndex,
     end: RunEnd,
@@ -125,8 +126,9 @@ fn restart_entries(
             .overlay
             .as_ref()
             .is_some_and(|overlay| overlay.leaves());
-        // No consumer gets an entry that is moving over a lane, held by a branch, or leaving for a dead-letter queue.
-        // The consumer of a held entry has answered, so no crash is blamed on that entry.
+        // No consumer gets an entry that is moving over a lane, held by a branch, or leaving for a
+        // dead-letter queue. The consumer of a held entry has answered, so no crash is blamed on
+        // that entry.
         if moving.contains(&sequence) || held.contains(&sequence) {
             note.suspect = None;
         } else if !is_leaving {

@@ -1,4 +1,5 @@
-//! Reads a fold without turning it into an index, and without holding all entries of its pages in memory.
+//! Reads a fold without turning it into an index, and without holding all entries of its pages in
+//! memory.
 
 use super::finish::recovered_queue;
 use super::{Fold, ReadPage};
@@ -95,7 +96,8 @@ impl Fold {
             .sum::<usize>() as u64
     }
 
-    /// Returns the next entries of a queue in ascending order: at most `limit`, and none only if there are no more.
+    /// Returns the next entries of a queue in ascending order: at most `limit`, and none only if
+    /// there are no more.
     pub(crate) fn entries_from(
         &self,
         id: QueueId,

@@ -19,7 +19,8 @@ pub(crate) struct Tolerance {
     deleted: SortedSet<QueueId>,
     /// Queues whose definition was in a gap.
     pub(super) undefined: SortedSet<QueueId>,
-    /// For each queue, the sequence after its latest message and the number of gaps before that message.
+    /// For each queue, the sequence after its latest message and the number of gaps before that
+    /// message.
     latest: Map<QueueId, (Sequence, usize)>,
     /// The last sequence of each queue in the checkpoint.
     checkpointed: Vec<(QueueId, Sequence)>,
@@ -48,7 +49,8 @@ impl Tolerance {
         }
     }
 
-    /// Records a gap. Unless it follows all blocks that the checkpoint reflects, the checkpoint can hold later messages.
+    /// Records a gap. Unless it follows all blocks that the checkpoint reflects, the checkpoint can
+    /// hold later messages.
     pub(crate) fn on_gap(&mut self, follows_checkpoint: bool) {
         let checkpointed = std::mem::take(&mut self.checkpointed);
         if follows_checkpoint {
@@ -61,7 +63,8 @@ impl Tolerance {
         self.gaps += 1;
     }
 
-    /// The inclusive ranges of sequences that queues skip across gaps. A range has no end if no message follows it.
+    /// The inclusive ranges of sequences that queues skip across gaps. A range has no end if no
+    /// message follows it.
     pub(crate) fn skipped_sequences(
         &self,
         fold: &Fold,
@@ -112,8 +115,8 @@ fn committed_sequences(record: &Record<'_>) -> Vec<(QueueId, Numbers)> {
 }
 
 impl Fold {
-    /// Like [`Fold::apply_with`], but defines missing queues, accepts incomplete transactions and skips records that
-    /// contradict the state.
+    /// Like [`Fold::apply_with`], but defines missing queues, accepts incomplete transactions and
+    /// skips records that contradict the state.
     pub(crate) fn apply_tolerantly(
         &mut self,
         meta: &[u8],
@@ -297,7 +300,8 @@ impl Fold {
         Ok(())
     }
 
-    /// Makes a part expect exactly the written-ahead operations that survive. Returns whether it expected others.
+    /// Makes a part expect exactly the written-ahead operations that survive. Returns whether it
+    /// expected others.
     fn accept_what_is_left(&mut self, txn: TxnId, part: &mut Part) -> bool {
         if part.ahead.records == 0 {
             // Whatever went ahead was discarded in a gap.

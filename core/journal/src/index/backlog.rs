@@ -1,9 +1,10 @@
-//! Applies the operations of decided transactions to the index in slices, so that a transaction with a million
-//! operations does not hold the log's lock for long.
+//! Applies the operations of decided transactions to the index in slices, so that a transaction
+//! with a million operations does not hold the log's lock for long.
 //!
-//! No later block may see the index in between, so none is built while [`Index::is_behind`]. Later records of the same
-//! block can. They rarely depend on the pending operations, because no shard knows the decision yet. A record that does
-//! depend on them first completes them ([`Index::catch_up_for_entries`]).
+//! No later block may see the index in between, so none is built while [`Index::is_behind`]. Later
+//! records of the same block can. They rarely depend on the pending operations, because no shard
+//! knows the decision yet. A record that does depend on them first completes them
+//! ([`Index::catch_up_for_entries`]).
 //!
 //! Must not know: blocks, what is durable.
 
@@ -71,8 +72,9 @@ impl Index {
         }
     }
 
-    /// Applies at most `limit` pending operations, and returns the unused part of the limit. Appends to `unlinks` the
-    /// files of large messages that lose their last reference. An error discards the remaining operations.
+    /// Applies at most `limit` pending operations, and returns the unused part of the limit.
+    /// Appends to `unlinks` the files of large messages that lose their last reference. An error
+    /// discards the remaining operations.
     #[cold]
     pub(crate) fn catch_up(
         &mut self,
@@ -116,8 +118,8 @@ impl Index {
         Ok(limit)
     }
 
-    /// Applies all pending operations if they affect one of these entries. Call it before a record that changes the
-    /// entries.
+    /// Applies all pending operations if they affect one of these entries. Call it before a record
+    /// that changes the entries.
     pub(super) fn catch_up_for_entries(
         &mut self,
         queue: QueueId,
@@ -130,9 +132,9 @@ impl Index {
         Ok(())
     }
 
-    /// Applies all pending operations if they contain producer numbers or duplicate ids, because the order of records
-    /// decides which of these are kept or forgotten. Call it before a record about a producer, a duplicate id or a
-    /// whole queue.
+    /// Applies all pending operations if they contain producer numbers or duplicate ids, because
+    /// the order of records decides which of these are kept or forgotten. Call it before a record
+    /// about a producer, a duplicate id or a whole queue.
     #[cold]
     pub(super) fn catch_up_for_deduplication(
         &mut self,
@@ -148,7 +150,8 @@ impl Index {
     #[cold]
     fn is_pending_for(&self, id: QueueId, first: Sequence, last: Sequence) -> bool {
         let mut tasks = self.backlog.iter().filter(|task| task.queue == id);
-        // The entries that a rollback returns are not in `held` yet if their `Hold` is also pending.
+        // The entries that a rollback returns are not in `held` yet if their `Hold` is also
+        // pending.
         let is_hold_pending = tasks
             .clone()
             .any(|task| matches!(task.resolution, Resolution::Hold));
@@ -256,7 +259,8 @@ fn removed(works: &[StoredWork]) -> impl Iterator<Item = Sequence> {
     })
 }
 
-/// The entries that a commit removes. Consecutive sequences form one range, because most are acknowledged in order.
+/// The entries that a commit removes. Consecutive sequences form one range, because most are
+/// acknowledged in order.
 fn acknowledged_ranges(works: &[StoredWork]) -> impl Iterator<Item = (Sequence, Sequence)> {
     let sequences = works.iter().filter_map(|work| match work {
         Work::Remove {

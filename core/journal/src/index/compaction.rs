@@ -1,7 +1,8 @@
-//! The index's part of compaction: finds what refers to a set of segments, and makes it refer to copies.
+//! The index's part of compaction: finds what refers to a set of segments, and makes it refer to
+//! copies.
 //!
-//! The search runs in slices while the index changes, so it can miss an entry that moves behind its cursor. That entry keeps its
-//! segment alive until a later search finds it.
+//! The search runs in slices while the index changes, so it can miss an entry that moves behind its
+//! cursor. That entry keeps its segment alive until a later search finds it.
 
 use super::{Entry, Index, Place, Stored};
 use crate::page::{Extent, Page, PageKey, Paged};
@@ -29,7 +30,8 @@ pub(crate) enum Pinned {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reference {
     pub(crate) queue: QueueId,
-    /// A message that a transaction adds is described as a volatile entry whose sequence is its index.
+    /// A message that a transaction adds is described as a volatile entry whose sequence is its
+    /// index.
     pub(crate) entry: Entry,
     work: Option<(TxnId, Position)>,
 }
@@ -278,17 +280,20 @@ impl Index {
         self.queues.get(&queue)?.pages.get(key)
     }
 
-    /// The bodies and pages in a segment, and their bytes. A shared body counts for each of its entries.
+    /// The bodies and pages in a segment, and their bytes. A shared body counts for each of its
+    /// entries.
     pub(crate) fn occupancy(&self, segment: u32) -> (u64, u64) {
         self.live.sized(segment)
     }
 
-    /// Returns whether places may change: no checkpoint walks the index, and no decided transaction is partly applied.
+    /// Returns whether places may change: no checkpoint walks the index, and no decided transaction
+    /// is partly applied.
     pub(crate) fn can_move(&self) -> bool {
         self.can_page() && !self.is_behind()
     }
 
-    /// Makes a reference point to a copy of its body, unless it has gone or changed since it was found.
+    /// Makes a reference point to a copy of its body, unless it has gone or changed since it was
+    /// found.
     pub(crate) fn move_body(&mut self, reference: &Reference, to: Place) {
         let Reference { queue, entry, work } = *reference;
         let from = entry.place;
@@ -335,7 +340,8 @@ impl Index {
         Arc::make_mut(part.lists.get_mut(list)?).get_mut(at)
     }
 
-    /// Replaces the bytes of the page at `old`, unless it has gone. The bytes at `new` hold `entries`.
+    /// Replaces the bytes of the page at `old`, unless it has gone. The bytes at `new` hold
+    /// `entries`.
     pub(crate) fn move_page(
         &mut self,
         queue: QueueId,
@@ -361,7 +367,8 @@ impl Index {
                 .add_sized(used.segment, used.bodies.into(), used.bytes);
         }
 
-        // The resolved sources of relocations may hold old places. The next block resolves them again.
+        // The resolved sources of relocations may hold old places. The next block resolves them
+        // again.
         self.pager.sources.clear();
     }
 }

@@ -16,8 +16,9 @@ pub(crate) enum Request {
     Entries(LoadEntries),
 }
 
-/// A search in ascending order that can wait for pages. Each step covers a range of sequences at one moment, so entries
-/// that move between memory and pages in the meantime are found exactly once.
+/// A search in ascending order that can wait for pages. Each step covers a range of sequences at
+/// one moment, so entries that move between memory and pages in the meantime are found exactly
+/// once.
 #[derive(Debug)]
 pub(crate) struct Lookup {
     pub(crate) request: Request,
@@ -118,7 +119,8 @@ impl Lookup {
 }
 
 impl Index {
-    /// Continues a search, skipping entries that are `gone`. Returns the page that it must wait for, if any.
+    /// Continues a search, skipping entries that are `gone`. Returns the page that it must wait
+    /// for, if any.
     pub(crate) fn search(
         &self,
         lookup: &mut Lookup,

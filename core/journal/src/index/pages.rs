@@ -1,7 +1,7 @@
 //! Moves entries between memory and pages.
 //!
-//! Nothing moves while a checkpoint walks the index. A checkpoint therefore sees every entry that stays, and none of its
-//! pages holds an entry that the replay of later blocks adds again.
+//! Nothing moves while a checkpoint walks the index. A checkpoint therefore sees every entry that
+//! stays, and none of its pages holds an entry that the replay of later blocks adds again.
 
 use super::queue::{Contents, Spares};
 use super::{Entry, Index, Note, Place, QueueIndex};
@@ -44,7 +44,8 @@ pub(crate) struct Pager {
     pub(super) spares: Spares,
 }
 
-/// An encoded page that has no place yet. Its entries are missing from the index until [`Index::place_pages`].
+/// An encoded page that has no place yet. Its entries are missing from the index until
+/// [`Index::place_pages`].
 pub(crate) struct Draft {
     pub(crate) queue: QueueId,
     pub(crate) page: Page,
@@ -69,8 +70,8 @@ impl Default for Pager {
 }
 
 impl Pager {
-    /// Adds an entry to a queue's memory. It replaces an entry with the same sequence, and that entry's note, because a
-    /// replay adds entries again that its checkpoint already holds.
+    /// Adds an entry to a queue's memory. It replaces an entry with the same sequence, and that
+    /// entry's note, because a replay adds entries again that its checkpoint already holds.
     #[inline]
     pub(super) fn insert(&mut self, id: QueueId, queue: &mut QueueIndex, entry: Entry) {
         let replaced = entry.sequence <= queue.highest && queue.take(entry.sequence).is_some();
@@ -120,8 +121,8 @@ impl Pager {
     /// How many entries a queue must have in memory to be paged now.
     fn threshold(&self, queue: &QueueIndex) -> usize {
         match self.resident {
-            // Many short queues. Each page is a step larger than the last, which balances the memory of a queue's
-            // directory against that of its resident entries.
+            // Many short queues. Each page is a step larger than the last, which balances the
+            // memory of a queue's directory against that of its resident entries.
             resident if resident / 2 > self.rules.resident_entries => {
                 let step = self.rules.first_page_entries() / 2;
                 let most = self.rules.min_entries();
@@ -133,7 +134,8 @@ impl Pager {
         }
     }
 
-    /// Returns whether the replay has grown enough to justify a checkpoint, and at least by `min_entries`.
+    /// Returns whether the replay has grown enough to justify a checkpoint, and at least by
+    /// `min_entries`.
     pub(crate) fn wants_checkpoint(&self, min_entries: u64) -> bool {
         let index_size = self.resident + self.pages * DIRECTORY_COST;
         let checkpoint_cost = index_size.max(self.rules.resident_entries);
@@ -249,7 +251,8 @@ impl Index {
             && self.can_page()
     }
 
-    /// Takes about `budget` entries out of memory, as pages that fit in `free_bytes` bytes with their records.
+    /// Takes about `budget` entries out of memory, as pages that fit in `free_bytes` bytes with
+    /// their records.
     pub(crate) fn draft_pages(
         &mut self,
         mut budget: usize,
@@ -396,8 +399,8 @@ impl Index {
             .map(|page| page.extent)
     }
 
-    /// Releases what the removed entries of a stale page keep alive. Returned entries move to memory, and so do a few
-    /// scattered survivors, which can then share a new page with others.
+    /// Releases what the removed entries of a stale page keep alive. Returned entries move to
+    /// memory, and so do a few scattered survivors, which can then share a new page with others.
     pub(crate) fn refresh_page(
         &mut self,
         id: QueueId,

@@ -1,4 +1,5 @@
-//! One queue's part of the index. Most queues are empty, so only those with entries have [`Contents`].
+//! One queue's part of the index. Most queues are empty, so only those with entries have
+//! [`Contents`].
 
 use super::{Entry, Note, QueueFacts};
 use crate::line::Line;
@@ -30,7 +31,8 @@ pub(crate) struct Contents {
     pub(crate) pages: Pages,
     /// Origins of the entries that arrived over a lane.
     pub(crate) origins: Runs<Bytes>,
-    /// Entries that prepared branches remove. They stay live until the branch is decided, and loads skip them.
+    /// Entries that prepared branches remove. They stay live until the branch is decided, and loads
+    /// skip them.
     pub(crate) held: SortedSet<Sequence>,
 }
 
@@ -168,7 +170,8 @@ impl QueueIndex {
         self.is_resident(sequence) || self.pages.find(sequence).is_some()
     }
 
-    /// A sequence below which no entry is live. An entry that is later reinserted below it comes with its own mark.
+    /// A sequence below which no entry is live. An entry that is later reinserted below it comes
+    /// with its own mark.
     fn floor(&self) -> Sequence {
         let first = |(_, line): &(u8, Line)| line.from(0).next().map(|entry| entry.sequence);
         let paged = self

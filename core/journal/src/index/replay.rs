@@ -9,8 +9,9 @@ use packhorse_store::Remember;
 impl Index {
     /// Returns an empty index for replaying the log over a checkpoint.
     ///
-    /// A checkpoint is written while the index changes, so a replay repeats some of its effects, and counts of live bodies
-    /// would be wrong. This index keeps none. [`crate::fold::Fold::finish`] computes them as it fills the live index.
+    /// A checkpoint is written while the index changes, so a replay repeats some of its effects,
+    /// and counts of live bodies would be wrong. This index keeps none.
+    /// [`crate::fold::Fold::finish`] computes them as it fills the live index.
     pub(crate) fn for_replay(remember: Remember) -> Index {
         Index {
             is_replay: true,
@@ -43,7 +44,8 @@ impl Index {
         self.recorded_sources.entry(key).or_insert(stored);
     }
 
-    /// Drops what does not survive the end of a run: unprepared transactions, and branches' removals of volatile entries.
+    /// Drops what does not survive the end of a run: unprepared transactions, and branches'
+    /// removals of volatile entries.
     pub(crate) fn end_transactions(&mut self) {
         for queue in self
             .queues

@@ -8,7 +8,8 @@ use packhorse_model::{QueueId, TxnId};
 const STEP: usize = 256;
 
 impl Index {
-    /// Advances a pass, skipping pages that are not before `durable_end`. Returns `None` at the end of the pass, and `Some(None)` if this step found nothing to check.
+    /// Advances a pass, skipping pages that are not before `durable_end`. Returns `None` at the end
+    /// of the pass, and `Some(None)` if this step found nothing to check.
     pub(crate) fn scrub(
         &self,
         stage: &mut Stage,

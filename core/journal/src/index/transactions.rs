@@ -1,5 +1,5 @@
-//! Applies the records of transactions to the index. An added message counts as live from its record on, so that its
-//! segment is kept.
+//! Applies the records of transactions to the index. An added message counts as live from its
+//! record on, so that its segment is kept.
 
 use super::{Index, Place, Stored, refer, release};
 use crate::page::Paged;
@@ -12,8 +12,8 @@ use packhorse_model::{LargeId, QueueId};
 use packhorse_store::Numbers;
 
 impl Index {
-    /// Applies a record of a transaction whose batch has its content at `batch`. The effects on entries are left to
-    /// [`Index::catch_up`].
+    /// Applies a record of a transaction whose batch has its content at `batch`. The effects on
+    /// entries are left to [`Index::catch_up`].
     #[cold]
     pub(super) fn apply_transaction(
         &mut self,

@@ -1,7 +1,8 @@
 //! Group commit: collects batches into blocks, and tracks each block until it is durable.
 //!
-//! A block takes all waiting batches, up to 1 MiB. A second block begins during a flush only if much is waiting or the
-//! flush is slow, because splitting the waiting batches makes two half-empty flushes. Blocks become durable in order.
+//! A block takes all waiting batches, up to 1 MiB. A second block begins during a flush only if
+//! much is waiting or the flush is slow, because splitting the waiting batches makes two half-empty
+//! flushes. Blocks become durable in order.
 
 use super::InitialState;
 use super::pages::PageBatch;
@@ -16,13 +17,16 @@ use packhorse_model::{BrokerClock, EntryKey, LargeId, Now, QueueId, Sequence};
 use packhorse_store::{StoreStatus, Ticket};
 use std::collections::VecDeque;
 
-/// Maximum size of a block, which saturates the disk's bandwidth. A larger batch is a block of its own.
+/// Maximum size of a block, which saturates the disk's bandwidth. A larger batch is a block of its
+/// own.
 const BLOCK_BYTES: u64 = 1 << 20;
 /// A second flush begins beside a running one if this many bytes are waiting.
 const OVERLAP_BYTES: u64 = 256 * 1024;
-/// A second flush also begins if the running one has taken this many times the usual time, and so is starved or stalled.
+/// A second flush also begins if the running one has taken this many times the usual time, and so
+/// is starved or stalled.
 const OVERLAP_AGE: u64 = 4;
-/// After this long without work an empty block follows, which proves to recovery that the last block was confirmed.
+/// After this long without work an empty block follows, which proves to recovery that the last
+/// block was confirmed.
 const IDLE_US: u64 = 1_000_000;
 
 /// A batch that is in no block yet.
@@ -229,7 +233,8 @@ impl Writer {
         bytes
     }
 
-    /// The inclusive ranges of a queue that waiting batches acknowledge. The index does not reflect them yet.
+    /// The inclusive ranges of a queue that waiting batches acknowledge. The index does not reflect
+    /// them yet.
     pub(super) fn waiting_acknowledgements(&self, queue: QueueId) -> Vec<(Sequence, Sequence)> {
         let mut acknowledged = Vec::new();
         for waiting in &self.waiting {
@@ -254,8 +259,8 @@ impl Writer {
         Some((running.next()?, running.next().is_some()))
     }
 
-    /// Returns whether a block should be built now. A batch that is not urgent may wait for `lazy_us`.
-    /// `wants_empty_block` is asked only if there is nothing else to do.
+    /// Returns whether a block should be built now. A batch that is not urgent may wait for
+    /// `lazy_us`. `wants_empty_block` is asked only if there is nothing else to do.
     pub(super) fn is_due(
         &self,
         now_us: u64,
@@ -288,8 +293,8 @@ impl Writer {
         }
     }
 
-    /// Chooses the batches of the next block: at least one if any waits, and more up to `max_bytes`. If the first one fits
-    /// in `preferred_bytes`, so does the block.
+    /// Chooses the batches of the next block: at least one if any waits, and more up to
+    /// `max_bytes`. If the first one fits in `preferred_bytes`, so does the block.
     pub(super) fn plan(&self, max_bytes: u64, preferred_bytes: Option<u64>) -> BlockPlan {
         let mut limit = BLOCK_BYTES.min(max_bytes);
         if let Some(preferred) = preferred_bytes
@@ -348,7 +353,8 @@ impl Writer {
         let meta_bytes = plan.meta_bytes + pages.meta.len();
         let length = plan.length + pages.meta.len() as u64 + pages.content;
 
-        // The first piece holds the header and all metadata. It is filled in last, because the header has the metadata's checksum.
+        // The first piece holds the header and all metadata. It is filled in last, because the
+        // header has the metadata's checksum.
         let mut head = Vec::with_capacity(HEADER + meta_bytes);
         head.resize(HEADER, 0);
         let mut pieces = Vec::with_capacity(2 + plan.batches);
@@ -426,7 +432,8 @@ impl Writer {
         }
     }
 
-    /// Keeps files of large messages until the last block is durable. Returns them if it is durable already.
+    /// Keeps files of large messages until the last block is durable. Returns them if it is durable
+    /// already.
     pub(super) fn defer_unlinks(&mut self, mut unlinks: Vec<LargeId>) -> Vec<LargeId> {
         if let Some(last) = self.in_flight.back_mut() {
             last.unlinks.append(&mut unlinks);
@@ -434,8 +441,8 @@ impl Writer {
         unlinks
     }
 
-    /// Ends the flush of a block, and confirms the tickets of all blocks that are durable now. Returns the files of large
-    /// messages that these blocks release.
+    /// Ends the flush of a block, and confirms the tickets of all blocks that are durable now.
+    /// Returns the files of large messages that these blocks release.
     pub(super) fn on_flushed(
         &mut self,
         number: u64,
@@ -456,7 +463,8 @@ impl Writer {
         self.usual_flush_us = (self.usual_flush_us * 7 + flush_us) / 8;
         self.last_flush_us = now_us;
 
-        // Flushes can finish out of order. Recovery stops at the first missing block, so a block is durable only once all earlier ones are flushed too.
+        // Flushes can finish out of order. Recovery stops at the first missing block, so a block is
+        // durable only once all earlier ones are flushed too.
         let mut unlinks = Vec::new();
         while let Some(block) = self.in_flight.pop_front_if(|block| block.is_flushed) {
             self.durable_block = block.number;

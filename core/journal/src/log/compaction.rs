@@ -10,9 +10,11 @@ use crate::io::{DiskOp, IoError, IoErrorKind, IoResult};
 use crate::supply::Supply;
 use packhorse_model::Map;
 
-/// While batches arrive, compaction pauses after each step for this many times the duration of the step's write. Its writes then delay fewer than one confirm in a hundred.
+/// While batches arrive, compaction pauses after each step for this many times the duration of the
+/// step's write. Its writes then delay fewer than one confirm in a hundred.
 const PAUSE_FACTOR: u64 = 128;
-/// The shortest pause under load is this fraction of a review interval, because a step also holds the lock.
+/// The shortest pause under load is this fraction of a review interval, because a step also holds
+/// the lock.
 const MIN_PAUSE_FRACTION: u64 = 16;
 /// The longest pause, in review intervals, so that one stalled write does not stop compaction.
 const MAX_PAUSE_REVIEWS: u64 = 2;
@@ -47,7 +49,8 @@ impl CompactionContext<'_> {
                 .is_none_or(|bytes| bytes >= self.supply.max_block_bytes())
     }
 
-    /// Takes the supply's next segment unless the log is about to need it, and moves the log past it.
+    /// Takes the supply's next segment unless the log is about to need it, and moves the log past
+    /// it.
     fn open_cold_segment(&mut self) -> Option<ColdSegment> {
         let active = self.segments.active();
         let capacity = self.supply.max_block_bytes();
@@ -196,7 +199,8 @@ impl Compactor {
             return Progress::None;
         }
 
-        // Wait until the log has rolled past the cold segment. Loads and checkpoints treat only the places before the log's durable end as readable and covered.
+        // Wait until the log has rolled past the cold segment. Loads and checkpoints treat only the
+        // places before the log's durable end as readable and covered.
         let is_ahead_of_log = self
             .cold
             .as_ref()
@@ -253,7 +257,8 @@ impl Compactor {
                 self.write_us = now_us.saturating_sub(started_us);
                 self.statistics.written_bytes += bytes;
             }
-            // A copy-on-write file system can refuse a write into allocated space. Nothing refers to the block yet.
+            // A copy-on-write file system can refuse a write into allocated space. Nothing refers
+            // to the block yet.
             (Running::Write { .. }, Err(error)) if error.kind == IoErrorKind::NoSpace => {
                 self.cold = None;
                 return Ok(self.abandon_pass(cx, now_us));
@@ -263,7 +268,8 @@ impl Compactor {
         Ok(Progress::None)
     }
 
-    /// Pauses after a step. The pause is short if no confirm can suffer, or if producers are about to run out of space.
+    /// Pauses after a step. The pause is short if no confirm can suffer, or if producers are about
+    /// to run out of space.
     pub(super) fn pause(&mut self, reclaimer: &Reclaimer, is_space_tight: bool, now_us: u64) {
         let write_us = std::mem::take(&mut self.write_us);
         let review_us = reclaimer.review_us();

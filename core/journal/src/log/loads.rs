@@ -45,7 +45,8 @@ impl Loads {
         self.jobs.values().any(|job| job.reads_from(segment))
     }
 
-    /// Begins or continues the search for a load's entries. Once it is complete, answers the load or reads the bodies.
+    /// Begins or continues the search for a load's entries. Once it is complete, answers the load
+    /// or reads the bodies.
     pub(super) fn search(&mut self, shard: u16, mut lookup: Lookup, cx: &mut LoadContext<'_>) {
         let Lookup { queue, request, .. } = lookup;
         if cx.index.is_behind_in(queue) {

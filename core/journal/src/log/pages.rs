@@ -8,7 +8,8 @@ use crate::page::{Extent, PageKey};
 use crate::record::{BATCH_BYTES, copies_meta};
 use packhorse_model::QueueId;
 
-/// A block may page one entry for this many bytes of its metadata. That is more entries than the block can add, so paging keeps up.
+/// A block may page one entry for this many bytes of its metadata. That is more entries than the
+/// block can add, so paging keeps up.
 const META_BYTES_PER_ENTRY: usize = 32;
 /// Pages that a block may write in addition, to work off a backlog.
 const EXTRA_PAGES: usize = 4;
@@ -85,7 +86,8 @@ impl Refresher {
         }
     }
 
-    /// Reads the round's next page. Returns whether it left pages that are not durable yet for a later round.
+    /// Reads the round's next page. Returns whether it left pages that are not durable yet for a
+    /// later round.
     pub(super) fn read_next(
         &mut self,
         index: &mut Index,
@@ -112,7 +114,8 @@ impl Refresher {
         has_deferred
     }
 
-    /// Ends the read of a page. Returns whether the page can be refreshed now. Otherwise it returns to the round.
+    /// Ends the read of a page. Returns whether the page can be refreshed now. Otherwise it returns
+    /// to the round.
     pub(super) fn on_read(
         &mut self,
         queue: QueueId,
@@ -129,7 +132,8 @@ impl Refresher {
     }
 }
 
-/// Fails if an unreadable page still has entries. Otherwise its segment may have been recycled during the read.
+/// Fails if an unreadable page still has entries. Otherwise its segment may have been recycled
+/// during the read.
 pub(super) fn check_unneeded(
     index: &Index,
     queue: QueueId,

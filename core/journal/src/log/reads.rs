@@ -89,7 +89,9 @@ impl Reads {
 
     /// Queues a read by priority. Pages go first, because a block may be waiting for one.
     ///
-    /// A part of a large message overtakes all but a few body reads. Its parts are requested one at a time, so it would otherwise wait for the whole queue once per part, and delay the messages behind it.
+    /// A part of a large message overtakes all but a few body reads. Its parts are requested one at
+    /// a time, so it would otherwise wait for the whole queue once per part, and delay the messages
+    /// behind it.
     fn insert(&mut self, read: Read) {
         let is_page = |read: &&Read| matches!(read.purpose, Purpose::Page { .. });
         let is_body = |read: &&Read| matches!(read.purpose, Purpose::Bodies { .. });

@@ -1,5 +1,5 @@
-//! Decides when segments are reviewed, which empty ones can be freed, and when a checkpoint is brought forward to free more
-//! (`docs/formats/journal.md`, "Space").
+//! Decides when segments are reviewed, which empty ones can be freed, and when a checkpoint is
+//! brought forward to free more (`docs/formats/journal.md`, "Space").
 
 use crate::checkpointer::{Checkpointer, Summary};
 
@@ -10,7 +10,8 @@ const MAX_REVIEW_US: u64 = 2_000_000;
 /// An early checkpoint must free at least this many times its own size.
 const CHECKPOINT_GAIN: u64 = 16;
 
-/// The schedule of reviews. A *review* frees empty segments, and starts compaction or a checkpoint if that is worthwhile.
+/// The schedule of reviews. A *review* frees empty segments, and starts compaction or a checkpoint
+/// if that is worthwhile.
 #[derive(Debug)]
 pub(super) struct Reclaimer {
     /// Without checkpoints no segment is ever freed.
@@ -98,8 +99,8 @@ impl Reclaimer {
             .any(|checkpoint| checkpoint.is_none_or(|checkpoint| checkpoint.needs(id)))
     }
 
-    /// Returns whether enough of the `empty` segments, given by id and size, wait for a checkpoint. While the log is idle,
-    /// one is enough.
+    /// Returns whether enough of the `empty` segments, given by id and size, wait for a checkpoint.
+    /// While the log is idle, one is enough.
     pub(super) fn wants_checkpoint(
         &self,
         empty: &[(u32, u64)],
@@ -112,7 +113,8 @@ impl Reclaimer {
             .map(|(_, size)| size)
             .sum();
 
-        // A segment that is reused soon saves pre-writing a new one, which competes with the flushes.
+        // A segment that is reused soon saves pre-writing a new one, which competes with the
+        // flushes.
         let worthwhile = (checkpoints.every_bytes() / 4)
             .max(self.segment_bytes)
             .max(CHECKPOINT_GAIN * checkpoints.last_bytes());

@@ -6,7 +6,8 @@ use crate::compaction::COLD_END;
 use crate::supply::{Segment, Supply};
 use packhorse_model::SortedMap;
 
-/// All segments in use. Blocks are appended to the *active* one, and to *roll* is to make the supply's next segment active.
+/// All segments in use. Blocks are appended to the *active* one, and to *roll* is to make the
+/// supply's next segment active.
 pub(super) struct Segments {
     active: Segment,
     /// By id, including the active one.
@@ -51,7 +52,8 @@ impl Segments {
         self.blocked_bytes = None;
     }
 
-    /// Returns the size of the block that the next segment must hold, or `None` if it is too early to prepare one.
+    /// Returns the size of the block that the next segment must hold, or `None` if it is too early
+    /// to prepare one.
     pub(super) fn wanted_bytes(&self, is_wanted_early: bool) -> Option<u64> {
         if self.is_blocked() {
             self.blocked_bytes
@@ -70,7 +72,8 @@ impl Segments {
         self.wants_roll
     }
 
-    /// Rolls before the block `number` of `bytes`. Returns false and blocks the log if no segment is ready for it.
+    /// Rolls before the block `number` of `bytes`. Returns false and blocks the log if no segment
+    /// is ready for it.
     pub(super) fn roll(&mut self, number: u64, bytes: u64, supply: &mut Supply) -> bool {
         let Some(segment) = supply.take(bytes) else {
             self.blocked_bytes = Some(bytes);
@@ -104,7 +107,8 @@ impl Segments {
         self.total_bytes += size;
     }
 
-    /// Returns segments to the supply. From now on, a start needs a checkpoint that covers the block `covered`.
+    /// Returns segments to the supply. From now on, a start needs a checkpoint that covers the
+    /// block `covered`.
     pub(super) fn free(&mut self, ids: &[u32], covered: u64, supply: &mut Supply) {
         for id in ids {
             let info = self.all.remove(id).expect("only a segment in use is freed");

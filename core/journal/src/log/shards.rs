@@ -114,7 +114,8 @@ impl Shards {
         out.append(&mut state.events);
     }
 
-    /// Appends recovered items: queues first, then pages, then the rest. Returns whether more remain.
+    /// Appends recovered items: queues first, then pages, then the rest. Returns whether more
+    /// remain.
     pub(super) fn recover(
         &mut self,
         shard: ShardId,

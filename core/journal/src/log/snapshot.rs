@@ -1,4 +1,5 @@
-//! Decides when files that the log no longer needs may go. Those of a [`Snapshot`] stay until they are copied.
+//! Decides when files that the log no longer needs may go. Those of a [`Snapshot`] stay until they
+//! are copied.
 
 use super::segments::Segments;
 use crate::checkpointer::Summary;
@@ -47,8 +48,8 @@ impl Retention {
         }
     }
 
-    /// Returns whether a file that the log no longer needs must stay. Serving clients comes first: if the log
-    /// `needs_space`, the snapshot is revoked instead.
+    /// Returns whether a file that the log no longer needs must stay. Serving clients comes first:
+    /// if the log `needs_space`, the snapshot is revoked instead.
     pub(super) fn must_keep(&mut self, name: FileName, needs_space: bool) -> bool {
         let Some(pins) = self.pins.as_mut().filter(|pins| !pins.is_revoked) else {
             return false;
@@ -68,7 +69,8 @@ impl Retention {
         is_pinned
     }
 
-    /// Pins what a start from the `newest` checkpoint reads up to `end`, unless a snapshot exists already.
+    /// Pins what a start from the `newest` checkpoint reads up to `end`, unless a snapshot exists
+    /// already.
     pub(super) fn begin_snapshot(
         &mut self,
         head: LogHead,
@@ -102,8 +104,8 @@ impl Retention {
         })
     }
 
-    /// Unpins a file that was copied. Large messages are copied before the first segment. Returns false if the snapshot
-    /// was revoked.
+    /// Unpins a file that was copied. Large messages are copied before the first segment. Returns
+    /// false if the snapshot was revoked.
     pub(super) fn release(&mut self, name: FileName) -> bool {
         let Some(pins) = self.pins.as_mut().filter(|pins| !pins.is_revoked) else {
             return false;

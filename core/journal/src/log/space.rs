@@ -8,7 +8,8 @@ use packhorse_store::{Capacity, Event};
 
 /// Longest delay of a batch that nobody waits for.
 const LAZY_US: u64 = 5_000;
-/// Longest delay of such a batch when space is low. It is longer, because a block takes 4 KiB however few acknowledgements it holds.
+/// Longest delay of such a batch when space is low. It is longer, because a block takes 4 KiB
+/// however few acknowledgements it holds.
 const LAZY_LOW_SPACE_US: u64 = 50_000;
 
 /// What an allocation was for.
@@ -18,7 +19,8 @@ pub(super) enum Allocation {
     LargeFile,
 }
 
-/// What is known about free space. Space is *tight* near the watermark, *low* below it, and *full* after a failed allocation.
+/// What is known about free space. Space is *tight* near the watermark, *low* below it, and *full*
+/// after a failed allocation.
 pub(super) struct DiskSpace {
     /// `None` on a disk that does not report its free space.
     monitor: Option<SpaceMonitor>,
@@ -109,7 +111,8 @@ impl DiskSpace {
             .is_some_and(|monitor| monitor.begin_measurement(now_us))
     }
 
-    /// Ends a measurement, and deletes the files that the journal can spare if space is tight or low.
+    /// Ends a measurement, and deletes the files that the journal can spare if space is tight or
+    /// low.
     pub(super) fn on_measured(
         &mut self,
         available: Option<u64>,

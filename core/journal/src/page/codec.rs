@@ -1,4 +1,5 @@
-//! The bytes of a page: each entry as its difference from the one before (`docs/formats/journal.md`, "Index pages").
+//! The bytes of a page: each entry as its difference from the one before
+//! (`docs/formats/journal.md`, "Index pages").
 
 use super::Paged;
 use crate::bytes_io::{Malformed, Reader, put_u32, put_varint};

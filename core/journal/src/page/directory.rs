@@ -12,7 +12,8 @@ pub(crate) struct PageKey {
     last: Sequence,
 }
 
-/// The pages of a queue, in layers. Pages may overlap in range, for example volatile and persistent ones, but not within a layer. Most queues have one layer.
+/// The pages of a queue, in layers. Pages may overlap in range, for example volatile and persistent
+/// ones, but not within a layer. Most queues have one layer.
 #[derive(Debug, Default)]
 pub(crate) struct Pages {
     /// Keyed by the last sequence that the page had when it was inserted.
@@ -94,7 +95,8 @@ impl Pages {
             .map(Box::as_mut)
     }
 
-    /// For each layer, the first page with a member in the inclusive range and, if given, with entries of `level`.
+    /// For each layer, the first page with a member in the inclusive range and, if given, with
+    /// entries of `level`.
     pub(crate) fn first_in(
         &self,
         first: Sequence,
@@ -123,7 +125,8 @@ impl Pages {
             .map(|(_, page)| page)
     }
 
-    /// Removes the entries of an inclusive range. `changed` sees each page that becomes stale or empty; the latter are dropped.
+    /// Removes the entries of an inclusive range. `changed` sees each page that becomes stale or
+    /// empty; the latter are dropped.
     pub(crate) fn remove(
         &mut self,
         first: Sequence,

@@ -9,7 +9,8 @@ use packhorse_model::Sequence;
 pub(crate) struct Members {
     first: Sequence,
     len: usize,
-    /// A sparse bitmap: `sequence / 64` and the bits of that word, ascending and never 0. Empty for a single range.
+    /// A sparse bitmap: `sequence / 64` and the bits of that word, ascending and never 0. Empty for
+    /// a single range.
     words: Box<[(u64, u64)]>,
 }
 

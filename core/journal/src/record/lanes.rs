@@ -1,4 +1,5 @@
-//! The encoding of lane operations and keyed values. Checkpoint items use the same codes and layouts as these records.
+//! The encoding of lane operations and keyed values. Checkpoint items use the same codes and
+//! layouts as these records.
 
 use super::{close, code, flag_if, open, transactions};
 use crate::bytes_io::{Malformed, Reader, put_bytes, put_u32, put_u64, put_u64s, put_varint};

@@ -344,7 +344,8 @@ fn acknowledgements_cost_a_few_bytes_each() {
     assert!(encoded.meta.len().is_multiple_of(8));
 }
 
-/// Decodes many copies of `whole` with random byte changes and truncations. Returns how many were refused.
+/// Decodes many copies of `whole` with random byte changes and truncations. Returns how many were
+/// refused.
 pub(super) fn read_damaged(whole: &[u8], seed: u64, mut seen: impl FnMut(Record<'_>)) -> u32 {
     let mut rng = crate::bytes_io::Rng::new(seed);
     let mut refused = 0;

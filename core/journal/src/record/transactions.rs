@@ -1,5 +1,5 @@
-//! Encodes transaction records (codes 8 to 13 and 25) and their operations. Checkpoints store operations in the same
-//! form.
+//! Encodes transaction records (codes 8 to 13 and 25) and their operations. Checkpoints store
+//! operations in the same form.
 //!
 //! This module must not know what effect an operation has.
 
@@ -86,8 +86,8 @@ impl<C: Copy> Work<C> {
     }
 }
 
-/// A decoded transaction record. It is boxed in [`super::Record`] to keep that type small, because one is moved for
-/// each message.
+/// A decoded transaction record. It is boxed in [`super::Record`] to keep that type small, because
+/// one is moved for each message.
 #[derive(Debug)]
 pub(crate) enum TxnRecord {
     TxOps(TxOps),
@@ -676,8 +676,8 @@ pub(crate) fn put_id(out: &mut Vec<u8>, id: DuplicateId) {
     out.extend_from_slice(&id.0);
 }
 
-/// Reads a count followed by that many operations. `content` reads the location of an added message, given whether it
-/// is large.
+/// Reads a count followed by that many operations. `content` reads the location of an added
+/// message, given whether it is large.
 pub(crate) fn read_works<C>(
     reader: &mut Reader<'_>,
     content: impl Fn(&mut Reader<'_>, bool) -> Result<C, Malformed>,

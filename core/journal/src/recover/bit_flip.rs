@@ -1,9 +1,11 @@
-//! Corrects one flipped bit in the last blocks of the log, which nothing proves to have been confirmed.
+//! Corrects one flipped bit in the last blocks of the log, which nothing proves to have been
+//! confirmed.
 //!
-//! A torn write leaves whole sectors unchanged. It never leaves a block whose checksums all hold except for one bit.
-//! Such a block was therefore written completely, and may have been confirmed. The checksum locates the bit, which is
-//! corrected on the disk before anything is built on the block. A flipped bit in a body is left alone: as in any other
-//! block, only that entry is lost, when it is read.
+//! A torn write leaves whole sectors unchanged. It never leaves a block whose checksums all hold
+//! except for one bit. Such a block was therefore written completely, and may have been confirmed.
+//! The checksum locates the bit, which is corrected on the disk before anything is built on the
+//! block. A flipped bit in a body is left alone: as in any other block, only that entry is lost,
+//! when it is read.
 //!
 //! Must not handle blocks that are known to have been confirmed: damage there fails the start.
 
@@ -18,7 +20,8 @@ use bytes::Bytes;
 /// CRC32C's polynomial, reflected.
 pub(crate) const POLYNOMIAL: u32 = 0x82f6_3b78;
 
-/// Finds the bit that makes the checksum match when it is flipped. Bits are counted from the lowest of the first byte.
+/// Finds the bit that makes the checksum match when it is flipped. Bits are counted from the lowest
+/// of the first byte.
 pub(crate) fn flipped_bit(seed: u32, bytes: &[u8], expected: u32) -> Option<usize> {
     let wrong = crc(seed, bytes) ^ expected;
     // The effect of a flipped bit on the checksum depends only on the number of bits after it.
@@ -37,8 +40,8 @@ fn flip(bytes: &mut [u8], bit: usize) {
 }
 
 impl Scan<'_, '_> {
-    /// Corrects the missing block if it is at this place and intact except for one bit of its header or metadata.
-    /// Returns whether it did.
+    /// Corrects the missing block if it is at this place and intact except for one bit of its
+    /// header or metadata. Returns whether it did.
     pub(super) fn correct_flipped_bit(
         &mut self,
         at: usize,

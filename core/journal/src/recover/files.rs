@@ -11,7 +11,8 @@ use crate::segment::{HeaderState, SegmentHeader};
 use crate::supply::Supply;
 use packhorse_model::sort_by_key;
 
-/// How many of the last segments are read past the page cache, because they may hold a block whose flush failed: two with blocks, and those that were ready or skipped.
+/// How many of the last segments are read past the page cache, because they may hold a block whose
+/// flush failed: two with blocks, and those that were ready or skipped.
 const UNCACHED: u32 = 8;
 
 /// The files in `journal/` and `pool/`.
@@ -31,7 +32,8 @@ pub(super) struct Files {
 }
 
 impl Files {
-    /// The block that a checkpoint must cover because earlier segments were freed, or 1 if none was.
+    /// The block that a checkpoint must cover because earlier segments were freed, or 1 if none
+    /// was.
     pub(super) fn covers(&self) -> u64 {
         self.segments
             .iter()
@@ -81,8 +83,9 @@ impl Files {
 
             // Sync what an earlier process left in the page cache, before anything is built on it.
             disk.run(DiskOp::Sync { name })?;
-            // After a failed flush, the cache can hold clean pages that are not on the disk, so read past it. Only the
-            // last blocks can be affected, because a failed flush ends the log.
+            // After a failed flush, the cache can hold clean pages that are not on the disk, so
+            // read past it. Only the last blocks can be affected, because a failed flush ends the
+            // log.
             if matches!(name, FileName::Segment(id) if id + UNCACHED > last) {
                 disk.run(DiskOp::Uncache { name })?;
             }
@@ -108,11 +111,12 @@ impl Files {
             let cold = first_block.is_some_and(|(block, _)| block.run == COLD_RUN);
 
             if name != FileName::Segment(header.id) {
-                // A freed segment is in the pool, or was taken from there by a process that died before it wrote the new
-                // header.
+                // A freed segment is in the pool, or was taken from there by a process that died
+                // before it wrote the new header.
                 let freed = newest.is_some_and(|newest| !newest.needs(header.id));
                 if freed || !(blocks || cold) {
-                    // The file was recycled, or renamed for a new use whose header was never written.
+                    // The file was recycled, or renamed for a new use whose header was never
+                    // written.
                     if name.dir() == Dir::Pool {
                         files.spares.push((name, size))
                     } else {
@@ -142,7 +146,8 @@ impl Files {
         Ok(files)
     }
 
-    /// Decodes the header of a file that begins with `bytes`. A file that harmlessly lacks one is listed as spare, unused or garbage, and gives `None`.
+    /// Decodes the header of a file that begins with `bytes`. A file that harmlessly lacks one is
+    /// listed as spare, unused or garbage, and gives `None`.
     fn read_header(
         &mut self,
         disk: &mut Disk<'_>,
@@ -162,7 +167,8 @@ impl Files {
         match SegmentHeader::decode(bytes) {
             HeaderState::Valid(header) => return Ok(Some(header)),
             HeaderState::Blank if in_pool && !has_first_block => self.spares.push((name, size)),
-            // If such a file were reused, a crash before its new header would leave what looks like a damaged segment.
+            // If such a file were reused, a crash before its new header would leave what looks like
+            // a damaged segment.
             HeaderState::Blank | HeaderState::Damaged if in_pool || is_obsolete => {
                 self.garbage.push(name)
             }

@@ -33,8 +33,8 @@ pub(super) struct Replay {
     pub(super) end: LogEnd,
 }
 
-/// Loads the newest checkpoint and replays the log after it. Covered blocks are checked if their segments total at most
-/// `checked_bytes`.
+/// Loads the newest checkpoint and replays the log after it. Covered blocks are checked if their
+/// segments total at most `checked_bytes`.
 pub(super) fn replay(
     disk: &mut Disk<'_>,
     store: [u8; 16],
@@ -112,7 +112,8 @@ pub(super) fn replay(
         && end.ends[0].offset > u64::from(place.offset)
         && held.iter().all(|held| held.id != place.segment)
     {
-        // The next checkpoint may list messages in this segment, and a start then reads it from its beginning. Report damage now.
+        // The next checkpoint may list messages in this segment, and a start then reads it from its
+        // beginning. Report damage now.
         let salt = found.segments[tail_at].header.salt;
         let segment = HeldSegment {
             id: place.segment,
@@ -257,8 +258,8 @@ impl CheckpointFiles {
     }
 }
 
-/// Reads a checkpoint's header. As with segments, the file is synced and read past the cache, so that recovery relies
-/// only on what is on the disk.
+/// Reads a checkpoint's header. As with segments, the file is synced and read past the cache, so
+/// that recovery relies only on what is on the disk.
 fn read_header(disk: &mut Disk<'_>, name: FileName) -> Result<Bytes, JournalError> {
     disk.run(DiskOp::Sync { name })?;
     disk.run(DiskOp::Uncache { name })?;
@@ -284,8 +285,8 @@ fn read_all(
     Ok(bytes)
 }
 
-/// Checks a segment that the checkpoint needs, and finds the entries that it lists there. All covered blocks of the
-/// segment must be readable.
+/// Checks a segment that the checkpoint needs, and finds the entries that it lists there. All
+/// covered blocks of the segment must be readable.
 fn find_listed(
     disk: &mut Disk<'_>,
     segments: &[FoundSegment],
@@ -309,7 +310,8 @@ fn find_listed(
         return damage(0, "the segment does not match the checkpoint", fold);
     }
 
-    // Nothing depends on the metadata of a cold segment, and its bodies are verified when they are read.
+    // Nothing depends on the metadata of a cold segment, and its bodies are verified when they are
+    // read.
     if held.end == COLD_END {
         let what = "the segment is truncated, but the checkpoint references messages in it";
         return if segment.is_truncated() {

@@ -14,11 +14,12 @@ use crate::transactions::ApplyError;
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// The size of a read where small blocks follow one another, or where nothing is known about the next block.
+/// The size of a read where small blocks follow one another, or where nothing is known about the
+/// next block.
 const WINDOW: u32 = 128 * 1024;
 
-/// A read-ahead buffer for segments. Of large blocks it reads only the metadata, whose size it estimates from the
-/// previous block.
+/// A read-ahead buffer for segments. Of large blocks it reads only the metadata, whose size it
+/// estimates from the previous block.
 pub(super) struct Window {
     name: FileName,
     start: u64,
@@ -121,8 +122,8 @@ pub(super) struct SegmentEnd {
 }
 
 impl<'a, 'd> Scan<'a, 'd> {
-    /// `fold` holds the state before the first block. Without a `checkpoint`, the scan begins with the first block of
-    /// the log.
+    /// `fold` holds the state before the first block. Without a `checkpoint`, the scan begins with
+    /// the first block of the log.
     pub(super) fn new(
         disk: &'a mut Disk<'d>,
         segments: &'a [FoundSegment],
@@ -130,7 +131,8 @@ impl<'a, 'd> Scan<'a, 'd> {
         checkpoint: Option<&Header>,
         head: Option<LogHead>,
     ) -> Scan<'a, 'd> {
-        // A start has read all blocks before its cut, and the blocks that a checkpoint reflects are durable.
+        // A start has read all blocks before its cut, and the blocks that a checkpoint reflects are
+        // durable.
         let cut = segments
             .iter()
             .filter(|segment| segment.header.cut)
@@ -253,7 +255,8 @@ impl<'a, 'd> Scan<'a, 'd> {
         self.end.number += 1;
         self.end.chain = checksum;
 
-        // Each header records which blocks were durable when it was built. Those cannot be torn, so they are applied without reading their bodies.
+        // Each header records which blocks were durable when it was built. Those cannot be torn, so
+        // they are applied without reading their bodies.
         self.durable = self.durable.max(header.durable);
         while let Some(block) = self
             .pending
@@ -280,8 +283,9 @@ impl<'a, 'd> Scan<'a, 'd> {
         Ok(())
     }
 
-    /// Decides whether the first missing block is damage or a torn tail, and applies the last blocks that are complete.
-    /// Returns true if it has corrected the missing block instead, so that reading can continue.
+    /// Decides whether the first missing block is damage or a torn tail, and applies the last
+    /// blocks that are complete. Returns true if it has corrected the missing block instead, so
+    /// that reading can continue.
     fn check_tail(&mut self) -> Result<bool, JournalError> {
         if self.end.number <= self.durable {
             return Err(self.damage("a confirmed block cannot be read"));
@@ -303,9 +307,11 @@ impl<'a, 'd> Scan<'a, 'd> {
         Ok(false)
     }
 
-    /// Searches the rest of the log for headers of the missing block or later ones, and returns the file and offset of the first.
+    /// Searches the rest of the log for headers of the missing block or later ones, and returns the
+    /// file and offset of the first.
     ///
-    /// Flushes overlap, so a crash can leave a later block without an earlier one. That is damage only if the later block records the missing one as durable.
+    /// Flushes overlap, so a crash can leave a later block without an earlier one. That is damage
+    /// only if the later block records the missing one as durable.
     fn find_torn_blocks(&mut self) -> Result<Option<(String, u64)>, JournalError> {
         let (first, from) = self.stop;
         self.window.stride = WINDOW;
@@ -340,7 +346,9 @@ impl<'a, 'd> Scan<'a, 'd> {
         Ok(torn)
     }
 
-    /// Applies the last blocks, which no later header proves durable. Such a block counts if `HEAD` covers it or all its bodies are intact. The torn tail begins with the first one that does not count; returns its file and offset.
+    /// Applies the last blocks, which no later header proves durable. Such a block counts if `HEAD`
+    /// covers it or all its bodies are intact. The torn tail begins with the first one that does
+    /// not count; returns its file and offset.
     fn apply_complete_blocks(&mut self) -> Result<Option<(String, u64)>, JournalError> {
         while let Some(block) = self.pending.pop_front() {
             if self.was_flushed(block.header.number) || self.has_intact_bodies(&block)? {
@@ -357,7 +365,8 @@ impl<'a, 'd> Scan<'a, 'd> {
         Ok(None)
     }
 
-    /// Returns whether all bodies of a block were written. One flipped bit in a body is tolerated, because a torn write does not cause that.
+    /// Returns whether all bodies of a block were written. One flipped bit in a body is tolerated,
+    /// because a torn write does not cause that.
     pub(super) fn has_intact_bodies(&mut self, block: &PendingBlock) -> Result<bool, JournalError> {
         let id = self.segments[block.segment].header.id;
         let content = content_of(id, block);

@@ -1,4 +1,5 @@
-//! Finds space for the first segment of a run even on a full disk, and releases what earlier runs left unused.
+//! Finds space for the first segment of a run even on a full disk, and releases what earlier runs
+//! left unused.
 //!
 //! Runs only after the log has been verified.
 
@@ -10,7 +11,8 @@ use crate::io::{Dir, DiskOp, FileName, Slot, Volume};
 use crate::space::SpaceMonitor;
 use crate::supply::Supply;
 
-/// A trimmed segment keeps this many bytes behind its last block, which tells it from one that was truncated by accident.
+/// A trimmed segment keeps this many bytes behind its last block, which tells it from one that was
+/// truncated by accident.
 pub(crate) const TRIM_MARGIN: u64 = 72;
 /// A volume must hold the reserve, the watermark and some messages.
 const MIN_VOLUME_SEGMENTS: u64 = 16;
@@ -62,10 +64,12 @@ pub(super) fn check_volume(volume: Volume, segment_bytes: u64) -> Result<(), Jou
     Ok(())
 }
 
-/// Trims the segments of earlier runs, and makes sure that the start has a spare file or free space.
+/// Trims the segments of earlier runs, and makes sure that the start has a spare file or free
+/// space.
 ///
-/// `tail` holds each scanned segment with its used bytes and whether that end is certain. Behind an uncertain end may lie evidence
-/// of a torn write, which is kept if the start can do without its space.
+/// `tail` holds each scanned segment with its used bytes and whether that end is certain. Behind an
+/// uncertain end may lie evidence of a torn write, which is kept if the start can do without its
+/// space.
 pub(super) fn make_space<'a>(
     disk: &mut Disk<'_>,
     supply: &mut Supply,
@@ -92,7 +96,8 @@ pub(super) fn make_space<'a>(
     Ok(())
 }
 
-/// Recycles or deletes now the files that the supply would otherwise deal with after the start. Returns the free bytes.
+/// Recycles or deletes now the files that the supply would otherwise deal with after the start.
+/// Returns the free bytes.
 fn reclaim(disk: &mut Disk<'_>, supply: &mut Supply) -> Result<u64, JournalError> {
     for step in supply.take_recycling_steps() {
         disk.run(step)?;
@@ -102,7 +107,8 @@ fn reclaim(disk: &mut Disk<'_>, supply: &mut Supply) -> Result<u64, JournalError
     Ok(free_bytes)
 }
 
-/// Allocates the ballast, and files for the checkpoints that do not exist yet. Returns which checkpoints have such a file.
+/// Allocates the ballast, and files for the checkpoints that do not exist yet. Returns which
+/// checkpoints have such a file.
 pub(super) fn preallocate(
     disk: &mut Disk<'_>,
     segment_bytes: u64,

@@ -1,4 +1,5 @@
-//! Recovery of logs with missing or forged records of transactions must report damage, with its location.
+//! Recovery of logs with missing or forged records of transactions must report damage, with its
+//! location.
 
 use super::*;
 use crate::segment::HeaderState;
@@ -119,7 +120,8 @@ fn prepare() -> Op {
     }))
 }
 
-/// Replaces `from` in the metadata of the last block, recomputes its checksums, and starts the store.
+/// Replaces `from` in the metadata of the last block, recomputes its checksums, and starts the
+/// store.
 fn forged(mut disk: SimDisk, from: &[u8], to: &[u8]) -> (usize, JournalError) {
     let names = disk
         .names()

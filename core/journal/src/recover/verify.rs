@@ -1,4 +1,5 @@
-//! Checks that distinguish lost or overwritten files from what a crash leaves. None of them changes the disk.
+//! Checks that distinguish lost or overwritten files from what a crash leaves. None of them changes
+//! the disk.
 
 use super::{Disk, FoundSegment, READ_BYTES, Replay, Scan, damaged, find_store, replay};
 use crate::block::{self, UNIT};
@@ -26,7 +27,8 @@ pub(crate) struct Replayed {
     pub(crate) corrected: Vec<(u32, u64)>,
 }
 
-/// Reads a store exactly as a start does, but checks the covered blocks whatever their size. `disk` must absorb the writes.
+/// Reads a store exactly as a start does, but checks the covered blocks whatever their size. `disk`
+/// must absorb the writes.
 pub(crate) fn replay_as_start(disk: &mut dyn BlockingDisk) -> Result<Replayed, JournalError> {
     let mut disk = Disk {
         inner: disk,
@@ -54,8 +56,8 @@ pub(super) fn read_head(
     Ok(LogHead::decode(&bytes).filter(|head| head.store == store))
 }
 
-/// Returns whether any unit of the file begins like a block. A segment's header is synced before its first block is written, so no
-/// crash leaves blocks behind a blank header.
+/// Returns whether any unit of the file begins like a block. A segment's header is synced before
+/// its first block is written, so no crash leaves blocks behind a blank header.
 pub(super) fn holds_blocks(
     disk: &mut Disk<'_>,
     name: FileName,
@@ -73,7 +75,8 @@ pub(super) fn holds_blocks(
     Ok(false)
 }
 
-/// Checks presence, length and header of each large message's file. The content is checked when it is read.
+/// Checks presence, length and header of each large message's file. The content is checked when it
+/// is read.
 ///
 /// Unless `is_strict`, only a file of another store is an error: its content could pass that check.
 pub(super) fn check_large_files(
@@ -162,8 +165,9 @@ impl Scan<'_, '_> {
         }
     }
 
-    /// The error for the first block that cannot be read. The block either follows the last readable one or begins a later
-    /// segment. Segment ids have gaps, so the error names every candidate.
+    /// The error for the first block that cannot be read. The block either follows the last
+    /// readable one or begins a later segment. Segment ids have gaps, so the error names every
+    /// candidate.
     pub(super) fn damage(&self, what: &str) -> JournalError {
         let (at, offset) = self.stop;
         let mut what = format!("block {}: {what}", self.end.number);
@@ -179,7 +183,8 @@ impl Scan<'_, '_> {
             return damaged(FileName::Segment(id), 0, what, &self.fold);
         }
 
-        // Otherwise the candidates reach from the last readable segment to the next one with blocks.
+        // Otherwise the candidates reach from the last readable segment to the next one with
+        // blocks.
         let last = self
             .segments
             .get(at)

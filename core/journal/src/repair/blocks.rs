@@ -110,7 +110,8 @@ impl Blocks {
         })
     }
 
-    /// Corrects one flipped bit in metadata. Other damage can look like that by chance, so the result must also parse and match all its bodies.
+    /// Corrects one flipped bit in metadata. Other damage can look like that by chance, so the
+    /// result must also parse and match all its bodies.
     fn correct_meta(
         &mut self,
         source: &mut Source<'_>,
@@ -155,7 +156,8 @@ fn correct_header(head: &mut [u8; HEADER], salt: u32) -> Option<()> {
     Some(())
 }
 
-/// Recovers the salt of a segment without a header. It seeds both checksums of a block: one yields it, the other confirms it.
+/// Recovers the salt of a segment without a header. It seeds both checksums of a block: one yields
+/// it, the other confirms it.
 pub(super) fn find_salt(source: &mut Source<'_>, file: &SegmentFile) -> Option<u32> {
     let mut blocks = Blocks::new(*file, 0, UNIT);
     for offset in (UNIT..file.size).step_by(UNIT as usize) {

@@ -16,8 +16,8 @@ pub(crate) const READ_BYTES: u32 = 1 << 20;
 /// Reads part of a file. The result is short if the file is.
 pub(crate) type Read<'a> = &'a mut dyn FnMut(FileName, u64, u32) -> Bytes;
 
-/// Reads part of a file. After an error it reads each 4 KiB separately, and returns zeros for those that fail again, with
-/// the offset and text of the first failure. A missing file is empty.
+/// Reads part of a file. After an error it reads each 4 KiB separately, and returns zeros for those
+/// that fail again, with the offset and text of the first failure. A missing file is empty.
 pub(crate) fn read_around_errors(
     disk: &mut dyn BlockingDisk,
     name: FileName,
@@ -64,7 +64,8 @@ struct Body {
     position: usize,
 }
 
-/// Calls `visit` with the position in `all` and the bytes of each body, or `None` if it is damaged. Skips large messages.
+/// Calls `visit` with the position in `all` and the bytes of each body, or `None` if it is damaged.
+/// Skips large messages.
 pub(crate) fn read_bodies(
     read: Read<'_>,
     all: &[Stored],

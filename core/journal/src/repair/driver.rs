@@ -37,7 +37,8 @@ pub(crate) fn run(disk: &mut dyn BlockingDisk, op: DiskOp) -> Result<IoDone, Jou
 }
 
 impl Driver<'_> {
-    /// Runs all operations that are due, and lets time pass until `is_done`. Any failure other than a read's is an error.
+    /// Runs all operations that are due, and lets time pass until `is_done`. Any failure other than
+    /// a read's is an error.
     pub(crate) fn run_until(&mut self, is_done: fn(&Log) -> bool) -> Result<(), JournalError> {
         loop {
             let mut is_busy = self.log.is_behind();

@@ -32,9 +32,11 @@ pub struct Findings {
     pub warnings: Vec<String>,
     /// Messages whose content is damaged or cannot be found.
     pub lost: Vec<Messages>,
-    /// Messages of damaged index pages. Their delivery counts and annotations come from the log, and may be out of date.
+    /// Messages of damaged index pages. Their delivery counts and annotations come from the log,
+    /// and may be out of date.
     pub rebuilt: Vec<Messages>,
-    /// Unreadable parts of the log. Whatever they recorded is undone, including acknowledgements and decisions.
+    /// Unreadable parts of the log. Whatever they recorded is undone, including acknowledgements
+    /// and decisions.
     pub gaps: Vec<Gap>,
     /// The sequences that each queue skips across those gaps.
     pub possibly_lost: Vec<Sequences>,

@@ -1,4 +1,5 @@
-//! Finds a store's identity, segments and newest usable checkpoint, without trusting any single file.
+//! Finds a store's identity, segments and newest usable checkpoint, without trusting any single
+//! file.
 
 use super::source::Source;
 use super::{Findings, blocks, is_unfinished};
@@ -137,7 +138,8 @@ impl Layout {
         Ok(layout)
     }
 
-    /// Chooses one file for each segment. Headers take precedence over names. Among copies, the file with the proper name is used.
+    /// Chooses one file for each segment. Headers take precedence over names. Among copies, the
+    /// file with the proper name is used.
     fn choose_segments(&mut self, mut files: Vec<SegmentCandidate>) {
         sort_by_key(&mut files, |file| match file.header {
             Some(header) if file.name == FileName::Segment(header.id) => 0u64,
@@ -190,7 +192,8 @@ impl Layout {
 
         let newest = self.checkpoint.map(|(_, header)| header);
         for (name, header, is_blank) in unusable {
-            // A checkpoint overwrites the older file and writes its header last. A graceful stop completes one.
+            // A checkpoint overwrites the older file and writes its header last. A graceful stop
+            // completes one.
             let is_older = header
                 .zip(newest)
                 .is_some_and(|(header, newest)| header.number < newest.number);

@@ -30,7 +30,9 @@ pub(super) fn replay(
         return Ok(replayed);
     }
 
-    // Replay again with the copies in cold segments. Without a checkpoint nothing says which of them are still live, so acknowledged messages may return. But the log has gaps, and a copy may be all that is left of a message.
+    // Replay again with the copies in cold segments. Without a checkpoint nothing says which of
+    // them are still live, so acknowledged messages may return. But the log has gaps, and a copy
+    // may be all that is left of a message.
     drop(replayed);
     *findings = before;
     replay_once(source, layout, findings, true)
@@ -160,7 +162,8 @@ fn reconcile_gaps(fold: &mut Fold, tolerance: &mut Tolerance, findings: &mut Fin
     }
 }
 
-/// Applies what a start applies, so that dispatched messages count a delivery and unfinished transactions are dropped.
+/// Applies what a start applies, so that dispatched messages count a delivery and unfinished
+/// transactions are dropped.
 pub(super) fn end_run(
     fold: &mut Fold,
     source: &mut Source<'_>,
@@ -174,7 +177,8 @@ pub(super) fn end_run(
     .map_err(|error| failure(error, FileName::Store))
 }
 
-/// The error for what cannot be skipped: a record of a newer format, or a page that was readable a moment ago.
+/// The error for what cannot be skipped: a record of a newer format, or a page that was readable a
+/// moment ago.
 pub(super) fn failure(error: ApplyError, file: FileName) -> JournalError {
     match error {
         ApplyError::Page { place, what, .. } => JournalError::Fault {

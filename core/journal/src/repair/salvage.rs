@@ -17,7 +17,8 @@ use packhorse_store::{
 };
 
 const SHARD: ShardId = ShardId(0);
-/// Runs that are left unused after a gap. Ids of transactions and large messages derive from the run.
+/// Runs that are left unused after a gap. Ids of transactions and large messages derive from the
+/// run.
 const SKIPPED_RUNS: u32 = 16;
 
 impl Driver<'_> {
@@ -44,8 +45,9 @@ impl ImportTarget for Driver<'_> {
 }
 
 impl Inspection<'_> {
-    /// Fills `target`, between the caller's [`begin_copy`](super::begin_copy) and [`finish_copy`](super::finish_copy).
-    /// If the log has gaps, every message counts as delivered, because the gaps may have recorded deliveries.
+    /// Fills `target`, between the caller's [`begin_copy`](super::begin_copy) and
+    /// [`finish_copy`](super::finish_copy). If the log has gaps, every message counts as delivered,
+    /// because the gaps may have recorded deliveries.
     ///
     /// # Errors
     /// The target has failed or is full, or see [`Inspection::verify`].

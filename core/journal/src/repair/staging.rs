@@ -1,6 +1,7 @@
 //! Keeps a directory from being opened while a backup or a salvage fills it.
 //!
-//! Its `STORE` is a marker, which every version refuses. The real one waits as `STORE.tmp` until everything else is durable.
+//! Its `STORE` is a marker, which every version refuses. The real one waits as `STORE.tmp` until
+//! everything else is durable.
 
 use super::driver::run;
 use crate::error::JournalError;
@@ -67,7 +68,8 @@ pub fn finish_copy(disk: &mut dyn BlockingDisk) -> Result<(), JournalError> {
     Ok(())
 }
 
-/// An unfinished directory as a new log sees it: empty, and without a size, so that the log allocates no reserve.
+/// An unfinished directory as a new log sees it: empty, and without a size, so that the log
+/// allocates no reserve.
 pub(super) struct Unfinished<'a>(pub(super) &'a mut dyn BlockingDisk);
 
 impl BlockingDisk for Unfinished<'_> {

@@ -19,7 +19,8 @@ const READ_AHEAD_ENTRIES: usize = 1 << 18;
 /// Maximum messages whose bodies are read together.
 const BATCH_ENTRIES: usize = 1024;
 
-/// What a walk visits. The bytes are `None` if the content is damaged. They are empty if there is none, or if it came as [`Item::Large`].
+/// What a walk visits. The bytes are `None` if the content is damaged. They are empty if there is
+/// none, or if it came as [`Item::Large`].
 pub(super) enum Item {
     /// Precedes the first message with this content. Damaged content ends with [`LargeOp::Abort`].
     Large(LargeOp),
@@ -63,15 +64,17 @@ struct Walk<'w, 'a> {
     batch_bytes: u64,
     /// Whether each large content that was visited is intact.
     large: Map<LargeId, bool>,
-    /// The position in the findings of each loss that the next message of its queue or branch may continue.
+    /// The position in the findings of each loss that the next message of its queue or branch may
+    /// continue.
     open_losses: Map<(QueueId, Option<TxnId>), usize>,
     /// The queue and position of each loss of entries.
     losses: Vec<(QueueId, usize)>,
 }
 
 impl Inspection<'_> {
-    /// Visits the entries of `queues`, each queue in order, and then the work of branches in them. Afterwards the fold
-    /// lacks the damaged entries. Returns false if `visit` has stopped the walk.
+    /// Visits the entries of `queues`, each queue in order, and then the work of branches in them.
+    /// Afterwards the fold lacks the damaged entries. Returns false if `visit` has stopped the
+    /// walk.
     pub(super) fn walk(
         &mut self,
         queues: &[QueueId],
@@ -108,8 +111,8 @@ impl Inspection<'_> {
 }
 
 impl Walk<'_, '_> {
-    /// Merges the queues by the location of their bodies. Reads are then mostly sequential, and the entries that share a
-    /// body follow each other.
+    /// Merges the queues by the location of their bodies. Reads are then mostly sequential, and the
+    /// entries that share a body follow each other.
     fn entries(&mut self, queues: &[QueueId]) -> Result<(), JournalError> {
         let limit = (READ_AHEAD_ENTRIES / queues.len().max(1)).clamp(16, BATCH_ENTRIES);
         let mut cursors: Vec<(VecDeque<Paged>, Option<Sequence>)> =

@@ -1,8 +1,8 @@
 //! Damages the files of stores, and checks that no message is lost or changed silently.
 //!
-//! Recovery must either refuse the store or return everything, with damaged messages reported as such. Verify must
-//! detect whatever recovery detects. A salvaged store must open, and differ from the undamaged one only in what the
-//! findings list.
+//! Recovery must either refuse the store or return everything, with damaged messages reported as
+//! such. Verify must detect whatever recovery detects. A salvaged store must open, and differ from
+//! the undamaged one only in what the findings list.
 
 mod contents;
 mod damage;
@@ -51,8 +51,8 @@ struct Original {
     name: String,
     disk: SimDisk,
     contents: Contents,
-    /// What a fixture's log gives without a checkpoint. Older brokers counted a delivery at each restart, and their
-    /// checkpoints keep those counts.
+    /// What a fixture's log gives without a checkpoint. Older brokers counted a delivery at each
+    /// restart, and their checkpoints keep those counts.
     replayed: Option<Contents>,
     history: History,
     is_compacted: bool,
@@ -110,7 +110,8 @@ impl Original {
         }
     }
 
-    /// Checks a damaged copy. If a fixture's checkpoint was hit, the result of a full replay is correct too.
+    /// Checks a damaged copy. If a fixture's checkpoint was hit, the result of a full replay is
+    /// correct too.
     fn check(
         &self,
         disk: &SimDisk,
@@ -145,9 +146,9 @@ impl Original {
     }
 }
 
-/// A fixture's segments and checkpoints come from two runs of one history. From format 2 on, the first checkpoint delays
-/// the rest of its run, so the second one covers blocks with other times and CRCs. It is left out, because a block that
-/// continued its chain would not continue the log's.
+/// A fixture's segments and checkpoints come from two runs of one history. From format 2 on, the
+/// first checkpoint delays the rest of its run, so the second one covers blocks with other times
+/// and CRCs. It is left out, because a block that continued its chain would not continue the log's.
 fn fixture(index: usize, seed: u64) -> SimDisk {
     let mut disk = plant(FIXTURES[index], seed);
     if index > 0 {
@@ -370,8 +371,8 @@ fn check_salvaged(
     }
 
     if has_gaps {
-        // A gap can swallow the only record with a queue's name, or the old sequence number of a moved or reinserted
-        // message.
+        // A gap can swallow the only record with a queue's name, or the old sequence number of a
+        // moved or reinserted message.
         let is_plain = |key: &Key, entry: &RecoveredEntry| {
             let is_reinserted = history.get(&key.1).is_none_or(|bodies| bodies.len() > 1);
             let has_name = saved.names.get(&key.1.queue) == expected.names.get(&key.1.queue);

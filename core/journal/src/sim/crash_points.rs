@@ -1,7 +1,8 @@
-//! Crash-point testing: runs workloads on the simulated disk, and cuts the power before, during and after each disk
-//! operation. After each crash:
+//! Crash-point testing: runs workloads on the simulated disk, and cuts the power before, during and
+//! after each disk operation. After each crash:
 //!
-//! - The recovered state must equal the model of a prefix of the batches that includes all those reported durable.
+//! - The recovered state must equal the model of a prefix of the batches that includes all those
+//!   reported durable.
 //! - Every body must read back correctly.
 //! - The workload must be able to continue, and survive another crash.
 //! - A crash during recovery itself must change nothing.
@@ -312,14 +313,16 @@ impl Case<'_> {
             player = again;
         }
 
-        // Decide the in-doubt branches, and check that their committed and returned messages can be read.
+        // Decide the in-doubt branches, and check that their committed and returned messages can be
+        // read.
         end_branches(&mut player);
         player
             .read_back()
             .map_err(|error| format!("after the branches in doubt were decided: {error}"))
     }
 
-    /// Recovers the store, and finds the prefix of batches that it matches after one to `starts` restarts.
+    /// Recovers the store, and finds the prefix of batches that it matches after one to `starts`
+    /// restarts.
     fn recover_among(
         &mut self,
         crashed: SimDisk,
@@ -398,7 +401,8 @@ fn open(
     Sim::open_with(disk, &options, safeguards, now, UncleanExit::Crash)
 }
 
-/// Drives a workload: submits its batches, keeps the model of each prefix, and collects the store's events.
+/// Drives a workload: submits its batches, keeps the model of each prefix, and collects the store's
+/// events.
 pub struct Player {
     sim: Sim,
     handles: Vec<SimStore>,
@@ -488,7 +492,8 @@ impl Player {
         self.tickets.push((shard, ticket));
     }
 
-    /// Writes a large message's file. A batch may refer to it once [`Player::take_synced`] has returned it.
+    /// Writes a large message's file. A batch may refer to it once [`Player::take_synced`] has
+    /// returned it.
     pub(super) fn large(&mut self, shard: u16, length: u64, abort: bool) {
         self.next_large += 1;
         let id = packhorse_model::LargeId(self.next_large);

@@ -1,8 +1,9 @@
-//! A simulated disk that loses what a real one may lose in a crash: unsynced writes, partly and in any order, and
-//! directory entries that were not synced. A file's new size may also survive without its data. Synced data is never
-//! lost.
+//! A simulated disk that loses what a real one may lose in a crash: unsynced writes, partly and in
+//! any order, and directory entries that were not synced. A file's new size may also survive
+//! without its data. Synced data is never lost.
 //!
-//! Operations take virtual time. The driver starts them and polls for completions. The seed determines all behavior.
+//! Operations take virtual time. The driver starts them and polls for completions. The seed
+//! determines all behavior.
 
 mod volume;
 
@@ -21,12 +22,14 @@ use volume::SimVolume;
 /// What a crash does to unsynced state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CrashMode {
-    /// Only the process dies. All writes stay visible in the page cache, and unsynced ones stay unsynced.
+    /// Only the process dies. All writes stay visible in the page cache, and unsynced ones stay
+    /// unsynced.
     Kill,
     /// The power fails, and everything unsynced is lost.
     Lose,
-    /// The power fails, and each unsynced directory entry, file size and piece of a write survives independently. The
-    /// value is the piece size in bytes: 512, 4096, or `usize::MAX` for whole writes.
+    /// The power fails, and each unsynced directory entry, file size and piece of a write survives
+    /// independently. The value is the piece size in bytes: 512, 4096, or `usize::MAX` for whole
+    /// writes.
     Torn(usize),
 }
 
@@ -119,7 +122,8 @@ impl NameOp {
 struct Running {
     id: IoId,
     result: IoResult,
-    /// The file that this operation syncs, and the number of the last write that began before the sync.
+    /// The file that this operation syncs, and the number of the last write that began before the
+    /// sync.
     sync: Option<(u64, u64)>,
     /// The directory that this operation syncs. It covers the name changes below this number.
     sync_dir: Option<(Dir, u64)>,
@@ -142,7 +146,8 @@ pub struct SimDisk {
     running: BTreeMap<(u64, IoId), Running>,
     ops: u64,
     crash_at: Option<(u64, When)>,
-    /// Like `crash_at`, but counting only matching operations. The number includes the operation that crashes.
+    /// Like `crash_at`, but counting only matching operations. The number includes the operation
+    /// that crashes.
     crash_on: Option<(OpFilter, u64, When)>,
     crashed: bool,
     faults: Vec<SimFault>,
@@ -182,8 +187,8 @@ impl SimDisk {
         self.ops
     }
 
-    /// Cuts the power at the `n`-th operation from now, where 1 is the next. That operation and all later ones report
-    /// an error.
+    /// Cuts the power at the `n`-th operation from now, where 1 is the next. That operation and all
+    /// later ones report an error.
     pub fn crash_at(&mut self, n: u64, when: When) {
         self.crash_at = Some((self.ops + n, when));
     }
@@ -214,8 +219,8 @@ impl SimDisk {
         self.troubles.plant(trouble);
     }
 
-    /// Cancels the remaining occurrences of one injected fault. If it is delaying running operations, returns the
-    /// virtual time in µs at which the last of them ends.
+    /// Cancels the remaining occurrences of one injected fault. If it is delaying running
+    /// operations, returns the virtual time in µs at which the last of them ends.
     pub fn spare(&mut self, id: u64) -> Option<u64> {
         self.troubles.spare(id);
         self.running
@@ -287,8 +292,8 @@ impl SimDisk {
         self.names.keys().copied()
     }
 
-    /// Corrupts a file from `offset` on, both on the device and in the cache. Unsynced writes are not changed, and may
-    /// later overwrite the damage.
+    /// Corrupts a file from `offset` on, both on the device and in the cache. Unsynced writes are
+    /// not changed, and may later overwrite the damage.
     pub fn damage(&mut self, name: FileName, offset: usize, change: impl Fn(&mut [u8])) {
         let file = self
             .files
@@ -301,8 +306,8 @@ impl SimDisk {
         }
     }
 
-    /// Writes a file's unsynced data to the device, as the kernel may do at any time. Call this before corrupting
-    /// recently written data.
+    /// Writes a file's unsynced data to the device, as the kernel may do at any time. Call this
+    /// before corrupting recently written data.
     pub fn write_back(&mut self, name: FileName) {
         let file = self
             .files
@@ -338,7 +343,8 @@ impl SimDisk {
         }
     }
 
-    /// Writes `HEAD` to the cache. This takes no time and does not count as an operation, so no fault can hit it.
+    /// Writes `HEAD` to the cache. This takes no time and does not count as an operation, so no
+    /// fault can hit it.
     pub(super) fn record_head(&mut self, head: LogHead) {
         let file = self
             .names
@@ -390,7 +396,8 @@ impl SimDisk {
         Some((running.id, self.end(running)))
     }
 
-    /// Completes a running operation immediately and discards its result, to model a crash right after it.
+    /// Completes a running operation immediately and discards its result, to model a crash right
+    /// after it.
     pub fn finish(&mut self, id: IoId) {
         let key = self
             .running
@@ -445,8 +452,8 @@ impl SimDisk {
 
         if let Some(at) = self.faults.iter().position(|fault| fault.op == self.ops) {
             let fault = self.faults.remove(at);
-            // A failed write or sync may have done anything from nothing to everything. The pages that a failed sync
-            // covered count as clean afterwards, and are never written again.
+            // A failed write or sync may have done anything from nothing to everything. The pages
+            // that a failed sync covered count as clean afterwards, and are never written again.
             if fault.kind != IoErrorKind::NoSpace {
                 let _lost = self.apply_to_cache(&op, &mut running);
                 self.drop_unsynced(&mut running);
@@ -490,7 +497,8 @@ impl SimDisk {
         (running, stalled)
     }
 
-    /// Applies a failed write: a random prefix of it, which is everything, nothing or ends at a sector boundary.
+    /// Applies a failed write: a random prefix of it, which is everything, nothing or ends at a
+    /// sector boundary.
     fn write_partially(&mut self, op: DiskOp, running: &mut Running) {
         let DiskOp::Write {
             name,
@@ -521,8 +529,8 @@ impl SimDisk {
         );
     }
 
-    /// Applies a failed operation. A write still reaches the cache, but the pages that a failed sync covered count as
-    /// clean and are never written again. Other operations have no effect.
+    /// Applies a failed operation. A write still reaches the cache, but the pages that a failed
+    /// sync covered count as clean and are never written again. Other operations have no effect.
     fn fail_operation(&mut self, op: &DiskOp, running: &mut Running) {
         if matches!(
             op,
@@ -533,7 +541,8 @@ impl SimDisk {
         self.drop_unsynced(running);
     }
 
-    /// Discards the writes that a failed sync covered, except those that another running sync is already writing.
+    /// Discards the writes that a failed sync covered, except those that another running sync is
+    /// already writing.
     fn drop_unsynced(&mut self, running: &mut Running) {
         running.sync_dir = None;
         let Some((id, up_to)) = running.sync.take() else {
@@ -550,8 +559,8 @@ impl SimDisk {
             .retain(|write| write.number > up_to || write.number <= under_way);
     }
 
-    /// Applies an operation's immediate effect on the cache, and notes in `running` what its completion will make
-    /// durable.
+    /// Applies an operation's immediate effect on the cache, and notes in `running` what its
+    /// completion will make durable.
     fn apply_to_cache(&mut self, op: &DiskOp, running: &mut Running) -> Result<(), IoError> {
         self.check_space(op)?;
         match op {
@@ -666,7 +675,8 @@ impl SimDisk {
         if let Some((id, up_to)) = running.sync
             && let Some(file) = self.files.get_mut(&id)
         {
-            // Another sync may already have covered some of these writes. Later writes wait for their own sync.
+            // Another sync may already have covered some of these writes. Later writes wait for
+            // their own sync.
             let size = file.data.len();
             let synced = Arc::make_mut(&mut file.synced);
             synced.resize(size.max(synced.len()), 0);
@@ -690,7 +700,8 @@ impl SimDisk {
                 !is_durable
             });
 
-            // A durable name supersedes all earlier names of the file, whether or not they were durable.
+            // A durable name supersedes all earlier names of the file, whether or not they were
+            // durable.
             let is_superseded = |number: u64, op: &NameOp| {
                 named
                     .iter()
@@ -715,7 +726,8 @@ impl SimDisk {
         self.next_name_op += 1;
     }
 
-    /// Returns the disk as it is after a crash. No operation is running and, after a power cut, nothing is unsynced.
+    /// Returns the disk as it is after a crash. No operation is running and, after a power cut,
+    /// nothing is unsynced.
     #[must_use]
     pub fn crash(&self, mode: CrashMode, seed: u64) -> SimDisk {
         let mut rng = Rng::new(seed);
@@ -780,7 +792,8 @@ fn injected_error(kind: IoErrorKind) -> IoResult {
     })
 }
 
-/// Returns a file's content after a power cut. Each unsynced write is lost, kept, or kept in random pieces of `grain` bytes.
+/// Returns a file's content after a power cut. Each unsynced write is lost, kept, or kept in random
+/// pieces of `grain` bytes.
 fn torn(file: &File, grain: usize, rng: &mut Rng) -> Vec<u8> {
     let mut data = file.synced.to_vec();
     // The file's new size may be durable without its data.
@@ -809,7 +822,8 @@ fn torn(file: &File, grain: usize, rng: &mut Rng) -> Vec<u8> {
     data
 }
 
-/// Returns whether the planted fault skips this file's sync. The real disk's flush has the same fault.
+/// Returns whether the planted fault skips this file's sync. The real disk's flush has the same
+/// fault.
 fn skips_flush(name: FileName) -> bool {
     matches!(name, FileName::Segment(_)) && planted(Planted::SkipFlush)
 }
@@ -951,8 +965,8 @@ mod tests {
         );
     }
 
-    /// A file is renamed into another directory and back. Syncing the other directory last must not restore the
-    /// intermediate name, which would put a live segment among the spare ones.
+    /// A file is renamed into another directory and back. Syncing the other directory last must not
+    /// restore the intermediate name, which would put a live segment among the spare ones.
     #[test]
     fn a_durable_name_is_not_undone_by_an_earlier_operation() {
         let free = FileName::Pool(1);
@@ -1083,8 +1097,8 @@ mod tests {
         assert_eq!(disk.crash(CrashMode::Lose, 0).content(NAME).unwrap()[0], 7);
     }
 
-    /// A real disk never writes part of a sector. A partial sector in a segment's header would make recovery refuse the
-    /// store.
+    /// A real disk never writes part of a sector. A partial sector in a segment's header would make
+    /// recovery refuse the store.
     #[test]
     fn a_failed_write_leaves_whole_sectors() {
         let mut kept = Vec::new();

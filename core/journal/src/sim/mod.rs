@@ -1,5 +1,5 @@
-//! A simulated disk and the journal running on it, driven by one seed and virtual time. Enabled by the `sim` feature,
-//! for tests and simulations.
+//! A simulated disk and the journal running on it, driven by one seed and virtual time. Enabled by
+//! the `sim` feature, for tests and simulations.
 
 mod corrupt;
 mod crash_points;

@@ -1,5 +1,5 @@
-//! The naive model that recovered stores are compared with. It implements the effect of each operation on plain maps,
-//! and ignores how data is stored.
+//! The naive model that recovered stores are compared with. It implements the effect of each
+//! operation on plain maps, and ignores how data is stored.
 
 mod lanes;
 mod transactions;
@@ -443,7 +443,8 @@ impl Model {
         None
     }
 
-    /// Compares the state that each shard recovered with this model, and describes the first difference.
+    /// Compares the state that each shard recovered with this model, and describes the first
+    /// difference.
     pub(crate) fn differs(&self, recovered: &[Vec<Recovered>]) -> Option<String> {
         if let Some(difference) = self.transactions_differ(recovered) {
             return Some(difference);

@@ -1,5 +1,6 @@
-//! Fault injection for the simulated disk: the next operations of a kind fail or are delayed, once or permanently. Each
-//! affected operation is logged, so that a test knows when its fault occurred and what it hit.
+//! Fault injection for the simulated disk: the next operations of a kind fail or are delayed, once
+//! or permanently. Each affected operation is logged, so that a test knows when its fault occurred
+//! and what it hit.
 
 use crate::io::{DiskOp, FileName};
 
@@ -39,8 +40,8 @@ impl Verb {
 /// What a fault does to an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// An I/O error. A failed write may have written any prefix of its data. The data that a failed sync covered never
-    /// becomes durable.
+    /// An I/O error. A failed write may have written any prefix of its data. The data that a failed
+    /// sync covered never becomes durable.
     Error,
     /// An I/O error in a sync that leaves the data dirty, so that the next sync makes it durable.
     Unsynced,
@@ -57,8 +58,8 @@ pub struct Trouble {
     pub verb: Verb,
     /// The effect on each affected operation.
     pub effect: Effect,
-    /// How many operations to affect. A fault with more than one left survives restarts and power cuts, like a broken
-    /// disk.
+    /// How many operations to affect. A fault with more than one left survives restarts and power
+    /// cuts, like a broken disk.
     pub times: u64,
 }
 

@@ -1,5 +1,5 @@
-//! Crash points of the format upgrade. A store of each older format is opened, paged and checkpointed twice, and the
-//! power is cut before, during and after each disk operation.
+//! Crash points of the format upgrade. A store of each older format is opened, paged and
+//! checkpointed twice, and the power is cut before, during and after each disk operation.
 
 use super::{CrashMode, Sim, SimDisk, Tally, When};
 use crate::{Checkpoints, Dir, FileName, JournalError, Options, Paging, Safeguards};
@@ -124,7 +124,8 @@ fn upgrade(disk: SimDisk, seed: u64) -> SimDisk {
     sim.disk()
 }
 
-/// Returns the recovered state and all bodies, without the sequence numbers that each startup reserves.
+/// Returns the recovered state and all bodies, without the sequence numbers that each startup
+/// reserves.
 fn contents(
     disk: SimDisk,
     seed: u64,

@@ -28,7 +28,8 @@ pub struct Workload {
     pub slow: u64,
     /// When checkpoints are taken.
     pub checkpoints: Checkpoints,
-    /// The number of preliminary runs before the tested one. Each runs a few turns and is then killed.
+    /// The number of preliminary runs before the tested one. Each runs a few turns and is then
+    /// killed.
     pub earlier: u64,
     /// The number of turns in the tested run.
     pub turns: u64,
@@ -318,7 +319,8 @@ fn group_commit(player: &mut Player, _turn: u64) {
     }
 }
 
-/// Messages with producer numbers in random order or with duplicate ids, and producer registrations.
+/// Messages with producer numbers in random order or with duplicate ids, and producer
+/// registrations.
 fn numbered(player: &mut Player, turn: u64) {
     let shard = (turn % 2) as u16;
     let mut batch = Batch::default();
@@ -495,7 +497,8 @@ fn segment_changes(player: &mut Player, turn: u64) {
     }
 }
 
-/// A steady flow through two queues. A few messages stay, so that free segments appear between live ones.
+/// A steady flow through two queues. A few messages stay, so that free segments appear between live
+/// ones.
 fn steady_flow(player: &mut Player, turn: u64) {
     let mut batch = Batch::default();
     if turn < 2 {
@@ -539,7 +542,8 @@ fn steady_flow(player: &mut Player, turn: u64) {
     }
 }
 
-/// Entries are redelivered, relocated repeatedly and acknowledged while checkpoints are being taken.
+/// Entries are redelivered, relocated repeatedly and acknowledged while checkpoints are being
+/// taken.
 fn changes(player: &mut Player, turn: u64) {
     let shard = (turn % 2) as u16;
     let mut batch = Batch::default();
@@ -600,7 +604,8 @@ fn changes(player: &mut Player, turn: u64) {
     }
 }
 
-/// Earlier crashes have made marked entries suspects. They get exact marks and every other kind of operation.
+/// Earlier crashes have made marked entries suspects. They get exact marks and every other kind of
+/// operation.
 fn suspects(player: &mut Player, turn: u64) {
     let shard = (turn % 2) as u16;
     let mut batch = Batch::default();

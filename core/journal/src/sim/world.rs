@@ -1,5 +1,5 @@
-//! Runs the journal on the simulated disk, with shard handles like those of the real store. The test advances the
-//! virtual time.
+//! Runs the journal on the simulated disk, with shard handles like those of the real store. The
+//! test advances the virtual time.
 #![expect(
     clippy::disallowed_types,
     reason = "the handles of all shards and the test share one journal, on one thread"
@@ -117,8 +117,8 @@ impl Sim {
         self.world.borrow().now
     }
 
-    /// Returns the time of the next completion or deadline in µs, or `None` if the journal is idle until the next
-    /// submit.
+    /// Returns the time of the next completion or deadline in µs, or `None` if the journal is idle
+    /// until the next submit.
     pub fn next_event_us(&self) -> Option<u64> {
         self.world.borrow().next_event_us()
     }
@@ -134,7 +134,8 @@ impl Sim {
         world.step_to(now_us);
     }
 
-    /// Simulates a process that was suspended until `now_us`, and then sees all disk completions at once.
+    /// Simulates a process that was suspended until `now_us`, and then sees all disk completions at
+    /// once.
     pub fn wake_up(&self, now_us: u64) {
         let mut world = self.world.borrow_mut();
         world.step_to(now_us);
@@ -155,13 +156,14 @@ impl Sim {
             .map(|failure| failure.what.clone())
     }
 
-    /// Advances the time to the next event, or returns false if there is none. `observe` sees each disk operation before
-    /// it starts.
+    /// Advances the time to the next event, or returns false if there is none. `observe` sees each
+    /// disk operation before it starts.
     pub fn step(&self, observe: &mut dyn FnMut(&SimDisk, IoId, &DiskOp)) -> bool {
         let mut world = self.world.borrow_mut();
         world.start_due_ops(observe);
 
-        // A periodic review of the segments does not count as an event, but the operations that it starts do.
+        // A periodic review of the segments does not count as an event, but the operations that it
+        // starts do.
         while let Some(at) = world
             .next_event_us()
             .filter(|at| world.is_only_a_review(*at))
@@ -236,13 +238,15 @@ impl Sim {
 }
 
 impl World {
-    /// Starts all disk operations that are due. Lanes are served in a seeded order, because none waits for another.
+    /// Starts all disk operations that are due. Lanes are served in a seeded order, because none
+    /// waits for another.
     fn start_due_ops(&mut self, observe: &mut dyn FnMut(&SimDisk, IoId, &DiskOp)) {
         self.log.catch_up();
         let mut lanes = [Lane::Flush, Lane::Side, Lane::Read];
         lanes.rotate_left((self.rng.next() % 3) as usize);
 
-        // A flush that needs a new segment creates work for the side lane, so repeat until nothing is due.
+        // A flush that needs a new segment creates work for the side lane, so repeat until nothing
+        // is due.
         let mut again = true;
         while again || self.log.side_due() || self.log.read_due() || self.log.flush_due(self.now) {
             again = false;

@@ -1,6 +1,7 @@
 //! Spare segments as the disk reserve. Active only on a disk that reports its free space.
 //!
-//! A spare that is taken is replaced at once and pre-written later, so the reserve stays complete at any write rate.
+//! A spare that is taken is replaced at once and pre-written later, so the reserve stays complete
+//! at any write rate.
 
 use super::{Fill, Next, RETRY_US, Supply};
 use crate::block::UNIT;
@@ -54,7 +55,8 @@ impl Supply {
         (free_bytes + next).saturating_sub(missing)
     }
 
-    /// Takes a spare file, a pre-written one if possible. The one being pre-written goes last, so that the work is not wasted.
+    /// Takes a spare file, a pre-written one if possible. The one being pre-written goes last, so
+    /// that the work is not wasted.
     pub(super) fn take_spare(&mut self) -> Option<FileName> {
         if let Some(number) = self.pool.pop_front() {
             return Some(FileName::Pool(number));
@@ -74,7 +76,8 @@ impl Supply {
         self.unwritten.pop_front().map(FileName::PoolTemp)
     }
 
-    /// The size of a segment that is not made from a spare. It leaves half of the free space to checkpoints.
+    /// The size of a segment that is not made from a spare. It leaves half of the free space to
+    /// checkpoints.
     pub(super) fn affordable_bytes(&self) -> u64 {
         let half_free = self
             .reserve
@@ -102,7 +105,8 @@ impl Supply {
         }
     }
 
-    /// Deletes a spare so that another file can grow, and returns whether it did. The last spare is kept for a purge or a start.
+    /// Deletes a spare so that another file can grow, and returns whether it did. The last spare is
+    /// kept for a purge or a start.
     pub(crate) fn release_spare(&mut self, now_us: u64) -> bool {
         let Some(reserve) = &mut self.reserve else {
             return false;
@@ -118,7 +122,8 @@ impl Supply {
         false
     }
 
-    /// Deletes one spare of a complete reserve, so that large messages can write the bytes that they have already received.
+    /// Deletes one spare of a complete reserve, so that large messages can write the bytes that
+    /// they have already received.
     pub(crate) fn release_for_large_files(&mut self, now_us: u64) {
         if self.missing_spares() == 0 {
             self.release_spare(now_us);

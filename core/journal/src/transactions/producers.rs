@@ -8,8 +8,8 @@ use packhorse_store::Remember;
 /// A producer's numbers are tracked per queue.
 pub(crate) type Key = (QueueId, ProducerId);
 
-/// The numbered producers of all queues. The numbers are kept like a session's commits, except that none lies below the
-/// floor.
+/// The numbered producers of all queues. The numbers are kept like a session's commits, except that
+/// none lies below the floor.
 pub(crate) type Producers = Aged<Key, Session>;
 
 impl Producers {
@@ -24,7 +24,8 @@ impl Producers {
     ) {
         if self.entries.get(&key).is_none() {
             if stored.is_some() {
-                // The producer may have been forgotten, so nothing is known about its other numbers.
+                // The producer may have been forgotten, so nothing is known about its other
+                // numbers.
                 return;
             }
             self.insert(

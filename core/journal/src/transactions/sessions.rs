@@ -34,7 +34,8 @@ impl Sessions {
         remember: &Remember,
     ) {
         if self.entries.get(&id).is_none() {
-            // An unknown session may have been forgotten, so nothing is known about its lower numbers.
+            // An unknown session may have been forgotten, so nothing is known about its lower
+            // numbers.
             self.insert(
                 id,
                 Session {
@@ -89,7 +90,8 @@ impl Session {
             .unwrap_or(counter);
         self.runs.insert(first, last);
 
-        // The floor rises past each forgotten run, so that its numbers count as unknown and not as uncommitted.
+        // The floor rises past each forgotten run, so that its numbers count as unknown and not as
+        // uncommitted.
         while self.runs.len() > gaps_max as usize + 1 {
             let Some((_, last)) = self.runs.pop_first() else {
                 break;

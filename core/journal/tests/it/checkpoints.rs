@@ -1,5 +1,5 @@
-//! Black-box tests of checkpoints: the directory stays small, recovery reads little, and damage is either detected or
-//! covered by the previous checkpoint.
+//! Black-box tests of checkpoints: the directory stays small, recovery reads little, and damage is
+//! either detected or covered by the previous checkpoint.
 
 use crate::small::{self, HEAD, QUEUE, SEGMENT, options};
 use packhorse_journal::sim::{CrashMode, Sim, SimDisk, SimFault, When};
@@ -28,8 +28,8 @@ fn body(sequence: u64) -> Vec<u8> {
     vec![sequence as u8; 1500]
 }
 
-/// Enqueues the entries `from..to` one at a time, and acknowledges all but the last ten and those that `stay` selects.
-/// Entry 0 creates the queue.
+/// Enqueues the entries `from..to` one at a time, and acknowledges all but the last ten and those
+/// that `stay` selects. Entry 0 creates the queue.
 fn flow(sim: &Sim, from: u64, to: u64, stay: impl Fn(u64) -> bool, look: &mut dyn FnMut(&DiskOp)) {
     let mut handle = sim.handle(ShardId(0));
     for sequence in from..to {
@@ -315,8 +315,8 @@ fn an_unreadable_checkpoint_falls_back_to_the_previous_one() {
             }
         }
     }
-    // Seven failures are tolerated: the sync, cache eviction and header read of each file, and the read of the newest
-    // one's sections.
+    // Seven failures are tolerated: the sync, cache eviction and header read of each file, and the
+    // read of the newest one's sections.
     assert_eq!(made_up_for, 7, "of {ops}");
     // Without the older checkpoint, a failure on the newest one stops recovery.
     for n in 1..=ops {
@@ -683,8 +683,9 @@ fn checkpoints_of_another_store_are_reported() {
     assert_eq!(error.exit_code(), 65);
 }
 
-/// Twice, the process dies between creating a checkpoint file and syncing its directory entry. The next run finds the
-/// file and reclaims the log that it replaces. A power cut after that must not lose the checkpoint.
+/// Twice, the process dies between creating a checkpoint file and syncing its directory entry. The
+/// next run finds the file and reclaims the log that it replaces. A power cut after that must not
+/// lose the checkpoint.
 #[test]
 fn a_checkpoint_with_an_unsynced_name_is_not_lost_in_a_power_failure() {
     let mut disk = SimDisk::new(1);

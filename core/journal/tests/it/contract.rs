@@ -69,7 +69,8 @@ impl StoreUnderTest for Journal {
     fn crash(self, shards: u16, seed: u64) -> Journal {
         // Let some of the pending disk operations run before the crash.
         for _ in 0..seed % 5 {
-            // This mode has let the background work finish, and the next event may be a timer seconds away.
+            // This mode has let the background work finish, and the next event may be a timer
+            // seconds away.
             if self.mode == Mode::Compacted && self.sim.quiet() {
                 break;
             }

@@ -1,5 +1,5 @@
-//! Injects a disk error at every operation. Either the store fails, notifies every shard once and confirms nothing
-//! more, or the error affects only that operation.
+//! Injects a disk error at every operation. Either the store fails, notifies every shard once and
+//! confirms nothing more, or the error affects only that operation.
 
 use bytes::Bytes;
 use packhorse_journal::sim::{CrashMode, Effect, Sim, SimDisk, SimFault, SimStore, Trouble, Verb};
@@ -106,8 +106,8 @@ fn enqueue(batch: &mut Batch, sequence: u64) {
     });
 }
 
-/// Runs a workload over several segments: one entry per batch, a large message and loads. `ops` collects the disk
-/// operations.
+/// Runs a workload over several segments: one entry per batch, a large message and loads. `ops`
+/// collects the disk operations.
 fn play(sim: &Sim, ops: &mut Vec<DiskOp>) -> Observed {
     let mut handles = [sim.handle(ShardId(0)), sim.handle(ShardId(1))];
     let mut observed = Observed::default();
@@ -332,8 +332,8 @@ fn a_full_disk_is_waited_for() {
             (Ticket(BATCHES), 1),
             "operation {n}"
         );
-        // Every shard is notified once when the disk is full and once when it has space. A failed spare segment needs
-        // no notification.
+        // Every shard is notified once when the disk is full and once when it has space. A failed
+        // spare segment needs no notification.
         assert_eq!(observed.full[0], observed.full[1], "operation {n}");
         assert!(
             observed.full[0].is_empty() || observed.full[0] == [true, false],

@@ -1,5 +1,5 @@
-//! Damages each file of a killed store. Recovery must either restore everything, or refuse, name the file and change
-//! nothing.
+//! Damages each file of a killed store. Recovery must either restore everything, or refuse, name
+//! the file and change nothing.
 
 use crate::small::{self, HEAD, QUEUE, options};
 use packhorse_journal::sim::{CrashMode, Sim, SimDisk, When};
@@ -7,8 +7,9 @@ use packhorse_journal::{Dir, DiskOp, FileName, JournalError};
 use packhorse_model::{Now, ShardId};
 use packhorse_store::{Batch, Op, Store, Stored};
 
-/// For each element of `lives`, starts the store, sends that many messages and kills it right after the last confirm.
-/// Only every 20th message and the last three of each run stay. Returns the disk and the number of messages on it.
+/// For each element of `lives`, starts the store, sends that many messages and kills it right after
+/// the last confirm. Only every 20th message and the last three of each run stay. Returns the disk
+/// and the number of messages on it.
 fn killed(mut disk: SimDisk, lives: &[u64]) -> (SimDisk, u64) {
     let mut sequence = 0;
     let mut live = 0;
@@ -48,7 +49,8 @@ fn contents(disk: &SimDisk) -> Vec<(FileName, &[u8])> {
         .collect()
 }
 
-/// Asserts that recovery finds all messages or refuses without changing any file. Returns the error if it refuses.
+/// Asserts that recovery finds all messages or refuses without changing any file. Returns the error
+/// if it refuses.
 fn recovers_or_refuses(disk: &SimDisk, messages: u64, case: &str) -> Option<JournalError> {
     match Sim::open(disk.clone(), &options(), Now::default()) {
         Ok((sim, report)) => {
@@ -74,7 +76,8 @@ fn recovers_or_refuses(disk: &SimDisk, messages: u64, case: &str) -> Option<Jour
     }
 }
 
-/// Returns every damaged version of a file's content, with a description. `None` stands for a removed file.
+/// Returns every damaged version of a file's content, with a description. `None` stands for a
+/// removed file.
 fn damaged_versions(bytes: &[u8]) -> Vec<(String, Option<Vec<u8>>)> {
     let mut versions = vec![("removed".to_owned(), None)];
     for at in (0..bytes.len()).step_by(4096) {

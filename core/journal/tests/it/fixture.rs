@@ -1,5 +1,5 @@
-//! Checks small stored fixtures of each format version: all are still readable, and the same history still produces the
-//! same bytes.
+//! Checks small stored fixtures of each format version: all are still readable, and the same
+//! history still produces the same bytes.
 
 use bytes::Bytes;
 use packhorse_journal::sim::{CrashMode, Sim, SimDisk};
@@ -81,8 +81,8 @@ const CHECKPOINTS_7: [(FileName, &[u8]); 2] = [
     ),
 ];
 
-/// Checkpoints in the same format. In [`CHECKPOINTS_7`] every restart added a delivery to the marked entry. In these only
-/// the first did.
+/// Checkpoints in the same format. In [`CHECKPOINTS_7`] every restart added a delivery to the
+/// marked entry. In these only the first did.
 const CHECKPOINTS_7_COUNTED_ONCE: [(FileName, &[u8]); 2] = [
     (
         FileName::Checkpoint(Slot::A),
@@ -254,7 +254,8 @@ const CHECKPOINTS_2: [(FileName, &[u8]); 2] = [
     ),
 ];
 
-/// The files that version 1 wrote for the same history, without exact marks, in two runs that shut down gracefully.
+/// The files that version 1 wrote for the same history, without exact marks, in two runs that shut
+/// down gracefully.
 const FILES_1: [(FileName, &[u8]); 5] = [
     (FileName::Store, include_bytes!("../fixtures/v1/STORE")),
     (
@@ -427,8 +428,8 @@ fn released() -> Option<Arc<Redelivery>> {
     }))
 }
 
-/// The overlay of an entry that a committed transaction rejected and that has not yet moved to the dead-letter queue,
-/// since version 5.
+/// The overlay of an entry that a committed transaction rejected and that has not yet moved to the
+/// dead-letter queue, since version 5.
 fn leaving() -> Box<Overlay> {
     let mut overlay = overlay();
     for letter in overlay.dead_letter.iter_mut() {
@@ -538,8 +539,8 @@ fn transactions(batch: &mut Batch) {
         xid: None,
         at_ms: 5,
     })));
-    // Four branches: one stays in doubt, one commits, an operator decides one, and an operator rolls back a part of the
-    // last.
+    // Four branches: one stays in doubt, one commits, an operator decides one, and an operator
+    // rolls back a part of the last.
     let held = TxnOp::Acknowledge {
         sequence: 0,
         deliveries: 2,
@@ -636,7 +637,8 @@ fn value(key: &'static str, value: Option<&'static str>) -> Box<Meta> {
     })
 }
 
-/// Adds one lane record of each kind. Entry 4 leaves and returns, entry 5 is moving, and entry 2 is in doubt.
+/// Adds one lane record of each kind. Entry 4 leaves and returns, entry 5 is moving, and entry 2 is
+/// in doubt.
 fn lanes(batch: &mut Batch) {
     let forgotten = LaneId { queue: B, ..SOURCE };
     for (lane, epoch) in [(SOURCE, 2), (TARGET, 1), (TARGET, 2), (forgotten, 1)] {
@@ -734,8 +736,8 @@ fn recovered_lanes() -> [Recovered; 4] {
     ]
 }
 
-/// Writes one record of each current kind over three runs: on an empty disk, after a crash, and after a graceful
-/// shutdown.
+/// Writes one record of each current kind over three runs: on an empty disk, after a crash, and
+/// after a graceful shutdown.
 fn history(checkpoints: Checkpoints) -> SimDisk {
     let sim = open_with(SimDisk::new(1), checkpoints);
     let mut handle = sim.handle(ShardId(0));
@@ -1217,8 +1219,8 @@ fn version_1_is_read() {
 
 /// Asserts that run number `run` recovers the state that [`history`] leaves.
 ///
-/// `marked` is the expected delivery count and blame of the marked entry, `limits` are those of the second queue, and
-/// `version` is the format version that wrote the store.
+/// `marked` is the expected delivery count and blame of the marked entry, `limits` are those of the
+/// second queue, and `version` is the format version that wrote the store.
 fn check(sim: Sim, run: u64, marked: (u32, Option<u32>), limits: QueueLimits, version: u32) {
     let transactions = version >= 4;
     let mut handle = sim.handle(ShardId(0));

@@ -1,5 +1,5 @@
-//! Tests a disk that stays full: acknowledgements, shutdowns and restarts keep working, and freed space ends the
-//! shortage.
+//! Tests a disk that stays full: acknowledgements, shutdowns and restarts keep working, and freed
+//! space ends the shortage.
 
 use crate::small::{self, HEAD, QUEUE, SEGMENT};
 use bytes::Bytes;

@@ -565,7 +565,8 @@ fn fs_63_a_segment_cut_short_is_noticed_when_confirmed_blocks_are_missing() {
         let mut disk = whole.clone();
         let content = disk.content(name).unwrap()[..length].to_vec();
         disk.plant(name, Some(content));
-        // Once all later blocks are gone, nothing may be left to prove the loss. The result must then be a prefix.
+        // Once all later blocks are gone, nothing may be left to prove the loss. The result must
+        // then be a prefix.
         match start(disk) {
             Ok((sim, report)) => {
                 let (there, readable) = entries(&sim);

@@ -1,5 +1,5 @@
-//! Tests what salvage saves and reports for specific damage and what the scrub finds, and runs a sample of `cargo xtask
-//! corrupt`.
+//! Tests what salvage saves and reports for specific damage and what the scrub finds, and runs a
+//! sample of `cargo xtask corrupt`.
 
 use crate::small::{self, HEAD, QUEUE};
 use packhorse_journal::repair::{Findings, Inspection, begin_copy, finish_copy};
@@ -108,7 +108,8 @@ fn create(batch: &mut Batch, id: QueueId, name: &str) {
     });
 }
 
-/// A killed store without checkpoints. Block 2 creates the queue, and blocks 3 to 7 hold the messages 0 to 4.
+/// A killed store without checkpoints. Block 2 creates the queue, and blocks 3 to 7 hold the
+/// messages 0 to 4.
 fn five_messages() -> SimDisk {
     let sim = open(SimDisk::new(1), Checkpoints::never());
     write(&sim, small::make_queue);

@@ -1,5 +1,5 @@
-//! Black-box tests of transactions: the segments that an in-doubt branch needs are kept while others are recycled, and
-//! no longer than needed.
+//! Black-box tests of transactions: the segments that an in-doubt branch needs are kept while
+//! others are recycled, and no longer than needed.
 
 use crate::small::{self, HEAD, QUEUE, options};
 use packhorse_journal::FileName;
@@ -57,7 +57,8 @@ fn body(n: u64) -> Vec<u8> {
     (0..1500u64).map(|i| (i + n * 3) as u8).collect()
 }
 
-/// Enqueues these sequence numbers and acknowledges each one's predecessor, which fills one segment after another.
+/// Enqueues these sequence numbers and acknowledges each one's predecessor, which fills one segment
+/// after another.
 fn flow(sim: &Sim, numbers: std::ops::Range<u64>) {
     for sequence in numbers {
         submit(sim, |batch| {
@@ -100,8 +101,8 @@ fn go_ahead(sim: &Sim, number: u64, record: u32) {
     });
 }
 
-/// Creates a store with entries 0 to 3 and an in-doubt branch. The branch removes two entries and adds nine messages,
-/// eight of them written ahead in two records.
+/// Creates a store with entries 0 to 3 and an in-doubt branch. The branch removes two entries and
+/// adds nine messages, eight of them written ahead in two records.
 fn in_doubt() -> Sim {
     let sim = new_store();
     for sequence in 0..4 {
@@ -385,7 +386,8 @@ fn a_large_decision_is_applied_in_slices_and_never_partly_visible() {
             .chain([LAST])
             .chain(first..first + added)
             .collect();
-        // The entry that the later batch acknowledges may or may not be loaded, but no other entry may be missing.
+        // The entry that the later batch acknowledges may or may not be loaded, but no other entry
+        // may be missing.
         let gone = if commit { first + 8 } else { 1 };
         if !numbers.contains(&gone) {
             expected.retain(|n| *n != gone);
@@ -509,8 +511,8 @@ fn a_drop_frees_one_part_and_a_checkpoint_before_it_does_not_bring_it_back() {
         more(&sim);
     }
     assert_eq!(more(&sim), 2);
-    // The checkpoints hold both parts. The first is dropped after them, without a forced flush, and its transaction
-    // starts over.
+    // The checkpoints hold both parts. The first is dropped after them, without a forced flush, and
+    // its transaction starts over.
     submit(&sim, |batch| {
         batch.push(Op::TxDrop {
             txn: txn(1),

@@ -1,4 +1,5 @@
-//! Collects the state that a store recovers, and checks the invariants that must always hold for it.
+//! Collects the state that a store recovers, and checks the invariants that must always hold for
+//! it.
 //!
 //! This module must not depend on individual rules.
 

@@ -1,4 +1,5 @@
-//! Random histories. After any crash, the recovered state must equal the replay of some prefix of each shard's batches.
+//! Random histories. After any crash, the recovered state must equal the replay of some prefix of
+//! each shard's batches.
 
 mod transactor;
 
@@ -16,8 +17,8 @@ use bytes::Bytes;
 use packhorse_model::{EntryKey, QueueId, Sequence, ShardId};
 use transactor::{Transactor, transact};
 
-/// Each shard has two queues for random operations, and a third that gets one entry per batch to show how many batches
-/// survived.
+/// Each shard has two queues for random operations, and a third that gets one entry per batch to
+/// show how many batches survived.
 const SHARDS: u16 = 2;
 const QUEUES: [[QueueId; 3]; 2] = [
     [QueueId(2), QueueId(4), QueueId(6)],
@@ -87,8 +88,8 @@ struct Submitted {
     pieces: Vec<Bytes>,
 }
 
-/// Submits random batches on two shards, with crashes and restarts in between. After each startup, the store must match
-/// the reference replay of the surviving batches.
+/// Submits random batches on two shards, with crashes and restarts in between. After each startup,
+/// the store must match the reference replay of the surviving batches.
 pub fn any_history_folds_to_the_same_facts<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut coverage = [0usize; 9];
     for seed in 0..24 {
@@ -100,7 +101,8 @@ pub fn any_history_folds_to_the_same_facts<S: StoreUnderTest>(make: Make<'_, S>)
     );
 }
 
-/// Counts the kinds of transaction and producer state that were recovered, to check the test's coverage.
+/// Counts the kinds of transaction and producer state that were recovered, to check the test's
+/// coverage.
 fn count_coverage(found: &Found, coverage: &mut [usize; 9]) {
     let branches = found.branches.values();
     let in_doubt = branches.clone().filter(|branch| branch.decided.is_none());
@@ -278,8 +280,8 @@ fn history<S: StoreUnderTest>(make: Make<'_, S>, seed: u64, coverage: &mut [usiz
     }
 }
 
-/// Generates a random batch: enqueues, acknowledgements, redeliveries, moves within the shard, marks and transactions,
-/// plus the entry that counts the batch.
+/// Generates a random batch: enqueues, acknowledgements, redeliveries, moves within the shard,
+/// marks and transactions, plus the entry that counts the batch.
 fn batch(random: &mut Random, shard: usize, state: &mut State) -> Build {
     let mut build = Build::default();
     let draw = |state: &mut State, queue: usize| {

@@ -32,8 +32,8 @@ fn ids(found: &Found) -> Vec<(QueueId, DuplicateId, u64)> {
         .collect()
 }
 
-/// A duplicate id and its message are stored atomically: a crash keeps both or neither. Deleting a queue deletes its
-/// ids.
+/// A duplicate id and its message are stored atomically: a crash keeps both or neither. Deleting a
+/// queue deletes its ids.
 pub fn ids_come_with_their_messages<S: StoreUnderTest>(make: Make<'_, S>) {
     for seed in 0..8 {
         let mut store = with_queues(make, 2);
@@ -82,7 +82,8 @@ pub fn ids_come_with_their_messages<S: StoreUnderTest>(make: Make<'_, S>) {
     }
 }
 
-/// Above the count limit, the oldest ids are evicted, regardless of their queue. Each id also expires by age.
+/// Above the count limit, the oldest ids are evicted, regardless of their queue. Each id also
+/// expires by age.
 pub fn the_last_ids_are_known<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let t = now_ms(&mut store);
@@ -117,7 +118,8 @@ pub fn the_last_ids_are_known<S: StoreUnderTest>(make: Make<'_, S>) {
     assert!(ids(&recover(&mut store.crash(1, 1), 1)) == expected);
 }
 
-/// Duplicate ids in a transaction are recorded when it commits, and stay with a branch while it is in doubt.
+/// Duplicate ids in a transaction are recorded when it commits, and stay with a branch while it is
+/// in doubt.
 pub fn ids_in_transactions_count_with_them<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let t = now_ms(&mut store);

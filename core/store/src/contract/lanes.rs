@@ -72,8 +72,8 @@ impl Build {
     }
 }
 
-/// Makes a batch durable, then checks the recovered state after a crash and after a graceful restart, each with a
-/// different number of shards.
+/// Makes a batch durable, then checks the recovered state after a crash and after a graceful
+/// restart, each with a different number of shards.
 fn check_after_restarts<S: StoreUnderTest>(
     mut store: S,
     build: Build,
@@ -214,7 +214,8 @@ pub fn an_origin_lasts_as_long_as_its_entry<S: StoreUnderTest>(make: Make<'_, S>
     });
 }
 
-/// Handovers stay until they are released or their queue is deleted. Dispatch marks do not flag moving entries.
+/// Handovers stay until they are released or their queue is deleted. Dispatch marks do not flag
+/// moving entries.
 pub fn handovers_last_until_they_are_released<S: StoreUnderTest>(make: Make<'_, S>) {
     let moving = |first, count| Run {
         first,
@@ -283,7 +284,8 @@ pub fn handovers_last_until_they_are_released<S: StoreUnderTest>(make: Make<'_, 
     );
 }
 
-/// A reinserted entry has its new content, whether that is a body or a file, and no trace of its predecessor.
+/// A reinserted entry has its new content, whether that is a body or a file, and no trace of its
+/// predecessor.
 pub fn a_message_comes_home_to_its_sequence_number<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let id = LargeId(1 << 32 | 1);

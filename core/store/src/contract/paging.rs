@@ -81,7 +81,8 @@ pub(super) fn entries_of<S: StoreUnderTest>(
     all
 }
 
-/// A load returns the first entries of one level and range as they are now, and a start summarizes what is left.
+/// A load returns the first entries of one level and range as they are now, and a start summarizes
+/// what is left.
 pub fn entries_are_loaded_by_range_and_level<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = make(1);
     recover(&mut store, 1);

@@ -1,4 +1,5 @@
-//! Rules for producers that number their messages: what a store remembers, and for how long ([`crate::Remember`]).
+//! Rules for producers that number their messages: what a store remembers, and for how long
+//! ([`crate::Remember`]).
 
 use super::remembered::{crash_after, now_ms};
 use super::transactions::{
@@ -61,9 +62,9 @@ fn producers(found: &Found) -> Vec<RecoveredProducer> {
     found.producers.values().cloned().collect()
 }
 
-/// Stored numbers are recovered as ranges from the floor on, by the queue's shard, for as long as the queue exists. The
-/// floor never decreases. Numbers from an unregistered producer are ignored, because it may have been forgotten along
-/// with higher numbers.
+/// Stored numbers are recovered as ranges from the floor on, by the queue's shard, for as long as
+/// the queue exists. The floor never decreases. Numbers from an unregistered producer are ignored,
+/// because it may have been forgotten along with higher numbers.
 pub fn numbers_of_producers_are_known<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 2);
     let t = now_ms(&mut store);
@@ -224,7 +225,8 @@ pub fn the_producers_used_last_are_known<S: StoreUnderTest>(make: Make<'_, S>) {
     assert!(producers(&recover(&mut store, 1)) == expected);
 }
 
-/// An expired producer is forgotten at the next record for any producer, including itself, and at startup.
+/// An expired producer is forgotten at the next record for any producer, including itself, and at
+/// startup.
 pub fn producers_are_forgotten_in_time<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let t = now_ms(&mut store);
@@ -264,8 +266,8 @@ fn message(index: u32, of: u64, number: u64) -> [Do; 2] {
     [add(index, b"numbered"), Do::Number(producer(of), number, 0)]
 }
 
-/// Message numbers in a transaction are recorded in all its queues if and only if it commits, whether they were written
-/// ahead or are in the record.
+/// Message numbers in a transaction are recorded in all its queues if and only if it commits,
+/// whether they were written ahead or are in the record.
 pub fn numbers_count_with_their_commit<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let t = now_ms(&mut store);
@@ -324,8 +326,9 @@ pub fn numbers_count_with_their_commit<S: StoreUnderTest>(make: Make<'_, S>) {
     assert_eq!(producers(&recover(&mut store, 1)), [all[1].clone()]);
 }
 
-/// An in-doubt branch keeps its message numbers across restarts. They are recorded when the transaction manager or an
-/// operator commits it, and not when the branch or their part is rolled back.
+/// An in-doubt branch keeps its message numbers across restarts. They are recorded when the
+/// transaction manager or an operator commits it, and not when the branch or their part is rolled
+/// back.
 pub fn numbers_of_branches_count_with_their_decision<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 2);
     let t = now_ms(&mut store);

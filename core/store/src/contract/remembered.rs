@@ -1,4 +1,5 @@
-//! Rules for branch outcomes and client sessions: what a store remembers, and for how long ([`crate::Remember`]).
+//! Rules for branch outcomes and client sessions: what a store remembers, and for how long
+//! ([`crate::Remember`]).
 
 use super::transactions::{unnamed, xid};
 use super::{A, Build, Found, Make, StoreUnderTest, recover, with_queues};
@@ -58,7 +59,8 @@ pub(super) fn now_ms<S: StoreUnderTest>(store: &mut S) -> u64 {
     store.handle(ShardId(0)).started_at_ms()
 }
 
-/// Advances time by `ms`, writes a record and crashes. The flag is false if the store's clock cannot be moved.
+/// Advances time by `ms`, writes a record and crashes. The flag is false if the store's clock
+/// cannot be moved.
 pub(super) fn crash_after<S: StoreUnderTest>(mut store: S, ms: u64) -> (S, bool) {
     let before = now_ms(&mut store);
     let passed = store.pass(ms);
@@ -82,7 +84,8 @@ fn completed(found: &Found) -> Vec<(Xid, u64)> {
         .collect()
 }
 
-/// Branch outcomes are recovered in time order until they are forgotten. A reused xid has only its latest outcome.
+/// Branch outcomes are recovered in time order until they are forgotten. A reused xid has only its
+/// latest outcome.
 pub fn outcomes_are_remembered<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 2);
     let t = now_ms(&mut store);
@@ -135,7 +138,8 @@ pub fn outcomes_are_remembered<S: StoreUnderTest>(make: Make<'_, S>) {
     );
 }
 
-/// Above the count limit, the oldest outcomes are evicted. Outcomes with equal times are evicted in record order.
+/// Above the count limit, the oldest outcomes are evicted. Outcomes with equal times are evicted in
+/// record order.
 pub fn the_oldest_outcomes_are_forgotten_first<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let t = now_ms(&mut store);
@@ -222,8 +226,8 @@ fn remembered(of: u64, floor: u64, runs: &[(u64, u64)], used_ms: u64) -> Recover
     }
 }
 
-/// A session's commit numbers are recovered as ranges, in whatever order they were committed. Its first known number is
-/// its floor. A commit and its token are stored atomically.
+/// A session's commit numbers are recovered as ranges, in whatever order they were committed. Its
+/// first known number is its floor. A commit and its token are stored atomically.
 pub fn commits_of_sessions_are_remembered<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 2);
     let t = now_ms(&mut store);
@@ -254,8 +258,8 @@ pub fn commits_of_sessions_are_remembered<S: StoreUnderTest>(make: Make<'_, S>) 
         assert_eq!(found, expected);
     }
 
-    // After the restart, late commits join two ranges and add a number below the floor. The time of last use never
-    // decreases.
+    // After the restart, late commits join two ranges and add a number below the floor. The time of
+    // last use never decreases.
     let build = Build::default()
         .token(1, 10, t + 8)
         .token(1, 9, t + 7)
@@ -306,8 +310,8 @@ pub fn a_session_has_so_many_gaps<S: StoreUnderTest>(make: Make<'_, S>) {
     );
 }
 
-/// Above the count limit, the least recently used sessions are evicted. If one returns, its new commit number becomes
-/// its floor, so its earlier commits are unknown rather than rolled back.
+/// Above the count limit, the least recently used sessions are evicted. If one returns, its new
+/// commit number becomes its floor, so its earlier commits are unknown rather than rolled back.
 pub fn the_sessions_used_last_are_remembered<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let t = now_ms(&mut store);
@@ -360,7 +364,8 @@ pub fn the_sessions_used_last_are_remembered<S: StoreUnderTest>(make: Make<'_, S
     assert!(!found.sessions.contains_key(&session(name(3))));
 }
 
-/// An expired session is forgotten at the next commit of any session, including itself, and at startup.
+/// An expired session is forgotten at the next commit of any session, including itself, and at
+/// startup.
 pub fn sessions_are_forgotten_in_time<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let t = now_ms(&mut store);

@@ -1,4 +1,5 @@
-//! Rules for dispatch marks, suspects and crash blame (`docs/formats/journal.md`, "Marks and suspects").
+//! Rules for dispatch marks, suspects and crash blame
+//! (`docs/formats/journal.md`, "Marks and suspects").
 
 use super::{A, B, Build, Make, StoreUnderTest, recover, relocate, with_queues};
 use crate::{BLAME_MS, Op, PASSED, RESERVE};
@@ -6,7 +7,8 @@ use alloc::vec;
 use alloc::vec::Vec;
 use packhorse_model::{EntryKey, Sequence, ShardId};
 
-/// Recovers the store and returns the sequence number, delivery count and blame of each entry in queue A.
+/// Recovers the store and returns the sequence number, delivery count and blame of each entry in
+/// queue A.
 fn suspects<S: StoreUnderTest>(store: &mut S) -> Vec<(Sequence, u32, Option<u32>)> {
     let found = recover(store, 1);
     let (own, others): (Vec<_>, Vec<_>) = found
@@ -28,9 +30,9 @@ fn suspects<S: StoreUnderTest>(store: &mut S) -> Vec<(Sequence, u32, Option<u32>
         .collect()
 }
 
-/// A crash makes exactly the entries in a marked range suspects and raises their delivery count, whether they were
-/// stored before or after the mark. This happens once: another crash, or a new dispatch mark over the range, does not
-/// change them.
+/// A crash makes exactly the entries in a marked range suspects and raises their delivery count,
+/// whether they were stored before or after the mark. This happens once: another crash, or a new
+/// dispatch mark over the range, does not change them.
 pub fn a_mark_makes_suspects_of_its_range_once<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     Build::default()
@@ -119,8 +121,9 @@ fn with_suspects<S: StoreUnderTest>(make: Make<'_, S>) -> S {
     store
 }
 
-/// A crash soon after an exact mark is blamed on the suspects that the mark covers. A later crash without such a mark
-/// resets their counts. An entry that is acknowledged, returned or moved is no longer a suspect.
+/// A crash soon after an exact mark is blamed on the suspects that the mark covers. A later crash
+/// without such a mark resets their counts. An entry that is acknowledged, returned or moved is no
+/// longer a suspect.
 pub fn an_exact_mark_names_what_is_blamed<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_suspects(make);
     let now_ms = store.handle(ShardId(0)).started_at_ms();
@@ -189,8 +192,8 @@ pub fn an_exact_mark_names_what_is_blamed<S: StoreUnderTest>(make: Make<'_, S>) 
     assert_eq!(suspects(&mut store), [&third[..], &untouched].concat());
 }
 
-/// A suspect that has passed its probation is neither blamed nor cleared. Its blame count is capped at one, and the
-/// crash is counted separately.
+/// A suspect that has passed its probation is neither blamed nor cleared. Its blame count is capped
+/// at one, and the crash is counted separately.
 pub fn one_that_has_passed_keeps_its_count<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_suspects(make);
     let passed = 1 << 16;
@@ -223,7 +226,8 @@ pub fn one_that_has_passed_keeps_its_count<S: StoreUnderTest>(make: Make<'_, S>)
     }
 }
 
-/// A crash ten seconds or more after an exact mark is not blamed on the suspect, even if the store was idle meanwhile.
+/// A crash ten seconds or more after an exact mark is not blamed on the suspect, even if the store
+/// was idle meanwhile.
 pub fn an_exact_mark_of_some_age_blames_nobody<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_suspects(make);
     let now_ms = store.handle(ShardId(0)).started_at_ms();
@@ -259,7 +263,8 @@ pub fn an_exact_mark_of_some_age_blames_nobody<S: StoreUnderTest>(make: Make<'_,
     );
 }
 
-/// A graceful shutdown clears all suspects. Entries under either kind of mark are still flagged as redelivered.
+/// A graceful shutdown clears all suspects. Entries under either kind of mark are still flagged as
+/// redelivered.
 pub fn a_stop_in_order_clears_all_suspects<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_suspects(make);
     let now_ms = store.handle(ShardId(0)).started_at_ms();
@@ -289,7 +294,8 @@ pub fn a_stop_in_order_clears_all_suspects<S: StoreUnderTest>(make: Make<'_, S>)
     assert_eq!(suspects(&mut store), found);
 }
 
-/// Clearing a queue's marks removes its earlier marks, and does not affect later marks or other queues.
+/// Clearing a queue's marks removes its earlier marks, and does not affect later marks or other
+/// queues.
 pub fn cleared_marks_flag_nothing<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let mark = |queue, first, count| Op::DispatchMark {
@@ -320,7 +326,8 @@ pub fn cleared_marks_flag_nothing<S: StoreUnderTest>(make: Make<'_, S>) {
     assert_eq!(counts, [(A, 1, 0), (A, 2, 1), (B, 1, 1)]);
 }
 
-/// However many restarts find an entry marked, its delivery count exceeds its attempt count by only one.
+/// However many restarts find an entry marked, its delivery count exceeds its attempt count by only
+/// one.
 pub fn starts_add_one_delivery_in_all<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let failed = Op::Redeliver {

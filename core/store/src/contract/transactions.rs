@@ -58,7 +58,8 @@ fn churn<S: StoreUnderTest>(store: &mut S, shards: u16, first: Sequence) {
     store.settle();
 }
 
-/// Returns each entry's sequence number, delivery count, attempt count, and whether it is a suspect.
+/// Returns each entry's sequence number, delivery count, attempt count, and whether it is a
+/// suspect.
 fn delivery_states(found: &Found, queue: QueueId) -> Vec<(Sequence, u32, u32, bool)> {
     let entries = found
         .entries
@@ -76,8 +77,8 @@ fn delivery_states(found: &Found, queue: QueueId) -> Vec<(Sequence, u32, u32, bo
         .collect()
 }
 
-/// A commit applies in queues on several shards: added messages get the part's sequence numbers, and acknowledged
-/// entries are removed. An index without an operation leaves a gap.
+/// A commit applies in queues on several shards: added messages get the part's sequence numbers,
+/// and acknowledged entries are removed. An index without an operation leaves a gap.
 pub fn a_commit_happens_in_all_queues<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 2);
     enqueue_all(&mut store, 2, A, &[0, 1, 2]);
@@ -115,12 +116,12 @@ pub fn a_commit_happens_in_all_queues<S: StoreUnderTest>(make: Make<'_, S>) {
     }
 }
 
-/// A commit returns the entries that were released, modified or rejected, at their sequence numbers and with the
-/// operation's counts and overlay. A rollback ignores those outcomes. This holds for operations in the record, written
-/// ahead, or in a branch.
+/// A commit returns the entries that were released, modified or rejected, at their sequence numbers
+/// and with the operation's counts and overlay. A rollback ignores those outcomes. This holds for
+/// operations in the record, written ahead, or in a branch.
 ///
-/// An entry that is leaving for the dead-letter queue cannot be dispatched. Until it is moved, dispatch marks do not
-/// affect it, however often the process crashes.
+/// An entry that is leaving for the dead-letter queue cannot be dispatched. Until it is moved,
+/// dispatch marks do not affect it, however often the process crashes.
 pub fn a_commit_brings_back_what_was_returned<S: StoreUnderTest>(make: Make<'_, S>) {
     let back = |deliveries, attempts, overlay| {
         Arc::new(Redelivery {
@@ -215,8 +216,8 @@ pub fn a_commit_brings_back_what_was_returned<S: StoreUnderTest>(make: Make<'_, 
 
         store = store.crash(2, 2);
         let found = recover(&mut store, 2);
-        // If the commit was in the same run as the mark, the entries may have been delivered again, except for the one
-        // that is leaving.
+        // If the commit was in the same run as the mark, the entries may have been delivered again,
+        // except for the one that is leaving.
         let again = u32::from(!prepares);
         let expected = [
             (0, 4 + again, 4, !prepares),
@@ -274,8 +275,8 @@ pub fn a_commit_brings_back_what_was_returned<S: StoreUnderTest>(make: Make<'_, 
     }
 }
 
-/// Operations written ahead, in several records and queues, take effect with their commit and precede the operations in
-/// its record.
+/// Operations written ahead, in several records and queues, take effect with their commit and
+/// precede the operations in its record.
 pub fn operations_ahead_belong_to_their_commit<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 2);
     enqueue_all(&mut store, 2, A, &[0, 1, 2]);
@@ -351,8 +352,8 @@ pub fn operations_ahead_belong_to_their_commit<S: StoreUnderTest>(make: Make<'_,
     }
 }
 
-/// Recovery drops operations that were written ahead without a commit or prepare, even after a graceful shutdown. They
-/// add nothing and hold nothing.
+/// Recovery drops operations that were written ahead without a commit or prepare, even after a
+/// graceful shutdown. They add nothing and hold nothing.
 pub fn operations_ahead_of_nothing_are_dropped_at_a_start<S: StoreUnderTest>(make: Make<'_, S>) {
     for is_graceful in [false, true] {
         let mut store = with_queues(make, 1);
@@ -361,7 +362,8 @@ pub fn operations_ahead_of_nothing_are_dropped_at_a_start<S: StoreUnderTest>(mak
         Build::default()
             .ahead(txn(1), A, 0, &work)
             .submit(&mut store, 0);
-        // The transaction rolls back without a record, and another consumer acknowledges one of its entries.
+        // The transaction rolls back without a record, and another consumer acknowledges one of its
+        // entries.
         Build::default().acknowledge(A, 1).submit(&mut store, 0);
         store.settle();
         assert_eq!(bodies(&mut store, 1, A, 4), with_bodies(&[0, 2]));
@@ -378,7 +380,8 @@ pub fn operations_ahead_of_nothing_are_dropped_at_a_start<S: StoreUnderTest>(mak
         );
         assert!(found.branches.is_empty() && found.parts.is_empty());
 
-        // The store has forgotten the transaction, so its id can be reused. Otherwise this commit would be invalid.
+        // The store has forgotten the transaction, so its id can be reused. Otherwise this commit
+        // would be invalid.
         let again = numbered(&[add(0, b"again")], RESERVE, 1);
         Build::default()
             .commit_all(1, &[(A, again)])
@@ -389,8 +392,8 @@ pub fn operations_ahead_of_nothing_are_dropped_at_a_start<S: StoreUnderTest>(mak
     }
 }
 
-/// Creates a store with an in-doubt branch in both queues, partly written ahead. Also returns the operations that
-/// recovery should report for each part.
+/// Creates a store with an in-doubt branch in both queues, partly written ahead. Also returns the
+/// operations that recovery should report for each part.
 fn with_in_doubt_branch<S: StoreUnderTest>(make: Make<'_, S>) -> (S, [Vec<RecoveredWork>; 2]) {
     let mut store = with_queues(make, 2);
     enqueue_all(&mut store, 2, A, &[0, 1, 2, 3]);
@@ -416,8 +419,9 @@ fn with_in_doubt_branch<S: StoreUnderTest>(make: Make<'_, S>) -> (S, [Vec<Recove
     (store, [as_recovered(&all), as_recovered(&b)])
 }
 
-/// A prepared branch survives any number of crashes and restarts, with its operations in order. The messages that it
-/// adds are invisible. The entries that it removes are recovered but cannot be loaded.
+/// A prepared branch survives any number of crashes and restarts, with its operations in order. The
+/// messages that it adds are invisible. The entries that it removes are recovered but cannot be
+/// loaded.
 pub fn a_prepared_branch_survives<S: StoreUnderTest>(make: Make<'_, S>) {
     let (mut store, [a, b]) = with_in_doubt_branch(make);
     for start in 0..5u64 {
@@ -480,7 +484,8 @@ pub fn a_prepared_branch_survives<S: StoreUnderTest>(make: Make<'_, S>) {
     }
 }
 
-/// The number of shards may change while a branch is in doubt. Each part is recovered by its queue's new owner.
+/// The number of shards may change while a branch is in doubt. Each part is recovered by its
+/// queue's new owner.
 pub fn a_prepared_branch_follows_its_queues_to_other_shards<S: StoreUnderTest>(make: Make<'_, S>) {
     let (mut store, [a, b]) = with_in_doubt_branch(make);
     for shards in [1, 3, 2] {
@@ -494,8 +499,8 @@ pub fn a_prepared_branch_follows_its_queues_to_other_shards<S: StoreUnderTest>(m
     }
 }
 
-/// Committing a prepared branch assigns sequence numbers to its messages, makes their bodies loadable and removes its
-/// acknowledged entries. Only the outcome is remembered.
+/// Committing a prepared branch assigns sequence numbers to its messages, makes their bodies
+/// loadable and removes its acknowledged entries. Only the outcome is remembered.
 pub fn a_decision_commits_what_was_prepared<S: StoreUnderTest>(make: Make<'_, S>) {
     for starts in 0..3u64 {
         let (mut store, _) = with_in_doubt_branch(make);
@@ -553,8 +558,8 @@ pub fn a_decision_commits_what_was_prepared<S: StoreUnderTest>(make: Make<'_, S>
     }
 }
 
-/// Rolling back a prepared branch discards its messages and returns its acknowledged entries at their sequence numbers,
-/// with the operation's delivery and attempt counts.
+/// Rolling back a prepared branch discards its messages and returns its acknowledged entries at
+/// their sequence numbers, with the operation's delivery and attempt counts.
 pub fn what_was_removed_comes_back_under_its_number<S: StoreUnderTest>(make: Make<'_, S>) {
     for starts in 0..3u64 {
         let (mut store, _) = with_in_doubt_branch(make);
@@ -622,9 +627,9 @@ pub fn what_was_removed_comes_back_under_its_number<S: StoreUnderTest>(make: Mak
     }
 }
 
-/// Dispatch marks and exact marks, before or after the prepare, do not affect an entry that an in-doubt branch holds.
-/// Its counts come only from the store and the operation, and it is not a suspect. Once it is returned, marks apply to
-/// it again.
+/// Dispatch marks and exact marks, before or after the prepare, do not affect an entry that an
+/// in-doubt branch holds. Its counts come only from the store and the operation, and it is not a
+/// suspect. Once it is returned, marks apply to it again.
 pub fn marks_do_not_touch_what_is_held<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     enqueue_all(&mut store, 1, A, &[0, 1, 2, 3]);
@@ -690,7 +695,8 @@ pub fn marks_do_not_touch_what_is_held<S: StoreUnderTest>(make: Make<'_, S>) {
         Some(1)
     );
 
-    // Entries returned in a run without a mark have exactly the operation's counts, and are not suspects.
+    // Entries returned in a run without a mark have exactly the operation's counts, and are not
+    // suspects.
     let build =
         Build::default()
             .decide(xid(1), false, &[], 3_000)
@@ -766,7 +772,8 @@ pub fn what_is_held_keeps_its_overlay<S: StoreUnderTest>(make: Make<'_, S>) {
     );
 }
 
-/// In-doubt branches are independent: each has its own operations, and deciding one does not affect the others.
+/// In-doubt branches are independent: each has its own operations, and deciding one does not affect
+/// the others.
 pub fn branches_are_apart<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     enqueue_all(&mut store, 1, A, &[0, 1, 2, 3, 4, 5, 6, 7]);
@@ -808,8 +815,8 @@ pub fn branches_are_apart<S: StoreUnderTest>(make: Make<'_, S>) {
     }
 }
 
-/// An operator rolls back the part in one queue. Its entries return, the other part stays in doubt, and the branch
-/// records the operator. The other part is decided later.
+/// An operator rolls back the part in one queue. Its entries return, the other part stays in doubt,
+/// and the branch records the operator. The other part is decided later.
 pub fn a_part_is_rolled_back_by_force<S: StoreUnderTest>(make: Make<'_, S>) {
     for commit in [true, false] {
         let (mut store, [_, b]) = with_in_doubt_branch(make);
@@ -903,8 +910,9 @@ pub fn a_branch_without_parts_stays_in_doubt<S: StoreUnderTest>(make: Make<'_, S
     );
 }
 
-/// An operator's decision has the same effect as a transaction manager's, but the branch and its decision stay until
-/// they are forgotten. It is not listed among the remembered outcomes, which expire.
+/// An operator's decision has the same effect as a transaction manager's, but the branch and its
+/// decision stay until they are forgotten. It is not listed among the remembered outcomes, which
+/// expire.
 pub fn a_heuristic_outcome_stays_until_it_is_forgotten<S: StoreUnderTest>(make: Make<'_, S>) {
     for outcome in [HeuristicOutcome::Committed, HeuristicOutcome::RolledBack] {
         let (mut store, _) = with_in_doubt_branch(make);
@@ -973,8 +981,8 @@ pub fn a_heuristic_outcome_stays_until_it_is_forgotten<S: StoreUnderTest>(make: 
     }
 }
 
-/// Non-persistent messages count in a part's totals and use up indexes, but are lost at a restart. So are removals of
-/// volatile entries. The rest of the branch is unchanged.
+/// Non-persistent messages count in a part's totals and use up indexes, but are lost at a restart.
+/// So are removals of volatile entries. The rest of the branch is unchanged.
 pub fn volatile_work_is_counted_and_lost<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let passing = Head {
@@ -1146,8 +1154,8 @@ pub fn a_large_part_is_whole_and_in_order<S: StoreUnderTest>(make: Make<'_, S>) 
     }
 }
 
-/// A transaction is atomic wherever a crash falls between its records. A prepared branch is either decided or still in
-/// doubt.
+/// A transaction is atomic wherever a crash falls between its records. A prepared branch is either
+/// decided or still in doubt.
 pub fn a_crash_between_any_two_records_leaves_one_state<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut met = [[false; 4]; 2];
     for seed in 0..24u64 {
@@ -1274,9 +1282,9 @@ fn readable<S: StoreUnderTest>(store: &mut S, id: u64) -> bool {
     bytes.is_some()
 }
 
-/// The files of large messages that a prepared branch adds or removes stay until it is decided. Then a commit deletes
-/// the removed files, and a rollback the added ones. A file that was written ahead without a record is deleted at the
-/// next startup.
+/// The files of large messages that a prepared branch adds or removes stay until it is decided.
+/// Then a commit deletes the removed files, and a rollback the added ones. A file that was written
+/// ahead without a record is deleted at the next startup.
 pub fn large_files_of_a_branch_stay_until_its_end<S: StoreUnderTest>(make: Make<'_, S>) {
     for commit in [true, false] {
         let mut store = with_queues(make, 1);
@@ -1384,8 +1392,8 @@ pub fn large_files_of_a_branch_stay_until_its_end<S: StoreUnderTest>(make: Make<
     }
 }
 
-/// Deleting a queue deletes its part of a branch, whether or not the part was first rolled back by force. The branch
-/// and its other parts stay in doubt.
+/// Deleting a queue deletes its part of a branch, whether or not the part was first rolled back by
+/// force. The branch and its other parts stay in doubt.
 pub fn a_deleted_queue_takes_its_part_of_a_branch<S: StoreUnderTest>(make: Make<'_, S>) {
     for forced in [true, false] {
         let (mut store, [_, b]) = with_in_doubt_branch(make);

@@ -1,4 +1,5 @@
-//! The reference semantics of transaction operations: writes ahead, in-doubt branches, and their completion.
+//! The reference semantics of transaction operations: writes ahead, in-doubt branches, and their
+//! completion.
 //!
 //! This module must not know how long outcomes are remembered.
 
@@ -59,7 +60,8 @@ struct Branch {
     decided: Option<Box<Heuristic>>,
 }
 
-/// The transactions that have stored state: parts written ahead, and prepared or heuristically decided branches.
+/// The transactions that have stored state: parts written ahead, and prepared or heuristically
+/// decided branches.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Branches {
     ahead: BTreeMap<(TxnId, QueueId), Ahead>,
@@ -67,8 +69,8 @@ pub(super) struct Branches {
 }
 
 impl Image {
-    /// Stores operations that are written ahead, without applying them. As in all transaction records, operations for a
-    /// deleted queue are dropped.
+    /// Stores operations that are written ahead, without applying them. As in all transaction
+    /// records, operations for a deleted queue are dropped.
     pub(super) fn tx_ops(&mut self, ops: &TxOps, pieces: &[Bytes]) {
         let (work, bytes) = self.resolve_ops(&ops.ops, pieces);
         if !self.queues.contains_key(&ops.queue) {
@@ -94,8 +96,8 @@ impl Image {
         }
     }
 
-    /// Discards all parts in a deleted queue. An in-doubt branch remains without that part. The broker rolls such a
-    /// part back by force before it deletes the queue.
+    /// Discards all parts in a deleted queue. An in-doubt branch remains without that part. The
+    /// broker rolls such a part back by force before it deletes the queue.
     pub(super) fn drop_queue_parts(&mut self, queue: QueueId) {
         let ahead = self
             .branches
@@ -120,7 +122,8 @@ impl Image {
         }
     }
 
-    /// Discards what a transaction wrote ahead in queues that its commit or prepare record does not list.
+    /// Discards what a transaction wrote ahead in queues that its commit or prepare record does not
+    /// list.
     fn drop_unlisted_parts(&mut self, txn: TxnId) {
         let unlisted: Vec<QueueId> = self
             .branches
@@ -150,8 +153,8 @@ impl Image {
         }
     }
 
-    /// Prepares a branch. The entries that it removes are held: they stay stored, but nothing that applies to ready
-    /// entries affects them.
+    /// Prepares a branch. The entries that it removes are held: they stay stored, but nothing that
+    /// applies to ready entries affects them.
     pub(super) fn prepare(&mut self, prepare: &Prepare, pieces: &[Bytes]) {
         let mut parts = BTreeMap::new();
         let mut volatile = 0;
@@ -257,8 +260,8 @@ impl Image {
         self.remembered.forget(xid);
     }
 
-    /// Returns all operations of a part: those written ahead, then those in the record. Returns `None` if the queue
-    /// does not exist.
+    /// Returns all operations of a part: those written ahead, then those in the record. Returns
+    /// `None` if the queue does not exist.
     fn take_all_ops(
         &mut self,
         txn: TxnId,
@@ -360,8 +363,8 @@ impl Image {
         }
     }
 
-    /// Commits a part: enqueues the added messages, removes or returns the settled entries, and records producer
-    /// numbers and duplicate ids.
+    /// Commits a part: enqueues the added messages, removes or returns the settled entries, and
+    /// records producer numbers and duplicate ids.
     fn commit_part(
         &mut self,
         queue: QueueId,
@@ -435,7 +438,8 @@ impl Image {
         }
     }
 
-    /// Rolls back a part: discards the added messages and returns the settled entries to their queue.
+    /// Rolls back a part: discards the added messages and returns the settled entries to their
+    /// queue.
     fn roll_back_part(&mut self, queue: QueueId, work: Vec<Work>) {
         for work in work {
             match work {
@@ -457,8 +461,8 @@ impl Image {
         }
     }
 
-    /// Applies a restart, after the queues have applied it. Drops what was written ahead without a record, and removals
-    /// of entries that did not survive.
+    /// Applies a restart, after the queues have applied it. Drops what was written ahead without a
+    /// record, and removals of entries that did not survive.
     pub(super) fn start_branches(&mut self) {
         self.branches.ahead.clear();
         for branch in self.branches.branches.values_mut() {

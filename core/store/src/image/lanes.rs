@@ -119,7 +119,8 @@ impl Image {
         moving
     }
 
-    /// Returns the origins and lanes of the queues that `owned` accepts, followed by all keyed values.
+    /// Returns the origins and lanes of the queues that `owned` accepts, followed by all keyed
+    /// values.
     pub(crate) fn recover_lanes(&self, owned: impl Fn(QueueId) -> bool) -> Vec<Recovered> {
         let mut out = Vec::new();
         for (&queue, contents) in self.queues.iter().filter(|(id, _)| owned(**id)) {

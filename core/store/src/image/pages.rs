@@ -5,7 +5,8 @@ use crate::{LoadEntries, LoadedEntries, RecoveredEntry, RecoveredPage};
 use packhorse_model::EntryKey;
 
 impl Image {
-    /// Returns up to `limit` entries from `first` on, ending before the first one that must be listed.
+    /// Returns up to `limit` entries from `first` on, ending before the first one that must be
+    /// listed.
     pub(crate) fn recover_page(&self, first: EntryKey, limit: usize) -> RecoveredPage {
         let mut page = RecoveredPage::new(first.queue);
         let moving = self.moving();

@@ -1,4 +1,5 @@
-//! The message numbers that a store remembers for each producer, within the limits of [`crate::Remember`].
+//! The message numbers that a store remembers for each producer, within the limits of
+//! [`crate::Remember`].
 //!
 //! This module must not know about messages or whether a queue exists.
 

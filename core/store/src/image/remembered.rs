@@ -1,4 +1,5 @@
-//! The branch outcomes and client sessions that a store remembers, within the limits of [`Remember`].
+//! The branch outcomes and client sessions that a store remembers, within the limits of
+//! [`Remember`].
 //!
 //! This module must not know about in-doubt branches or queues.
 

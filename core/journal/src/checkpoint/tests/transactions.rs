@@ -29,7 +29,8 @@ pub(super) struct Transactions {
     open: Vec<(TxnId, Parts)>,
     /// The in-doubt branches.
     branches: Vec<(Xid, Parts)>,
-    /// Decided branches, which may be forgotten. Those marked `true` are completed, so their xids may be reused.
+    /// Decided branches, which may be forgotten. Those marked `true` are completed, so their xids
+    /// may be reused.
     ended: Vec<(Xid, bool)>,
     count: u64,
     ms: u64,
@@ -50,8 +51,8 @@ impl History {
         self.come_back(parts, false);
     }
 
-    /// Returns settled entries to the live set: all of them after a rollback, and only the returned ones after a
-    /// commit.
+    /// Returns settled entries to the live set: all of them after a rollback, and only the returned
+    /// ones after a commit.
     fn come_back(&mut self, parts: Parts, committed: bool) {
         for (queue, part) in parts {
             if self.next.contains_key(&queue.0) {

@@ -40,7 +40,8 @@ fn part(ops: Vec<TxnOp>) -> TxnPart {
     }
 }
 
-/// Returns a batch with each kind of transaction operation, both with and without its optional fields.
+/// Returns a batch with each kind of transaction operation, both with and without its optional
+/// fields.
 fn all() -> Batch {
     let mut batch = Batch::default();
     let head = sample_head();
@@ -425,7 +426,8 @@ fn impossible_values_are_refused() {
     ]
     .concat();
     assert!(refused(code::FORGET, &long));
-    // Refused: a home shard above 16 bits, an unknown operation kind, and a part with an unknown flag.
+    // Refused: a home shard above 16 bits, an unknown operation kind, and a part with an unknown
+    // flag.
     let mut ahead = Vec::new();
     put_txn(&mut ahead, txn());
     put_u64(&mut ahead, 1);

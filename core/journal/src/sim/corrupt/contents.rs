@@ -1,4 +1,5 @@
-//! Everything that a broker would get from a store, read through an ordinary start and ordinary loads.
+//! Everything that a broker would get from a store, read through an ordinary start and ordinary
+//! loads.
 
 use crate::repair::driver::Driver;
 use crate::sim::SimDisk;

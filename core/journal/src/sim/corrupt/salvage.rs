@@ -6,7 +6,8 @@ use crate::bytes_io::Rng;
 use crate::repair::Inspection;
 use crate::sim::{CrashMode, SimDisk, Tally, When};
 
-/// Checks that an interrupted salvage leaves nothing, a directory that is refused, or the complete result.
+/// Checks that an interrupted salvage leaves nothing, a directory that is refused, or the complete
+/// result.
 pub fn crash_salvages(seed: u64) -> Tally {
     let mut tally = Tally::default();
     let mut rng = Rng::new(seed);

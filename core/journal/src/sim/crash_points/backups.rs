@@ -1,8 +1,8 @@
-//! Runs backups and the scrub alongside a workload. Both read slowly, so that segments are recycled and files deleted
-//! meanwhile.
+//! Runs backups and the scrub alongside a workload. Both read slowly, so that segments are recycled
+//! and files deleted meanwhile.
 //!
-//! A backup must restore a prefix of the batches that includes all those confirmed when it began. The scrub must find
-//! no damage.
+//! A backup must restore a prefix of the batches that includes all those confirmed when it began.
+//! The scrub must find no damage.
 
 use super::stores::{play, workload};
 use super::{Case, Player, Point, Tally};

@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 /// Every body that each entry has had. A key has several if its message was reinserted.
 pub(in crate::sim) type History = BTreeMap<EntryKey, Vec<Bytes>>;
 
-/// Selects workload number `n`. Of every four, two come from the full list, one compacts, and one mixes pages, large
-/// messages, branches and lanes.
+/// Selects workload number `n`. Of every four, two come from the full list, one compacts, and one
+/// mixes pages, large messages, branches and lanes.
 pub(in crate::sim) fn workload(n: u64) -> Workload {
     let all = workloads();
     let base = all[(n / 2) as usize % all.len()];
@@ -103,7 +103,8 @@ pub(super) fn play(
     (player, history)
 }
 
-/// Returns the disk of a store that was killed or stopped, its history, and whether its last run has compacted a segment.
+/// Returns the disk of a store that was killed or stopped, its history, and whether its last run
+/// has compacted a segment.
 pub(in crate::sim) fn store(
     workload: &Workload,
     seed: u64,

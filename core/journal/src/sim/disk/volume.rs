@@ -10,8 +10,8 @@ pub(super) struct SimVolume {
 }
 
 impl SimDisk {
-    /// Gives the disk a size, of which another process uses `foreign_bytes`. With `u64::MAX`, that process also takes every byte
-    /// that is freed later.
+    /// Gives the disk a size, of which another process uses `foreign_bytes`. With `u64::MAX`, that
+    /// process also takes every byte that is freed later.
     pub fn set_volume(&mut self, total_bytes: u64, foreign_bytes: u64) {
         self.volume = Some(SimVolume {
             total_bytes,

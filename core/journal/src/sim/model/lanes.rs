@@ -1,4 +1,5 @@
-//! Lanes in the model. It shares their tables with the journal; the contract suite compares those with the memory store.
+//! Lanes in the model. It shares their tables with the journal; the contract suite compares those
+//! with the memory store.
 
 use super::Model;
 use packhorse_model::{EntryKey, LaneId, Origin};

@@ -16,8 +16,8 @@ use std::sync::Arc;
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Work {
     Add(u32, Head, Payload),
-    /// The sequence number, the delivery and attempt counts after a rollback, and the state with which a commit returns
-    /// the entry instead of removing it.
+    /// The sequence number, the delivery and attempt counts after a rollback, and the state with
+    /// which a commit returns the entry instead of removing it.
     Remove(Sequence, u32, u32, Option<Arc<Redelivery>>),
     Number(ProducerId, u64, u64),
     Id(DuplicateId),
@@ -44,7 +44,8 @@ pub(crate) struct Transactions {
     pub(crate) branches: BTreeMap<Xid, Branch>,
     /// Completed branches in time order and, for equal times, in order of completion.
     pub(crate) completed: Vec<(Xid, bool, u64)>,
-    /// For each session: its first committed number, all committed numbers, and the time of its last commit.
+    /// For each session: its first committed number, all committed numbers, and the time of its
+    /// last commit.
     sessions: BTreeMap<ClientSession, (u64, BTreeSet<u64>, u64)>,
 }
 
@@ -294,7 +295,8 @@ impl Model {
         }
     }
 
-    /// Applies a restart: drops what was written ahead, and the removals of volatile entries, which did not survive.
+    /// Applies a restart: drops what was written ahead, and the removals of volatile entries, which
+    /// did not survive.
     pub(super) fn start_transactions(&mut self) {
         self.transactions.ahead.clear();
         for branch in self.transactions.branches.values_mut() {
@@ -312,7 +314,8 @@ impl Model {
         }
     }
 
-    /// Compares the recovered transaction state with this model, and describes the first difference.
+    /// Compares the recovered transaction state with this model, and describes the first
+    /// difference.
     pub(super) fn transactions_differ(&self, recovered: &[Vec<Recovered>]) -> Option<String> {
         let mut parts = BTreeMap::<(TxnId, QueueId), Vec<&RecoveredWork>>::new();
         let mut branches = BTreeMap::new();

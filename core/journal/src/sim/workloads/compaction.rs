@@ -1,11 +1,13 @@
-//! Workloads that leave a little live data in every segment, so that compaction runs while entries change.
+//! Workloads that leave a little live data in every segment, so that compaction runs while entries
+//! change.
 
 use super::{Checkpoints, Workload, create, enqueue, head, pages, transactions};
 use crate::sim::Player;
 use packhorse_model::QueueId;
 use packhorse_store::{Batch, Op, Stored};
 
-/// The length of a cycle in turns. Its last two thirds submit nothing, which gives a compaction pass time to finish.
+/// The length of a cycle in turns. Its last two thirds submit nothing, which gives a compaction
+/// pass time to finish.
 const PERIOD: u64 = 12;
 
 pub(super) fn workloads(base: Workload) -> Vec<Workload> {

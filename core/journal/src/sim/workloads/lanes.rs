@@ -1,4 +1,5 @@
-//! A workload in which messages arrive, leave and return over lanes, while epochs change and queues are deleted.
+//! A workload in which messages arrive, leave and return over lanes, while epochs change and queues
+//! are deleted.
 
 use super::{head, queue_of, some_entry};
 use crate::sim::Player;

@@ -16,7 +16,8 @@ use std::sync::Arc;
 
 const SHARDS: u16 = 2;
 
-/// Returns the transaction workloads. They take checkpoints between any two records, and recycle segments meanwhile.
+/// Returns the transaction workloads. They take checkpoints between any two records, and recycle
+/// segments meanwhile.
 pub(super) fn workloads(base: Workload) -> Vec<Workload> {
     let often = |every_bytes, slice_entries| super::Checkpoints {
         every_bytes,
@@ -130,7 +131,8 @@ fn indexes(works: &[Work]) -> u32 {
     indexes.max().unwrap_or(0)
 }
 
-/// The work of one transaction step in a queue: the messages to add, their size, and the entries to settle.
+/// The work of one transaction step in a queue: the messages to add, their size, and the entries to
+/// settle.
 #[derive(Clone, Copy)]
 struct Step {
     adds: u64,
@@ -138,8 +140,8 @@ struct Step {
     removes: u64,
 }
 
-/// Returns a random commit outcome for a settled entry: removed (`None`), returned, or leaving for the dead-letter
-/// queue.
+/// Returns a random commit outcome for a settled entry: removed (`None`), returned, or leaving for
+/// the dead-letter queue.
 fn redelivery(player: &mut Player, sequence: Sequence) -> Option<Arc<Redelivery>> {
     let overlay = match player.below(6) {
         0 => None,
@@ -232,8 +234,8 @@ fn write_ahead(player: &mut Player, txn: TxnId, queue: QueueId, step: Step) {
     player.submit(queue.owner(SHARDS).0, batch);
 }
 
-/// Builds the parts of a commit or prepare: what was written ahead, plus new operations in the queues `more`. Their
-/// bodies go into `batch`.
+/// Builds the parts of a commit or prepare: what was written ahead, plus new operations in the
+/// queues `more`. Their bodies go into `batch`.
 fn parts(
     player: &mut Player,
     batch: &mut Batch,
@@ -481,7 +483,8 @@ fn local_commits(player: &mut Player, turn: u64) {
     }
 }
 
-/// Operations are written ahead amid other traffic, and are then committed, prepared, discarded or left open.
+/// Operations are written ahead amid other traffic, and are then committed, prepared, discarded or
+/// left open.
 fn work_ahead(player: &mut Player, turn: u64) {
     let both = queues(player);
     let txn = some_open(player);
@@ -555,8 +558,8 @@ fn work_ahead(player: &mut Player, turn: u64) {
     }
 }
 
-/// Transactions write much ahead and are rolled back, by each queue's shard, at once or later. Some start over, or
-/// continue in the other queue.
+/// Transactions write much ahead and are rolled back, by each queue's shard, at once or later. Some
+/// start over, or continue in the other queue.
 fn rolled_back(player: &mut Player, turn: u64) {
     let both = queues(player);
     let txn = some_open(player);
@@ -676,7 +679,8 @@ pub(super) fn linger(player: &mut Player, turn: u64) {
     }
 }
 
-/// Branches hold entries that are marked before and after the prepare, and mostly return them by rolling back.
+/// Branches hold entries that are marked before and after the prepare, and mostly return them by
+/// rolling back.
 fn held_and_back(player: &mut Player, turn: u64) {
     let both = queues(player);
     traffic(player, &both, 600);

@@ -1,7 +1,8 @@
-//! Generates random transactions: writes ahead, commits, rollbacks, in-doubt branches and operator decisions.
+//! Generates random transactions: writes ahead, commits, rollbacks, in-doubt branches and operator
+//! decisions.
 //!
-//! As in a broker, a record may refer to another shard's writes only once they are durable, so the generator tracks
-//! durability.
+//! As in a broker, a record may refer to another shard's writes only once they are durable, so the
+//! generator tracks durability.
 
 use super::super::ids::duplicate;
 use super::super::producers::producer;
@@ -122,8 +123,8 @@ impl State {
     }
 }
 
-/// Returns a random commit outcome for a returned entry: unchanged, with a new overlay, or leaving for the dead-letter
-/// queue.
+/// Returns a random commit outcome for a returned entry: unchanged, with a new overlay, or leaving
+/// for the dead-letter queue.
 fn redelivery(random: &mut Random, deliveries: u32) -> Arc<Redelivery> {
     let overlay = match random.below(3) {
         0 => None,
@@ -449,8 +450,8 @@ fn undo(state: &mut State, shard: usize, shares: &BTreeMap<QueueId, QueuePart>) 
     }
 }
 
-/// Rolls back an open transaction. Each shard drops the writes ahead in its own queues, now or later. The transaction
-/// may then start over.
+/// Rolls back an open transaction. Each shard drops the writes ahead in its own queues, now or
+/// later. The transaction may then start over.
 fn roll_back(random: &mut Random, state: &mut State, shard: usize, mut build: Build) -> Build {
     let count = state.transactor.open.len() as u64;
     if count == 0 {

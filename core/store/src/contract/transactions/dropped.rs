@@ -1,5 +1,5 @@
-//! Rules for operations that were written ahead and are then discarded: by a rollback, by deleting their queue, or by a
-//! record that omits them.
+//! Rules for operations that were written ahead and are then discarded: by a rollback, by deleting
+//! their queue, or by a record that omits them.
 
 use super::{
     Do, Part, add, ahead, as_recovered, churn, delivery_states, enqueue_all, figures, large,
@@ -16,9 +16,9 @@ impl Build {
     }
 }
 
-/// `TxDrop` discards only one transaction's writes ahead in one queue, and the entries that they would have removed
-/// stay ordinary entries. Other queues and transactions are unaffected. The transaction can then start over in that
-/// queue.
+/// `TxDrop` discards only one transaction's writes ahead in one queue, and the entries that they
+/// would have removed stay ordinary entries. Other queues and transactions are unaffected. The
+/// transaction can then start over in that queue.
 pub fn what_went_ahead_is_dropped_in_one_queue<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 2);
     enqueue_all(&mut store, 2, A, &[0, 1, 2, 3]);
@@ -108,8 +108,9 @@ fn undelivered(sequence: u64) -> (u64, u32, u32, bool) {
     (sequence, 0, 0, false)
 }
 
-/// A crash at any point around a write ahead, its drop and a later commit leaves a consistent state: dropped operations
-/// have no effect, and the commit is atomic. A drop after the restart finds nothing, which is not an error.
+/// A crash at any point around a write ahead, its drop and a later commit leaves a consistent
+/// state: dropped operations have no effect, and the commit is atomic. A drop after the restart
+/// finds nothing, which is not an error.
 pub fn a_crash_around_a_drop_leaves_one_state<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut met = [false; 2];
     for seed in 0..24u64 {
@@ -171,8 +172,9 @@ pub fn a_crash_around_a_drop_leaves_one_state<S: StoreUnderTest>(make: Make<'_, 
     assert!(met[1], "what comes after a drop is committed");
 }
 
-/// The file of a large message that was written ahead is deleted as soon as its part is discarded: by a drop, by
-/// deleting the queue before or after the write, or by a commit or prepare that omits the part. All other files stay.
+/// The file of a large message that was written ahead is deleted as soon as its part is discarded:
+/// by a drop, by deleting the queue before or after the write, or by a commit or prepare that omits
+/// the part. All other files stay.
 pub fn files_of_what_never_will_be_go_at_once<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     for id in 1..=8 {

@@ -1,5 +1,5 @@
-//! Test helpers that build transaction operations, parts and records, and the state that recovery should return for
-//! them.
+//! Test helpers that build transaction operations, parts and records, and the state that recovery
+//! should return for them.
 
 use super::super::{Build, head, not_in_memory};
 use crate::{
@@ -146,7 +146,8 @@ pub(in crate::contract) struct Part {
     pub(in crate::contract) ahead: Ahead,
     pub(in crate::contract) work: Vec<Do>,
     pub(in crate::contract) numbers: Option<Numbers>,
-    /// Totals for the whole part, including operations that were written ahead or are not persistent.
+    /// Totals for the whole part, including operations that were written ahead or are not
+    /// persistent.
     pub(in crate::contract) figures: Figures,
 }
 
