@@ -140,7 +140,10 @@ impl Encoded {
             match op {
                 Op::Acknowledge { queue, first, last } => {
                     // Consecutive acknowledgements of one queue share a record.
-                    let is_same_queue = |op: &&Op| matches!(op, Op::Acknowledge { queue: next, .. } if next == queue);
+                    let is_same_queue = |op: &&Op| match op {
+                        Op::Acknowledge { queue: next, .. } => next == queue,
+                        _ => false,
+                    };
                     let following = std::iter::from_fn(|| match ops.next_if(is_same_queue) {
                         Some(Op::Acknowledge { first, last, .. }) => Some((*first, *last)),
                         _ => None,

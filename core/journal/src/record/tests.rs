@@ -249,7 +249,7 @@ fn each_operation_round_trips() {
         );
         assert_eq!(
             found[at],
-            format!("Producer(Numbering {{ key: {key}, {numbers} }})")
+            format!("Producer(ProducerRecord {{ key: {key}, {numbers} }})")
         );
     }
     assert_eq!(found.len(), 18);

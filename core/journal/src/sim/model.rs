@@ -208,10 +208,11 @@ impl Model {
                     at_ms,
                 } => {
                     for (key, entry) in &mut self.entries {
-                        if key.queue == *queue && (*first..=*last).contains(&key.sequence) {
-                            if let Some(suspect) = &mut entry.suspect {
-                                suspect.marked = Some(at_ms & PASSED != 0);
-                            }
+                        if key.queue == *queue
+                            && (*first..=*last).contains(&key.sequence)
+                            && let Some(suspect) = &mut entry.suspect
+                        {
+                            suspect.marked = Some(at_ms & PASSED != 0);
                         }
                     }
                 }
