@@ -18,6 +18,7 @@ use crate::arguments::BODY_BYTES;
 use crate::nodes::FromNode;
 use crate::problem::Problem;
 use crate::server::{Encrypted, Peer};
+use crate::service::Authenticated;
 use crate::slots::Slot;
 use crate::upload::read_limited;
 use axum::RequestPartsExt;
@@ -26,7 +27,7 @@ use axum::http::request::Parts;
 use axum::http::{Extensions, HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use login::{ConsoleUser, Scheme};
+use login::Scheme;
 use packhorse_access::{Channel, Principal, Role};
 use std::sync::Arc;
 
@@ -99,8 +100,8 @@ async fn serve(
     {
         slot.begin_login();
     }
-    let (principal, scheme) = match head.extensions.remove() {
-        Some(ConsoleUser(principal)) => (principal, Scheme::Console),
+    let (principal, scheme) = match head.extensions.remove::<Authenticated>() {
+        Some(user) => (user.into_principal(), Scheme::Delegated),
         None => login::authenticate(&app.node, channel, &head.headers).await?,
     };
     if let Some(slot) = slot {

@@ -1,18 +1,15 @@
 //! Routes and handlers. A handler reads the request, asks shards, renders; it decides nothing about queues.
 
-use crate::arguments::BODY_BYTES;
-use crate::erased::erase;
 use crate::metrics::{self, About};
 use crate::monitoring::survey;
 use crate::problem::Problem;
 use crate::request::{ApiRequest, Parameters};
-use crate::transactions::forward::include_other_nodes;
-use crate::{Gateway, Node, Phase, network, render, routes};
-use axum::extract::{DefaultBodyLimit, Request, State};
+use crate::{Gateway, Node, Phase, network, render};
+use axum::Json;
+use axum::extract::{Request, State};
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
-use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use axum::{Json, Router};
 #[cfg(test)]
 use packhorse_api::config::Config;
 use packhorse_api::status::{AlarmLine, BrokerState, Health, Status};
@@ -59,29 +56,6 @@ pub(crate) fn created_if<T>(new: bool, body: T) -> StatusAnswer<T> {
         },
         Json(body),
     ))
-}
-
-/// The whole API. A request has `patience`, from its head to its answer.
-pub(crate) fn router(app: Arc<App>, patience: Duration) -> Router {
-    let v1 = routes::broker()
-        .merge(routes::users().with_state(()))
-        .merge(
-            routes::transactions()
-                .route_layer(from_fn_with_state(Arc::clone(&app), include_other_nodes)),
-        );
-    #[cfg(feature = "failpoints")]
-    let v1 = v1.merge(crate::failpoints::routes());
-    routes::monitoring()
-        .nest("/api/v1", v1)
-        .fallback(erase(no_route))
-        .method_not_allowed_fallback(erase(no_method))
-        .layer(DefaultBodyLimit::max(BODY_BYTES))
-        .layer(from_fn_with_state(Arc::clone(&app), crate::nodes::extend))
-        .layer(from_fn_with_state(Arc::clone(&app), crate::access::guard))
-        .layer(from_fn(move |request: Request, next: Next| {
-            limit_time(request, next, patience)
-        }))
-        .with_state(app)
 }
 
 /// Limits the time of a request, including its login.
@@ -169,7 +143,7 @@ pub(crate) fn ready(app: &App) -> Result<(), Problem> {
     get, path = "/api/v1/status",
     responses((status = 200, body = Status, description = "Version, uptime, statistics and active alarms"))
 ))]
-pub(crate) async fn status(State(app): Shared) -> Result<Response, Problem> {
+pub(crate) async fn status(State(app): Shared) -> Answer<Status> {
     let node = &app.node;
     let (state, report) = match node.phase() {
         // Answered from here, so that a person sees that it is not stuck.
@@ -224,7 +198,7 @@ pub(crate) async fn status(State(app): Shared) -> Result<Response, Problem> {
             })
             .collect(),
     };
-    Ok(Json(status).into_response())
+    Ok(Json(status))
 }
 
 fn uptime_ms(node: &Node) -> u64 {

@@ -7,7 +7,7 @@ mod actions;
 mod chart;
 mod client;
 mod downloads;
-pub(crate) mod form;
+mod form;
 mod format;
 mod history;
 mod layout;
@@ -23,6 +23,7 @@ mod visit;
 use crate::access::browser;
 use crate::api::{App, limit_time};
 use crate::erased::erase;
+use crate::service::Service;
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::{HeaderName, HeaderValue, header};
@@ -65,7 +66,7 @@ const HEADERS: [(HeaderName, &str); 5] = [
 
 struct Console {
     app: Arc<App>,
-    api: Router,
+    service: Service,
     sessions: sessions::Sessions,
     history: history::History,
     snapshots: snapshot::Snapshots,
@@ -73,12 +74,12 @@ struct Console {
     notices: actions::Notices,
 }
 
-/// Starts sampling for the charts. Returns the console's routes, which pass all other paths to `api`.
-pub(crate) fn start(app: Arc<App>, api: Router, timeout: Duration) -> Router {
+/// Starts sampling for the charts, and returns the console's routes.
+pub(crate) fn start(app: Arc<App>, service: Service, timeout: Duration) -> Router {
     let (history, snapshots, connection_meters, notices) = Default::default();
     let console = Arc::new(Console {
         app,
-        api: api.clone(),
+        service,
         sessions: sessions::Sessions::new(),
         history,
         snapshots,
@@ -122,7 +123,6 @@ pub(crate) fn start(app: Arc<App>, api: Router, timeout: Duration) -> Router {
             limit_time(request, next, timeout)
         }))
         .with_state(console)
-        .fallback_service(api)
 }
 
 /// Refuses requests from foreign pages, and restricts what the browser does with a response.

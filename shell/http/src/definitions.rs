@@ -17,7 +17,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
-use axum::response::IntoResponse;
+use axum::response::{IntoResponse, Response};
 use packhorse_api::definitions::Imported;
 use packhorse_api::operations::OperationKind;
 use packhorse_broker::{
@@ -145,7 +145,7 @@ async fn ask(app: &App, command: Command) -> Result<Reply, Problem> {
 pub(crate) async fn export_definitions(
     State(app): Shared,
     request: ApiRequest,
-) -> Result<impl IntoResponse, Problem> {
+) -> Result<Response, Problem> {
     request.query.allow(&[])?;
     ready(&app)?;
     let tables: Vec<_> = export::current(&app)
@@ -153,10 +153,8 @@ pub(crate) async fn export_definitions(
         .into_iter()
         .filter_map(export::table)
         .collect();
-    Ok((
-        [(header::CONTENT_TYPE, "application/toml")],
-        tables.join("\n"),
-    ))
+    let headers = [(header::CONTENT_TYPE, "application/toml")];
+    Ok((headers, tables.join("\n")).into_response())
 }
 
 /// Import definitions

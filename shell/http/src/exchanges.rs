@@ -314,7 +314,7 @@ pub(crate) async fn get_exchange(
     ),
     responses((status = 200, body = Route, description = "The queues that would get it"))
 ))]
-pub(crate) async fn explain(State(app): Shared, request: ApiRequest) -> Answer<Route> {
+pub(crate) async fn explain_route(State(app): Shared, request: ApiRequest) -> Answer<Route> {
     request.query.allow(&["key", "headers"])?;
     let (name, key) = (
         request.name()?,

@@ -11,6 +11,7 @@ mod rates;
 use crate::api::{App, limit_time};
 use crate::erased::erase;
 use crate::problem::Problem;
+use crate::service::Service;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::middleware::{Next, from_fn, from_fn_with_state};
@@ -35,7 +36,7 @@ const RESOURCES: [&str; 7] = [
 
 struct Server {
     app: Arc<App>,
-    api: Router,
+    service: Service,
     rates: rates::Rates,
 }
 
@@ -46,8 +47,8 @@ pub(crate) fn has_route(route: &str) -> bool {
         .is_some_and(|first| RESOURCES.contains(&first))
 }
 
-/// Passes all other paths to `api`.
-pub(crate) fn router(app: Arc<App>, api: Router, timeout: Duration) -> Router {
+/// Returns the routes of RabbitMQ's API.
+pub(crate) fn router(app: Arc<App>, service: Service, timeout: Duration) -> Router {
     let paths = RESOURCES
         .iter()
         .flat_map(|resource| ["", "/", "/{*rest}"].map(|rest| format!("/api/{resource}{rest}")));
@@ -61,10 +62,9 @@ pub(crate) fn router(app: Arc<App>, api: Router, timeout: Duration) -> Router {
         }))
         .with_state(Arc::new(Server {
             app,
-            api: api.clone(),
+            service,
             rates: Default::default(),
         }))
-        .fallback_service(api)
 }
 
 async fn serve(State(server): State<Arc<Server>>, request: Request) -> Response {

@@ -9,7 +9,7 @@ use packhorse_model::SortedMap;
 
 /// Default and maximum number of items on a page.
 const PAGE: usize = 100;
-const PAGE_MAX: usize = 1000;
+pub(crate) const PAGE_MAX: usize = 1000;
 
 /// The head of an authorized request.
 pub(crate) struct ApiRequest {

@@ -1,9 +1,14 @@
 //! Every route of the API, with its access rule and its handler.
+//!
+//! A route that the console or RabbitMQ's API uses also has a signature, such as
+//! `get_queue(name) -> Queue`. That declares the function [`get_queue`] in this module, which
+//! builds a typed request for a [`Client`](crate::service::Client).
 
 use crate::access::Rule;
 use crate::api::{self, App};
 use crate::erased::erase;
 use crate::messages::{self, bulk, dead_letters, explain, pause, single, transfer};
+use crate::service::{Request, Untyped, encode};
 use crate::users::{self, permissions, tokens};
 use crate::{
     backup, catalog, clients, definitions, exchanges, forwards, listeners, network, operations,
@@ -11,17 +16,58 @@ use crate::{
 };
 use axum::Router;
 use axum::routing::{MethodFilter, on};
+use packhorse_api::clients::{Connection, ConnectionPage, Link, LinkPage};
+use packhorse_api::config::Reloaded;
+use packhorse_api::definitions::Imported;
+use packhorse_api::messages::{
+    DeadLetterGroups, DeadLetterQueues, Enqueued, Explanation, Message, MessageCount, MessagePage,
+    Published,
+};
+use packhorse_api::network::{Bridge, BridgePage, Cluster, LanePage, RemovedBridge};
+use packhorse_api::operations::{Operation, OperationList};
+use packhorse_api::queues::{Paused, Queue, QueuePage, Removed};
+use packhorse_api::routing::{
+    Binding, BindingPage, Exchange, ExchangePage, Forward, ForwardPage, Route, Vhost, VhostPage,
+};
+use packhorse_api::settings::AddressSettings;
+use packhorse_api::status::Status;
+use packhorse_api::topics::{Subscription, SubscriptionPage, Topic, TopicPage};
+use packhorse_api::transactions::{Decided, TransactionPage};
+use packhorse_api::users::{NewToken, User, UserPage};
+use serde_json::Value;
 use std::sync::Arc;
 
-/// Declares a router for each group, and [`RULES`] and [`Api`] for all. A router must be nested at its group's prefix.
+/// Declares the function that builds a request for a route, if the route has a signature.
+///
+/// It compiles only if the parameters are those of the path, and the handler returns that body.
+macro_rules! request_builder {
+    ($method:ident $path:literal $module:ident::$handler:ident) => {};
+    ($method:ident $path:literal $module:ident::$handler:ident($($name:ident),*) -> $body:ty) => {
+        pub(crate) fn $handler($($name: &str),*) -> Request<$body> {
+            let path = format!($path $(, $name = encode($name))*);
+            Request::new(axum::http::Method::$method, path, $module::$handler)
+        }
+    };
+}
+
+/// Declares a router for each group, and the request builders, [`RULES`] and the OpenAPI document
+/// for all groups. A router must be nested at its group's prefix.
 macro_rules! routes {
     ($(fn $group:ident() -> $router:ty, at $prefix:literal {
-        $($method:ident $path:literal $rule:ident => $module:ident::$handler:ident;)+
+        $($method:ident $path:literal $rule:ident
+            => $module:ident::$handler:ident $(($($name:ident),*) -> $body:ty)?;)+
     })+) => {
         $(pub(crate) fn $group() -> $router {
-            let routes = [$(($path, MethodFilter::$method, erase($module::$handler))),+].into_iter();
-            routes.fold(Router::new(), |router, (path, method, handler)| router.route(path, on(method, handler)))
+            let routes = [$(($path, MethodFilter::$method, erase($module::$handler))),+];
+
+            let mut router = Router::new();
+            for (path, method, handler) in routes {
+                router = router.route(path, on(method, handler));
+            }
+            router
         })+
+
+        $($(request_builder!($method $path $module::$handler $(($($name),*) -> $body)?);)+)+
 
         /// The method, full path and rule of each route.
         pub(crate) const RULES: &[(&str, &str, Rule)] =
@@ -43,83 +89,90 @@ routes! {
 
     fn broker() -> Router<Arc<App>>, at "/api/v1" {
         GET "/openapi.json" Login => api::openapi;
-        GET "/status" Viewer => api::status;
+        GET "/status" Viewer => api::status() -> Status;
         GET "/listeners" Login => listeners::get_listeners;
-        GET "/config" Viewer => api::config;
-        POST "/config/reload" Admin => reload::reload;
+        GET "/config" Viewer => api::config() -> Value;
+        POST "/config/reload" Admin => reload::reload() -> Reloaded;
         POST "/backup" Admin => backup::backup;
         GET "/addresses" Viewer => settings::list_rules;
-        GET "/addresses/{name}" Login => settings::get_address;
-        POST "/addresses/{name}/messages" Permission => messages::publish;
-        GET "/queues" Login => queues::list_queues;
-        GET "/queues/{name}" Login => queues::get_queue;
-        PUT "/queues/{name}" Permission => queues::put_queue;
-        DELETE "/queues/{name}" Permission => queues::delete_queue;
-        PATCH "/queues/{name}" Permission => settings::update_queue;
-        DELETE "/queues/{name}/messages" Permission => purge::purge_queue;
-        GET "/topics" Login => topics::list_topics;
-        GET "/topics/{name}" Login => topics::get_topic;
-        PUT "/topics/{name}" Permission => topics::put_topic;
-        DELETE "/topics/{name}" Permission => topics::delete_topic;
-        GET "/subscriptions" Login => topics::list_subscriptions;
-        POST "/subscriptions" Permission => topics::create_subscription;
+        GET "/addresses/{name}" Login => settings::get_address(name) -> AddressSettings;
+        POST "/addresses/{name}/messages" Permission => messages::publish(name) -> Published;
+        GET "/queues" Login => queues::list_queues() -> QueuePage;
+        GET "/queues/{name}" Login => queues::get_queue(name) -> Queue;
+        PUT "/queues/{name}" Permission => queues::put_queue(name) -> Queue;
+        DELETE "/queues/{name}" Permission => queues::delete_queue(name) -> Removed;
+        PATCH "/queues/{name}" Permission => settings::update_queue(name) -> Queue;
+        DELETE "/queues/{name}/messages" Permission => purge::purge_queue(name) -> Untyped;
+        GET "/topics" Login => topics::list_topics() -> TopicPage;
+        GET "/topics/{name}" Login => topics::get_topic(name) -> Topic;
+        PUT "/topics/{name}" Permission => topics::put_topic(name) -> Topic;
+        DELETE "/topics/{name}" Permission => topics::delete_topic(name) -> Removed;
+        GET "/subscriptions" Login => topics::list_subscriptions() -> SubscriptionPage;
+        POST "/subscriptions" Permission => topics::create_subscription() -> Subscription;
         GET "/subscriptions/{name}" Login => topics::get_subscription;
-        DELETE "/subscriptions/{name}" Permission => topics::delete_subscription;
-        GET "/queues/{name}/explain" Login => explain::explain_queue;
-        GET "/queues/{name}/count" Login => messages::count_matches;
-        GET "/queues/{name}/dead-letters" Login => dead_letters::count;
-        POST "/queues/{name}/pause" Permission => pause::pause;
-        POST "/queues/{name}/resume" Permission => pause::resume;
-        GET "/queues/{name}/messages" Login => messages::browse;
-        POST "/queues/{name}/messages" Permission => messages::send;
-        POST "/queues/{name}/messages/move" Permission => bulk::move_messages;
-        POST "/queues/{name}/messages/retry" Permission => bulk::retry_messages;
-        POST "/queues/{name}/messages/delete" Permission => bulk::delete_messages;
+        DELETE "/subscriptions/{name}" Permission => topics::delete_subscription(name) -> Removed;
+        GET "/queues/{name}/explain" Login => explain::explain_queue(name) -> Explanation;
+        GET "/queues/{name}/count" Login => messages::count_matches(name) -> MessageCount;
+        GET "/queues/{name}/dead-letters" Login
+            => dead_letters::count_dead_letters(name) -> DeadLetterGroups;
+        POST "/queues/{name}/pause" Permission => pause::pause(name) -> Paused;
+        POST "/queues/{name}/resume" Permission => pause::resume(name) -> Paused;
+        GET "/queues/{name}/messages" Login => messages::browse(name) -> MessagePage;
+        POST "/queues/{name}/messages" Permission => messages::send(name) -> Enqueued;
+        POST "/queues/{name}/messages/move" Permission => bulk::move_messages(name) -> Operation;
+        POST "/queues/{name}/messages/retry" Permission => bulk::retry_messages(name) -> Operation;
+        POST "/queues/{name}/messages/delete" Permission
+            => bulk::delete_messages(name) -> Operation;
         GET "/queues/{name}/messages/export" Login => transfer::export;
         POST "/queues/{name}/messages/import" Permission => transfer::import;
-        GET "/queues/{name}/messages/{sequence}" Login => single::get_message;
-        DELETE "/queues/{name}/messages/{sequence}" Permission => single::delete_message;
-        GET "/queues/{name}/messages/{sequence}/body" Login => single::get_body;
-        GET "/queues/{name}/messages/{sequence}/explain" Login => explain::explain_message;
-        POST "/queues/{name}/messages/{sequence}/retry" Permission => single::retry_message;
-        GET "/dead-letters" Login => dead_letters::list_queues;
-        GET "/definitions" Viewer => definitions::export_definitions;
-        POST "/definitions" Admin => definitions::import_definitions;
-        GET "/operations" Login => operations::list_operations;
+        GET "/queues/{name}/messages/{sequence}" Login
+            => single::get_message(name, sequence) -> Message;
+        DELETE "/queues/{name}/messages/{sequence}" Permission
+            => single::delete_message(name, sequence) -> Removed;
+        GET "/queues/{name}/messages/{sequence}/body" Login
+            => single::get_body(name, sequence) -> Untyped;
+        GET "/queues/{name}/messages/{sequence}/explain" Login
+            => explain::explain_message(name, sequence) -> Explanation;
+        POST "/queues/{name}/messages/{sequence}/retry" Permission
+            => single::retry_message(name, sequence) -> Enqueued;
+        GET "/dead-letters" Login => dead_letters::list_dead_letter_queues() -> DeadLetterQueues;
+        GET "/definitions" Viewer => definitions::export_definitions() -> Untyped;
+        POST "/definitions" Admin => definitions::import_definitions() -> Imported;
+        GET "/operations" Login => operations::list_operations() -> OperationList;
         GET "/operations/{id}" Login => operations::get_operation;
-        DELETE "/operations/{id}" Permission => operations::cancel_operation;
-        GET "/connections" Viewer => clients::list_connections;
-        GET "/connections/{id}" Viewer => clients::get_connection;
-        DELETE "/connections/{id}" Admin => clients::close_connection;
+        DELETE "/operations/{id}" Permission => operations::cancel_operation(id) -> Operation;
+        GET "/connections" Viewer => clients::list_connections() -> ConnectionPage;
+        GET "/connections/{id}" Viewer => clients::get_connection(id) -> Connection;
+        DELETE "/connections/{id}" Admin => clients::close_connection(id) -> Connection;
         GET "/sessions" Viewer => clients::list_sessions;
         GET "/sessions/{id}" Viewer => clients::get_session;
         DELETE "/sessions/{id}" Admin => clients::close_session;
-        GET "/links" Viewer => clients::list_links;
+        GET "/links" Viewer => clients::list_links() -> LinkPage;
         GET "/links/{id}" Viewer => clients::get_link;
-        DELETE "/links/{id}" Admin => clients::close_link;
-        GET "/vhosts" Login => vhosts::list_vhosts;
-        PUT "/vhosts/{name}" Admin => vhosts::put_vhost;
-        DELETE "/vhosts/{name}" Admin => vhosts::delete_vhost;
-        GET "/exchanges" Viewer => exchanges::list_exchanges;
-        GET "/exchanges/{name}" Viewer => exchanges::get_exchange;
-        GET "/exchanges/{name}/explain" Viewer => exchanges::explain;
-        PUT "/exchanges/{name}" Admin => exchanges::put_exchange;
-        DELETE "/exchanges/{name}" Admin => exchanges::delete_exchange;
-        GET "/exchanges/{name}/bindings" Viewer => exchanges::list_bindings;
-        POST "/exchanges/{name}/bind" Admin => exchanges::bind;
-        POST "/exchanges/{name}/unbind" Admin => exchanges::unbind;
-        GET "/forwards" Viewer => forwards::list_forwards;
-        PUT "/forwards/{name}" Admin => forwards::put_forward;
-        DELETE "/forwards/{name}" Admin => forwards::delete_forward;
-        GET "/bridges" Viewer => network::list_bridges;
-        GET "/bridges/{bridge}" Viewer => network::get_bridge;
-        PUT "/bridges/{bridge}" Admin => network::put_bridge;
-        DELETE "/bridges/{bridge}" Admin => network::delete_bridge;
-        POST "/bridges/{bridge}/start" Admin => network::start_bridge;
-        POST "/bridges/{bridge}/stop" Admin => network::stop_bridge;
-        GET "/lanes" Viewer => network::list_lanes;
+        DELETE "/links/{id}" Admin => clients::close_link(id) -> Link;
+        GET "/vhosts" Login => vhosts::list_vhosts() -> VhostPage;
+        PUT "/vhosts/{name}" Admin => vhosts::put_vhost(name) -> Vhost;
+        DELETE "/vhosts/{name}" Admin => vhosts::delete_vhost(name) -> Vhost;
+        GET "/exchanges" Viewer => exchanges::list_exchanges() -> ExchangePage;
+        GET "/exchanges/{name}" Viewer => exchanges::get_exchange(name) -> Exchange;
+        GET "/exchanges/{name}/explain" Viewer => exchanges::explain_route(name) -> Route;
+        PUT "/exchanges/{name}" Admin => exchanges::put_exchange(name) -> Exchange;
+        DELETE "/exchanges/{name}" Admin => exchanges::delete_exchange(name) -> Exchange;
+        GET "/exchanges/{name}/bindings" Viewer => exchanges::list_bindings(name) -> BindingPage;
+        POST "/exchanges/{name}/bind" Admin => exchanges::bind(name) -> Binding;
+        POST "/exchanges/{name}/unbind" Admin => exchanges::unbind(name) -> Binding;
+        GET "/forwards" Viewer => forwards::list_forwards() -> ForwardPage;
+        PUT "/forwards/{name}" Admin => forwards::put_forward(name) -> Forward;
+        DELETE "/forwards/{name}" Admin => forwards::delete_forward(name) -> Forward;
+        GET "/bridges" Viewer => network::list_bridges() -> BridgePage;
+        GET "/bridges/{bridge}" Viewer => network::get_bridge(bridge) -> Bridge;
+        PUT "/bridges/{bridge}" Admin => network::put_bridge(bridge) -> Bridge;
+        DELETE "/bridges/{bridge}" Admin => network::delete_bridge(bridge) -> RemovedBridge;
+        POST "/bridges/{bridge}/start" Admin => network::start_bridge(bridge) -> Bridge;
+        POST "/bridges/{bridge}/stop" Admin => network::stop_bridge(bridge) -> Bridge;
+        GET "/lanes" Viewer => network::list_lanes() -> LanePage;
         GET "/lanes/{id}" Viewer => network::get_lane;
-        GET "/cluster" Viewer => network::get_cluster;
+        GET "/cluster" Viewer => network::get_cluster() -> Cluster;
         GET "/cluster/catalog" Admin => catalog::get_catalog;
         POST "/cluster/resolve" Admin => catalog::resolve_conflicts;
         POST "/cluster/drain" Admin => network::drain;
@@ -131,23 +184,23 @@ routes! {
 
     // Other nodes of a database forward these.
     fn transactions() -> Router<Arc<App>>, at "/api/v1" {
-        GET "/transactions" Viewer => transactions::list_transactions;
+        GET "/transactions" Viewer => transactions::list_transactions() -> TransactionPage;
         GET "/transactions/{xid}" Viewer => transactions::get_transaction;
-        POST "/transactions/{xid}/commit" Admin => transactions::commit;
-        POST "/transactions/{xid}/rollback" Admin => transactions::rollback;
-        POST "/transactions/{xid}/forget" Admin => transactions::forget;
+        POST "/transactions/{xid}/commit" Admin => transactions::commit(xid) -> Decided;
+        POST "/transactions/{xid}/rollback" Admin => transactions::rollback(xid) -> Decided;
+        POST "/transactions/{xid}/forget" Admin => transactions::forget(xid) -> Decided;
     }
 
     // These also work without a running broker.
     fn users() -> Router, at "/api/v1" {
-        GET "/users" Admin => users::list_users;
-        GET "/users/{user}" Owner => users::get_user;
-        PUT "/users/{user}" Admin => users::put_user;
-        DELETE "/users/{user}" Admin => users::delete_user;
+        GET "/users" Admin => users::list_users() -> UserPage;
+        GET "/users/{user}" Owner => users::get_user(user) -> User;
+        PUT "/users/{user}" Admin => users::put_user(user) -> User;
+        DELETE "/users/{user}" Admin => users::delete_user(user) -> User;
         PUT "/users/{user}/password" Owner => users::set_password;
         GET "/users/{user}/tokens" Owner => tokens::list_tokens;
-        POST "/users/{user}/tokens" Owner => tokens::create_token;
-        DELETE "/users/{user}/tokens/{token}" Owner => tokens::revoke_token;
+        POST "/users/{user}/tokens" Owner => tokens::create_token(user) -> NewToken;
+        DELETE "/users/{user}/tokens/{token}" Owner => tokens::revoke_token(user, token) -> User;
         GET "/permissions" Admin => permissions::list_permissions;
         GET "/permissions/{user}" Owner => permissions::get_permissions;
         PUT "/permissions/{user}/{pattern}" Admin => permissions::grant;

@@ -1,14 +1,15 @@
 //! The thread that serves HTTP: accepts within a cap, bounds what a peer may cost, ends in order.
 
 use crate::accept::{Accepted, Acceptor};
-use crate::api::{self, App};
+use crate::api::App;
 use crate::monitored::{Layer, Monitored};
+use crate::service::Service;
 use crate::slots::{Slot, Slots};
 use crate::{Gateway, Node, console, traces};
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
-use hyper::service::{Service, service_fn};
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use packhorse_tls::SharedServerTls;
@@ -132,13 +133,14 @@ async fn accept(
     mut stopped: watch::Receiver<bool>,
 ) {
     tokio::spawn(traces::export(Arc::clone(&app)));
-    let (node, api) = (
-        Arc::clone(&app.node),
-        api::router(Arc::clone(&app), limits.request),
-    );
-    tokio::spawn(crate::nodes::serve(Arc::clone(&app), api.clone()));
-    let api = crate::rabbitmq::router(Arc::clone(&app), api, limits.request);
-    let router = console::start(app, api, limits.request);
+    let node = Arc::clone(&app.node);
+    let service = Service::new(Arc::clone(&app), limits.request);
+    tokio::spawn(crate::nodes::serve(Arc::clone(&app), service.clone()));
+
+    let rabbitmq = crate::rabbitmq::router(Arc::clone(&app), service.clone(), limits.request);
+    let console = console::start(app, service.clone(), limits.request);
+    let router = console.fallback_service(rabbitmq.fallback_service(service.into_router()));
+
     let mut slots = Slots::new(limits.connections);
     loop {
         let accepted = tokio::select! {

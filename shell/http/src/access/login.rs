@@ -16,12 +16,9 @@ pub(crate) enum Scheme {
     None,
     Basic,
     Bearer,
-    Console,
+    /// The user has logged in to the console, to RabbitMQ's API or to another node.
+    Delegated,
 }
-
-/// Marks a request of the console or another node for a user whom it has authenticated. No peer can set an extension.
-#[derive(Clone)]
-pub(crate) struct ConsoleUser(pub(crate) Principal);
 
 pub(crate) async fn authenticate(
     node: &Node,

@@ -17,10 +17,12 @@ use super::layout::Page;
 use super::sessions::check_csrf;
 use super::visit::Visit;
 use crate::problem::Problem;
+use crate::routes;
+use crate::service::{Request, Untyped};
 use askama::Template;
 use axum::body::Body;
 use axum::extract::Path;
-use axum::http::{Method, StatusCode};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use input::{FLAG, Input, Kind};
 use packhorse_api::Response as _;
@@ -38,7 +40,6 @@ const FORM_BYTES: usize = 4 << 20;
 const MAX_NOTICES: usize = 64;
 
 /// One request to the API, and the words that describe it.
-#[derive(Default)]
 struct Action {
     title: String,
     consequence: String,
@@ -48,7 +49,7 @@ struct Action {
     /// Empty unless the action is about a user.
     rights: rights::Grid,
     preview: Option<definitions::Preview>,
-    request: (Method, String),
+    request: Request<Untyped>,
     /// The inputs are added to this.
     body: Value,
     /// The notice after success.
@@ -99,13 +100,13 @@ async fn describe(visit: &Visit, name: &str, form: &Fields) -> Result<Action, Pr
         "retry-messages" => messages::retry(query),
         "move-messages" => messages::relocate(query),
         "delete-messages" => messages::delete(query),
-        "commit" => broker::on_branch(query, "commit", "Commit", "Branch committed"),
-        "rollback" => broker::on_branch(query, "rollback", "Roll back", "Branch rolled back"),
+        "commit" => broker::on_branch(query, routes::commit, "Commit", "Branch committed"),
+        "rollback" => broker::on_branch(query, routes::rollback, "Roll back", "Branch rolled back"),
         "forget" => broker::forget(query),
-        "start-bridge" => broker::on_bridge(query, "Start", "Bridge started"),
+        "start-bridge" => broker::on_bridge(query, routes::start_bridge, "Start", "Bridge started"),
         "stop-bridge" => broker::stop_bridge(query),
-        "close-connection" => broker::close("connection", query, form),
-        "close-link" => broker::close("link", query, form),
+        "close-connection" => broker::close("connection", routes::close_connection, query, form),
+        "close-link" => broker::close("link", routes::close_link, query, form),
         "cancel-operation" => broker::cancel(query),
         definitions::IMPORT => definitions::import(),
         "reload" => broker::reload(),
@@ -207,6 +208,23 @@ enum Outcome {
 }
 
 impl Action {
+    /// Begins an action that has no texts and no inputs yet.
+    fn new<T>(request: Request<T>) -> Action {
+        Action {
+            title: String::new(),
+            consequence: String::new(),
+            button: "",
+            destructive: false,
+            inputs: Vec::new(),
+            rights: rights::Grid::default(),
+            preview: None,
+            request: request.untyped(),
+            body: Value::Null,
+            done: "",
+            back: String::new(),
+        }
+    }
+
     fn has_advanced(&self) -> bool {
         self.inputs.iter().any(|input| input.advanced)
     }
@@ -235,15 +253,13 @@ impl Action {
                 body[input.name] = value;
             }
         }
-        let answer = visit
-            .call(self.request.0.clone(), &self.request.1, &body)
-            .await?;
-        let continues = Operation::from_json(&answer)
+        let reply = visit.call(self.request.clone().json(&body)).await?;
+        let continues = Operation::from_json(reply.json())
             .is_ok_and(|operation| operation.state != OperationState::Done);
         Ok(if continues {
             Outcome::Continues
         } else {
-            Outcome::Done(self.notice(&answer))
+            Outcome::Done(self.notice(reply.json()))
         })
     }
 

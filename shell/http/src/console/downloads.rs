@@ -3,7 +3,8 @@
 use super::pages::message::{self, Body};
 use super::visit::Visit;
 use crate::problem::Problem;
-use axum::http::{Method, header};
+use crate::routes;
+use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use packhorse_api::nodes::split_id;
@@ -21,11 +22,8 @@ fn attachment(visit: &Visit, name: &str, content: Result<Bytes, Problem>) -> Res
 }
 
 pub(super) async fn definitions(visit: Visit) -> Response {
-    attachment(
-        &visit,
-        "definitions.toml",
-        visit.call_raw(Method::GET, "/definitions", "").await,
-    )
+    let document = visit.client.download(routes::export_definitions()).await;
+    attachment(&visit, "definitions.toml", document)
 }
 
 pub(super) async fn body(visit: Visit) -> Response {
@@ -44,10 +42,10 @@ pub(super) async fn body(visit: Visit) -> Response {
 }
 
 async fn read_body(visit: &Visit) -> Result<Bytes, Problem> {
-    let Some((_, node)) = split_id(visit.query.get("sequence")) else {
-        return visit
-            .call_raw(Method::GET, &format!("{}/body", message::path(visit)), "")
-            .await;
+    let sequence = visit.query.get("sequence");
+    let Some((_, node)) = split_id(sequence) else {
+        let request = routes::get_body(visit.query.get("name"), sequence);
+        return visit.client.download(request).await;
     };
     let message = message::get(visit).await?;
     if message.truncated {

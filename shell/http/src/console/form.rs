@@ -1,10 +1,10 @@
 //! The fields of a query string or a submitted form, and the URLs that carry them.
 
 use crate::problem::Problem;
+use crate::service::{Request, encode};
 use axum::body::Body;
 use axum::http::StatusCode;
 use packhorse_model::SortedMap;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 
 #[derive(Clone, Default)]
 pub(super) struct Fields(SortedMap<String, String>);
@@ -40,6 +40,14 @@ impl Fields {
             &Vec::from_iter(names.iter().map(|name| (*name, self.get(name)))),
         )
     }
+
+    /// Adds those of the named fields that are not empty to the query of a request.
+    pub(super) fn add_to<T>(&self, mut request: Request<T>, names: &[&'static str]) -> Request<T> {
+        for name in names {
+            request = request.optional(name, self.get(name));
+        }
+        request
+    }
 }
 
 /// Appends the parameters that are not empty.
@@ -54,10 +62,4 @@ pub(super) fn url(path: &str, parameters: &[(&str, &str)]) -> String {
                 encode(value)
             )
         })
-}
-
-/// Encodes a path segment or a parameter.
-pub(crate) fn encode(text: &str) -> PercentEncode<'_> {
-    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
-    utf8_percent_encode(text, RESERVED)
 }

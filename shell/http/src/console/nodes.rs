@@ -6,7 +6,9 @@ use super::visit::Visit;
 use crate::nodes::Nodes;
 use crate::nodes::survey::of_others;
 use crate::problem::Problem;
+use packhorse_api::field;
 use packhorse_api::nodes::{by_node, items, parts};
+use packhorse_api::topics::{Subscription, SubscriptionPage, Topic, TopicPage};
 use packhorse_broker::{QueueFilter, QueueOrder, Survey, SurveyQuery};
 use packhorse_model::{SortedMap, sort_by};
 use serde_json::Value;
@@ -40,8 +42,16 @@ impl Visit {
             );
         }
         for (list, key, figure) in [
-            ("topics", "name", "published_total"),
-            ("subscriptions", "queue", "messages"),
+            (
+                field!(TopicPage.topics),
+                field!(Topic.name),
+                field!(Topic.published_total),
+            ),
+            (
+                field!(SubscriptionPage.subscriptions),
+                field!(Subscription.queue),
+                field!(Subscription.messages),
+            ),
         ] {
             for item in items(&response[list])
                 .iter()

@@ -8,10 +8,11 @@ use super::nodes::NodeNotes;
 use super::visit::Visit;
 use crate::api::gathered;
 use crate::problem::Problem;
-use axum::http::Method;
+use crate::routes;
+use crate::service::Reply;
+use packhorse_api::status::Status;
 use packhorse_broker::{Counters, QueueFigures, QueueFilter, ShardReport};
 use packhorse_model::{QueueId, QueueKind};
-use serde_json::Value;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -94,8 +95,8 @@ pub(super) struct Snapshot {
     pub(super) totals: Counters,
     pub(super) dead_letters: u64,
     pub(super) status: ShardReport,
-    /// The status of the cluster, or null.
-    pub(super) cluster: Value,
+    /// The status of the cluster, if this node is in one.
+    pub(super) cluster: Option<Reply<Status>>,
 }
 
 impl Snapshot {
@@ -145,10 +146,12 @@ impl Snapshots {
         }
         let (queues, survey) = visit.survey(QueueFilter::Containing(String::new())).await?;
         let (totals, dead_letters) = (survey.all.counters, survey.dead_letters);
-        let (status, mut cluster) = (gathered(&visit.console.app).await?, Value::Null);
-        if visit.is_cluster() {
-            cluster = visit.call(Method::GET, "/status", &Value::Null).await?;
-        }
+        let status = gathered(&visit.console.app).await?;
+        let cluster = if visit.is_cluster() {
+            Some(visit.call(routes::status()).await?)
+        } else {
+            None
+        };
         let (at, notes) = (Instant::now(), visit.notes().clone());
         let snapshot = Arc::new(Snapshot {
             at,

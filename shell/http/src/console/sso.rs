@@ -1,11 +1,12 @@
 //! Single sign-on: sends the browser to the identity provider, and opens a session when it returns.
 
 use super::Console;
-use super::form::{Fields, encode};
+use super::form::Fields;
 use super::login::{cookie_for, form_page, open_session, own_page, set_cookie, uses_tls};
 use crate::access::channel;
 use crate::access::login::require_privacy;
 use crate::problem::Problem;
+use crate::service::encode;
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};

@@ -6,7 +6,7 @@ use super::{Console, layout, login};
 use crate::access::channel;
 use crate::access::login::{authenticate, require_privacy};
 use crate::problem::Problem;
-use crate::server::Peer;
+use crate::service::Client;
 use crate::slots::Slot;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
@@ -18,7 +18,8 @@ use std::time::Instant;
 
 pub(super) struct Visit {
     pub(super) console: Arc<Console>,
-    pub(super) peer: Peer,
+    /// Acts as `principal`.
+    pub(super) client: Client,
     pub(super) principal: Principal,
     /// Whether pages offer actions. The API decides whether they are allowed.
     pub(super) is_admin: bool,
@@ -67,12 +68,13 @@ impl Visit {
         if let Some(slot) = head.extensions.get::<Arc<Slot>>() {
             slot.keep();
         }
+        let peer = *head
+            .extensions
+            .get()
+            .expect("the server adds the peer to each request");
         Ok(Visit {
             console: Arc::clone(console),
-            peer: *head
-                .extensions
-                .get()
-                .expect("the server adds the peer to each request"),
+            client: console.service.client(peer, principal.clone()),
             csrf: console.sessions.csrf_token(&principal, cookie),
             principal,
             is_admin: role == Role::Admin,

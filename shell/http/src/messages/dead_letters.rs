@@ -23,7 +23,7 @@ const PAGE_GROUPS: usize = 10_000;
     get, path = "/api/v1/dead-letters",
     responses((status = 200, body = DeadLetterQueues, description = "Their names, in order"))
 ))]
-pub(crate) async fn list_queues(
+pub(crate) async fn list_dead_letter_queues(
     State(app): Shared,
     request: ApiRequest,
 ) -> Answer<DeadLetterQueues> {
@@ -57,7 +57,10 @@ pub(super) async fn queues(app: &App, user: &Principal) -> Result<Vec<String>, P
     params(QueuePath, ("after" = Option<String>, Query, description = "The `next` value of the previous page")),
     responses((status = 200, body = DeadLetterGroups, description = "The groups"))
 ))]
-pub(crate) async fn count(app: Shared, request: ApiRequest) -> Answer<DeadLetterGroups> {
+pub(crate) async fn count_dead_letters(
+    app: Shared,
+    request: ApiRequest,
+) -> Answer<DeadLetterGroups> {
     request.query.allow(&["after"])?;
     let (queue, started, mut scan, mut groups) = (
         open(app, &request)?,

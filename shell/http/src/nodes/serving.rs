@@ -2,15 +2,12 @@
 
 use super::calls::{account_digest, command};
 use super::{parameter, survey, with_parameter};
-use crate::access::login::ConsoleUser;
 use crate::api::App;
 use crate::problem::Problem;
-use axum::Router;
+use crate::service::Service;
 use axum::http::{Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use hyper::service::Service;
-use hyper_util::service::TowerToHyperService;
 use packhorse_access::{Access, Principal};
 use packhorse_broker::{MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply};
 use serde_json::Value;
@@ -22,22 +19,22 @@ use std::time::Duration;
 pub(crate) struct FromNode(pub(crate) String);
 
 /// Serves until the server stops.
-pub(crate) async fn serve(app: Arc<App>, api: Router) {
+pub(crate) async fn serve(app: Arc<App>, service: Service) {
     while app.node.monitoring.get().is_some() {
         match command(&app, ManagementCommand::Accept, Duration::MAX).await {
             Some(ManagementReply::Request(number, payload)) => {
-                tokio::spawn(respond(Arc::clone(&app), api.clone(), number, payload));
+                tokio::spawn(respond(Arc::clone(&app), service.clone(), number, payload));
             }
             _ => tokio::time::sleep(Duration::from_millis(100)).await,
         }
     }
 }
 
-async fn respond(app: Arc<App>, api: Router, number: u64, payload: Bytes) {
+async fn respond(app: Arc<App>, service: Service, number: u64, payload: Bytes) {
     let request: Value = serde_json::from_slice(&payload).unwrap_or_default();
     let mut uri = request["uri"].as_str().unwrap_or_default().to_owned();
     let response = loop {
-        let response = encode(run(&app, &api, &request, &uri).await.into_response()).await;
+        let response = encode(run(&app, &service, &request, &uri).await.into_response()).await;
         if response.len() <= MAX_MANAGEMENT_BYTES {
             break response;
         }
@@ -84,7 +81,12 @@ async fn encode(response: Response) -> Vec<u8> {
     .concat()
 }
 
-async fn run(app: &App, api: &Router, request: &Value, uri: &str) -> Result<Response, Problem> {
+async fn run(
+    app: &App,
+    service: &Service,
+    request: &Value,
+    uri: &str,
+) -> Result<Response, Problem> {
     // The status of a node that is still recovering has only zeros.
     crate::api::ready(app)?;
     let text = |field| request[field].as_str().unwrap_or_default();
@@ -96,12 +98,11 @@ async fn run(app: &App, api: &Router, request: &Value, uri: &str) -> Result<Resp
         .method(text("method"))
         .uri(uri)
         .header(header::CONTENT_TYPE, text("content_type"))
-        .extension(FromNode(text("node").into()))
-        .extension(ConsoleUser(principal))
         .body(text("body").to_owned())
         .map_err(|error| Problem::bad("invalid-request", error.to_string()))?;
-    let Ok(response) = TowerToHyperService::new(api.clone()).call(request).await;
-    Ok(response)
+    Ok(service
+        .run_forwarded(text("node"), principal, request)
+        .await)
 }
 
 /// Accepts only a caller who could log in here in the same way.

@@ -4,13 +4,10 @@ use super::Server;
 use crate::access::Caller;
 use crate::api::App;
 use crate::arguments::BODY_BYTES;
-use crate::console::form::encode;
-use crate::internal::{self, unreadable};
 use crate::problem::Problem;
 use crate::request::Parameters;
-use crate::server::Peer;
+use crate::service::{self, Client};
 use axum::extract::Request;
-use axum::http::{Method, StatusCode};
 use packhorse_access::Role;
 use packhorse_api::{Page, Response};
 use packhorse_model::{host_prefix, split_host};
@@ -24,17 +21,17 @@ pub(super) struct Call {
     pub(super) body: Value,
     /// The header `X-Reason`.
     pub(super) reason: Option<String>,
-    peer: Peer,
+    /// Acts as the caller.
+    pub(super) client: Client,
 }
 
 impl Call {
     pub(super) async fn read(server: Arc<Server>, request: Request) -> Result<Call, Problem> {
         let (mut head, body) = request.into_parts();
-        let (caller, peer) = head
-            .extensions
-            .remove()
-            .zip(head.extensions.remove())
-            .expect("the guard has run");
+        let caller: Caller = head.extensions.remove().expect("the guard has run");
+        let peer = head.extensions.remove().expect("the guard has run");
+        let client = server.service.client(peer, caller.principal().clone());
+
         let body = match crate::upload::read_limited(body, BODY_BYTES)
             .await?
             .trim_ascii()
@@ -58,7 +55,7 @@ impl Call {
             query: Parameters::of(&head.uri),
             body: body.into(),
             reason,
-            peer,
+            client,
         })
     }
 
@@ -122,43 +119,24 @@ impl Call {
         })
     }
 
-    pub(super) async fn change(
+    /// Runs a request. In a cluster, the statistics of the result cover all nodes.
+    pub(super) async fn get<T: Response>(
         &self,
-        method: Method,
-        path: &str,
-        body: &Value,
-    ) -> Result<StatusCode, Problem> {
-        Ok(internal::call(
-            &self.server.api,
-            (self.peer, self.caller.principal()),
-            method,
-            path,
-            body,
-        )
-        .await?
-        .0)
-    }
-
-    /// The figures are those of the whole cluster.
-    pub(super) async fn get<T: Response>(&self, path: &str) -> Result<T, Problem> {
-        let user = (self.peer, self.caller.principal());
-        let (_, mut answer) =
-            internal::call(&self.server.api, user, Method::GET, path, &Value::Null).await?;
-        packhorse_api::nodes::widen(&mut answer);
-        T::from_json(&answer).map_err(unreadable)
+        request: service::Request<T>,
+    ) -> Result<T, Problem> {
+        self.client.call(request).await?.body()
     }
 
     /// Gets the pages of a list that may have names with `prefix`.
     pub(super) async fn list<P: Page>(
         &self,
-        path: &str,
+        request: service::Request<P>,
         prefix: &str,
     ) -> Result<Vec<P::Item>, Problem> {
         let (mut items, mut next) = (Vec::new(), Some(prefix.to_owned()));
         while let Some(after) = next.filter(|after| after.starts_with(prefix)) {
-            let page: P = self
-                .get(&format!("{path}?limit=1000&after={}", encode(&after)))
-                .await?;
+            let request = request.clone().largest_pages().query("after", &after);
+            let page = self.get(request).await?;
             next = page.next().map(String::from);
             items.extend(page.into_items());
         }

@@ -1,12 +1,14 @@
 //! `/api/exchanges` and `/api/bindings`.
 
 use super::{Call, queues};
-use crate::console::form::encode;
 use crate::exchanges::{self, binding_shape, read_arguments, show_arguments};
 use crate::problem::Problem;
-use axum::http::{Method, StatusCode};
+use crate::routes;
+use crate::service::encode;
+use axum::http::StatusCode;
 use packhorse_access::Role;
-use packhorse_api::routing::{Exchange, ExchangeArguments, ExchangePage};
+use packhorse_api::field;
+use packhorse_api::routing::{Binding, Exchange, ExchangeArguments};
 use packhorse_broker::{BindingDefinition, ExchangeDefinition, RoutingCommand};
 use packhorse_model::{DuplicateId, host_of, host_prefix, split_host};
 use serde_json::{Value, json};
@@ -36,7 +38,7 @@ fn show(exchange: &Exchange) -> Value {
 
 async fn fetch(call: &Call, prefix: Option<&str>) -> Result<Vec<Exchange>, Problem> {
     let mut all = call
-        .list::<ExchangePage>("/exchanges", prefix.unwrap_or_default())
+        .list(routes::list_exchanges(), prefix.unwrap_or_default())
         .await?;
     all.retain(|exchange| prefix.is_none_or(|prefix| prefix == split_host(&exchange.name).0));
     Ok(all)
@@ -83,12 +85,9 @@ pub(super) async fn declare(call: &Call, name: &str) -> Result<StatusCode, Probl
         internal,
         alternate,
     };
-    call.change(
-        Method::PUT,
-        &format!("/exchanges/{}", encode(name)),
-        &json!(body),
-    )
-    .await
+    call.client
+        .execute(routes::put_exchange(name).json(&body))
+        .await
 }
 
 pub(super) async fn delete(call: &Call, name: &str) -> Result<StatusCode, Problem> {
@@ -98,12 +97,7 @@ pub(super) async fn delete(call: &Call, name: &str) -> Result<StatusCode, Proble
             format!("exchange {name:?} has bindings"),
         ));
     }
-    call.change(
-        Method::DELETE,
-        &format!("/exchanges/{}", encode(name)),
-        &Value::Null,
-    )
-    .await
+    call.client.execute(routes::delete_exchange(name)).await
 }
 
 /// Tells the bindings between two ends apart.
@@ -204,14 +198,15 @@ pub(super) async fn bind(
         call.qualify(host, from).await?,
         call.qualify(host, to).await?,
     );
-    let body = json!({ "destination": to, "to_exchange": kind == "e", "key": call.body["routing_key"], "arguments": call.arguments() });
-    call.change(
-        Method::POST,
-        &format!("/exchanges/{}/bind", encode(&from)),
-        &body,
-    )
-    .await
-    .and(Ok(StatusCode::CREATED))
+    // The routing key stays JSON, so that the service reports one of the wrong type.
+    let body = Value::from_iter([
+        (field!(Binding.destination), to.into()),
+        (field!(Binding.to_exchange), (kind == "e").into()),
+        (field!(Binding.key), call.body["routing_key"].clone()),
+        (field!(Binding.arguments), call.arguments().into()),
+    ]);
+    call.client.execute(routes::bind(&from).json(&body)).await?;
+    Ok(StatusCode::CREATED)
 }
 
 /// Some clients give the routing key without the escapes of `properties_key`.
@@ -223,7 +218,6 @@ pub(super) async fn unbind(call: &Call, ends: Ends<'_>, key: &str) -> Result<Sta
     let binding = found.ok_or_else(|| {
         Problem::not_found("binding-not-found", format!("there is no binding {key:?}"))
     })?;
-    let path = format!("/exchanges/{}/unbind", encode(&binding.source));
-    call.change(Method::POST, &path, &json!(binding_shape(binding)))
-        .await
+    let request = routes::unbind(&binding.source).json(&binding_shape(binding));
+    call.client.execute(request).await
 }

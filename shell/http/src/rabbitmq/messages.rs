@@ -1,13 +1,14 @@
 //! `publish` below an exchange and `get` below a queue, which tests and scripts use instead of a client.
 
 use super::Call;
-use crate::console::form::encode;
 use crate::exchanges::{self, read_arguments};
 use crate::problem::Problem;
-use axum::http::{Method, StatusCode};
+use crate::routes;
+use axum::http::StatusCode;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use packhorse_access::Right;
-use packhorse_api::messages::{Message, MessagePage};
+use packhorse_api::field;
+use packhorse_api::messages::{Message, MessageFields};
 use packhorse_model::split_host;
 use serde_json::{Map, Value, json};
 
@@ -16,15 +17,15 @@ const MAX_COUNT: u64 = 100;
 const MAX_BODY_BYTES: u64 = 1 << 20;
 /// Properties, and the fields of the management API that have the same values.
 const FIELDS: [(&str, &str); 9] = [
-    ("headers", "properties"),
-    ("type", "subject"),
-    ("priority", "priority"),
-    ("message_id", "message_id"),
-    ("correlation_id", "correlation_id"),
-    ("reply_to", "reply_to"),
-    ("user_id", "user_id"),
-    ("content_type", "content_type"),
-    ("content_encoding", "content_encoding"),
+    ("headers", field!(MessageFields.properties)),
+    ("type", field!(MessageFields.subject)),
+    ("priority", field!(MessageFields.priority)),
+    ("message_id", field!(MessageFields.message_id)),
+    ("correlation_id", field!(MessageFields.correlation_id)),
+    ("reply_to", field!(MessageFields.reply_to)),
+    ("user_id", field!(MessageFields.user_id)),
+    ("content_type", field!(MessageFields.content_type)),
+    ("content_encoding", field!(MessageFields.content_encoding)),
 ];
 
 fn invalid(field: &str, value: &Value, rule: &str) -> Problem {
@@ -58,12 +59,20 @@ fn compose(body: &Value, exchange: &str, key: &str) -> Result<Value, Problem> {
         }
     };
     let annotations = json!({ "x-exchange": exchange, "x-routing-key": key });
-    let mut message = json!({ "body": { "base64": payload }, "annotations": annotations });
+    let mut message = Value::from_iter([
+        (field!(MessageFields.body), json!({ "base64": payload })),
+        (field!(MessageFields.annotations), annotations),
+    ]);
     for (name, value) in body["properties"].as_object().into_iter().flatten() {
         let (field, value) = match (name.as_str(), number(value)) {
-            ("delivery_mode", Some(mode @ (1 | 2))) => ("durable", json!(mode == 2)),
-            ("expiration", Some(ms @ 1..)) => ("ttl_ms", json!(ms)),
-            ("timestamp", Some(seconds)) => ("creation_time", json!(seconds.saturating_mul(1000))),
+            ("delivery_mode", Some(mode @ (1 | 2))) => {
+                (field!(MessageFields.durable), json!(mode == 2))
+            }
+            ("expiration", Some(ms @ 1..)) => (field!(MessageFields.ttl_ms), json!(ms)),
+            ("timestamp", Some(seconds)) => (
+                field!(MessageFields.creation_time),
+                json!(seconds.saturating_mul(1000)),
+            ),
             (name, _) if let Some((_, field)) = FIELDS.iter().find(|it| it.0 == name) => {
                 (*field, value.clone())
             }
@@ -118,7 +127,7 @@ pub(super) async fn publish(call: &Call, host: &str, exchange: &str) -> Result<V
     {
         return Err(invalid("exchange", &exchange.into(), "is internal"));
     } else {
-        let headers = message["properties"]
+        let headers = message[field!(MessageFields.properties)]
             .as_object()
             .cloned()
             .unwrap_or_default();
@@ -126,11 +135,11 @@ pub(super) async fn publish(call: &Call, host: &str, exchange: &str) -> Result<V
     };
     let mut routed = false;
     for queue in queues {
-        let path = format!("/queues/{}", encode(&queue));
         let send = async {
             // The send alone would create a missing queue.
-            call.change(Method::GET, &path, &Value::Null).await?;
-            call.change(Method::POST, &format!("{path}/messages"), &message)
+            call.client.execute(routes::get_queue(&queue)).await?;
+            call.client
+                .execute(routes::send(&queue).json(&message))
                 .await
         };
         match send.await {
@@ -170,15 +179,23 @@ fn show(request: &Value, queue: &str, message: Message) -> Result<Value, Problem
     let derived = [
         (
             "delivery_mode",
-            json!(1 + u8::from(fields["durable"] == true)),
+            json!(1 + u8::from(fields[field!(MessageFields.durable)] == true)),
         ),
         (
             "expiration",
-            json!(fields["ttl_ms"].as_u64().map(|ms| ms.to_string())),
+            json!(
+                fields[field!(MessageFields.ttl_ms)]
+                    .as_u64()
+                    .map(|ms| ms.to_string())
+            ),
         ),
         (
             "timestamp",
-            json!(fields["creation_time"].as_u64().map(|ms| ms / 1000)),
+            json!(
+                fields[field!(MessageFields.creation_time)]
+                    .as_u64()
+                    .map(|ms| ms / 1000)
+            ),
         ),
     ];
     let all = FIELDS
@@ -189,10 +206,11 @@ fn show(request: &Value, queue: &str, message: Message) -> Result<Value, Problem
         .filter(|it| !it.1.is_null())
         .map(|(name, value)| (name.into(), value))
         .collect();
-    let annotation = |name: &str| fields["annotations"][name].as_str();
+    let annotation = |name: &str| fields[field!(MessageFields.annotations)][name].as_str();
+    let is_redelivered = fields[field!(MessageFields.delivery_count)] != 0;
     Ok(json!({
         "payload": payload, "payload_encoding": encoding, "payload_bytes": bytes, "properties": properties,
-        "exchange": annotation("x-exchange").unwrap_or_default(), "redelivered": fields["delivery_count"] != 0,
+        "exchange": annotation("x-exchange").unwrap_or_default(), "redelivered": is_redelivered,
         "routing_key": annotation("x-routing-key").unwrap_or(split_host(queue).1),
     }))
 }
@@ -218,28 +236,29 @@ pub(super) async fn get(call: &Call, queue: &str) -> Result<Value, Problem> {
             &format!("must be 1 to {MAX_COUNT}"),
         )
     })?;
-    let (list, mut found, mut after) = (
-        format!("/queues/{}/messages", encode(queue)),
-        Vec::new(),
-        Some(String::new()),
-    );
+    let mut found = Vec::new();
+    let mut after = Some(String::new());
     while let (Some(cursor), limit @ 1..) = (after, count.saturating_sub(found.len() as u64)) {
-        let page: MessagePage = call
-            .get(&format!("{list}?state=ready&limit={limit}{cursor}"))
-            .await?;
-        after = page.next.map(|next| format!("&after={}", encode(&next)));
+        let request = routes::browse(queue)
+            .query("state", "ready")
+            .query("limit", &limit.to_string())
+            .optional("after", &cursor);
+        let page = call.get(request).await?;
+        after = page.next;
         for listed in page.messages {
-            let path = format!("{list}/{}", encode(&listed.sequence));
-            match call.get(&path).await {
+            match call.get(routes::get_message(queue, &listed.sequence)).await {
                 Err(problem) if problem.status == StatusCode::NOT_FOUND => {}
-                message => found.push((show(&call.body, queue, message?)?, path)),
+                message => found.push((show(&call.body, queue, message?)?, listed.sequence)),
             }
         }
     }
     let mut messages = Vec::new();
-    for (message, path) in found {
+    for (message, sequence) in found {
         let failure = if removes {
-            call.change(Method::DELETE, &path, &Value::Null).await.err()
+            call.client
+                .execute(routes::delete_message(queue, &sequence))
+                .await
+                .err()
         } else {
             None
         };

@@ -2,21 +2,20 @@
 
 use super::rates::MIN_INTERVAL;
 use super::{Call, lists, queues};
-use crate::console::form::encode;
 use crate::problem::Problem;
-use axum::http::{Method, StatusCode};
+use crate::routes;
+use axum::http::StatusCode;
 use packhorse_access::Role;
-use packhorse_api::clients::{Connection, ConnectionPage};
-use packhorse_api::routing::VhostPage;
-use packhorse_api::status::Status;
+use packhorse_api::clients::Connection;
+use packhorse_api::routing::VhostArguments;
 use packhorse_broker::RABBITMQ_VERSION;
 use serde_json::{Value, json};
 
 pub(super) async fn overview(call: &Call) -> Result<Value, Problem> {
-    let mut status: Status = call.get("/status").await?;
+    let mut status = call.get(routes::status()).await?;
     if call.server.rates.begin([("", &status.totals)]) {
         tokio::time::sleep(MIN_INTERVAL).await;
-        status = call.get("/status").await?;
+        status = call.get(routes::status()).await?;
     }
     let exchanges = crate::exchanges::all(call.app()).await?.len()
         + crate::vhosts::all(call.app()).await?.len();
@@ -42,7 +41,7 @@ pub(super) fn user(call: &Call) -> Value {
 }
 
 pub(super) async fn hosts(call: &Call) -> Result<Vec<Value>, Problem> {
-    let all = call.list::<VhostPage>("/vhosts", "").await?;
+    let all = call.list(routes::list_vhosts(), "").await?;
     Ok(all
         .iter()
         .map(|host| json!({ "name": host.name, "default_queue_type": "classic", "tracing": false }))
@@ -55,18 +54,18 @@ pub(super) async fn put_host(call: &Call, name: &str) -> Result<StatusCode, Prob
         .into_iter()
         .find(|host| host.name == name)
         .unwrap_or_default();
-    let limits = json!({ "max_connections": old.max_connections, "max_queues": old.max_queues });
-    call.change(Method::PUT, &format!("/vhosts/{}", encode(name)), &limits)
+    let limits = VhostArguments {
+        max_connections: old.max_connections,
+        max_queues: old.max_queues,
+    };
+    call.client
+        .execute(routes::put_vhost(name).json(&limits))
         .await
 }
 
 pub(super) async fn delete_host(call: &Call, name: &str) -> Result<StatusCode, Problem> {
-    call.change(
-        Method::DELETE,
-        &format!("/vhosts/{}?force=true", encode(name)),
-        &Value::Null,
-    )
-    .await
+    let request = routes::delete_vhost(name).query("force", "true");
+    call.client.execute(request).await
 }
 
 pub(super) async fn connections(call: &Call) -> Result<Vec<Value>, Problem> {
@@ -92,7 +91,7 @@ pub(super) async fn connections(call: &Call) -> Result<Vec<Value>, Problem> {
         })
     };
     Ok(call
-        .list::<ConnectionPage>("/connections", "")
+        .list(routes::list_connections(), "")
         .await?
         .into_iter()
         .map(show)
@@ -106,10 +105,7 @@ pub(super) async fn close_connection(call: &Call, name: &str) -> Result<StatusCo
         .as_deref()
         .or(call.body["reason"].as_str())
         .unwrap_or("Closed via management plugin");
-    let path = format!(
-        "/connections/{}?reason={}",
-        encode(found["id"].as_str().unwrap_or_default()),
-        encode(reason)
-    );
-    call.change(Method::DELETE, &path, &Value::Null).await
+    let id = found["id"].as_str().unwrap_or_default();
+    let request = routes::close_connection(id).query("reason", reason);
+    call.client.execute(request).await
 }

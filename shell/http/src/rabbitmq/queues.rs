@@ -2,12 +2,12 @@
 
 use super::Call;
 use super::rates::MIN_INTERVAL;
-use crate::console::form::encode;
 use crate::exchanges::{DeclarationArguments, declarations, show_arguments};
 use crate::forwards::ask_as;
 use crate::problem::Problem;
+use crate::routes;
 use axum::http::StatusCode;
-use packhorse_api::queues::{Counts, Queue, QueuePage};
+use packhorse_api::queues::{Counts, Queue};
 use packhorse_broker::{QueueDeclaration, RoutingCommand};
 use packhorse_model::{host_of, is_system_queue, split_host};
 use serde_json::{Map, Value, json};
@@ -19,13 +19,13 @@ pub(super) fn depths(it: &Counts) -> Value {
 }
 
 pub(super) async fn fetch_one(call: &Call, name: &str) -> Result<Queue, Problem> {
-    call.get(&format!("/queues/{}", encode(&format!("queue://{name}"))))
+    call.get(routes::get_queue(&format!("queue://{name}")))
         .await
 }
 
 pub(super) async fn fetch(call: &Call, prefix: Option<&str>) -> Result<Vec<Queue>, Problem> {
     let mut all = call
-        .list::<QueuePage>("/queues", prefix.unwrap_or_default())
+        .list(routes::list_queues(), prefix.unwrap_or_default())
         .await?;
     all.retain(|queue| {
         !is_system_queue(&queue.name)

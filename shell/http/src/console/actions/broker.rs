@@ -1,14 +1,16 @@
 //! Actions on transactions, bridges, connections, operations and settings.
 
 use super::{Action, Input, Kind};
-use crate::console::form::{Fields, encode};
-use axum::http::Method;
+use crate::console::form::Fields;
+use crate::routes;
+use crate::service::Request;
 use packhorse_api::field;
-use packhorse_api::transactions::DecisionArguments;
+use packhorse_api::network::Bridge;
+use packhorse_api::transactions::{Decided, DecisionArguments};
 
 pub(super) fn on_branch(
     query: &Fields,
-    verb: &str,
+    route: fn(&str) -> Request<Decided>,
     button: &'static str,
     done: &'static str,
 ) -> Action {
@@ -24,10 +26,9 @@ pub(super) fn on_branch(
                 .required()
                 .hint("Stored with the branch and your name."),
         ],
-        request: (Method::POST, format!("/transactions/{}/{verb}", encode(query.get("xid")))),
         done,
         back: "/console/transactions".into(),
-        ..Action::default()
+        ..Action::new(route(query.get("xid")))
     }
 }
 
@@ -35,25 +36,22 @@ pub(super) fn forget(query: &Fields) -> Action {
     Action {
         consequence: "Its transaction manager can then no longer learn how it was decided.".into(),
         inputs: Vec::new(),
-        ..on_branch(query, "forget", "Forget", "Branch forgotten")
+        ..on_branch(query, routes::forget, "Forget", "Branch forgotten")
     }
 }
 
-pub(super) fn on_bridge(query: &Fields, button: &'static str, done: &'static str) -> Action {
+pub(super) fn on_bridge(
+    query: &Fields,
+    route: fn(&str) -> Request<Bridge>,
+    button: &'static str,
+    done: &'static str,
+) -> Action {
     Action {
         title: format!("{button} the bridge {}?", query.get("name")),
         button,
-        request: (
-            Method::POST,
-            format!(
-                "/bridges/{}/{}",
-                encode(query.get("name")),
-                button.to_lowercase()
-            ),
-        ),
         done,
         back: "/console/network".into(),
-        ..Action::default()
+        ..Action::new(route(query.get("name")))
     }
 }
 
@@ -62,12 +60,17 @@ pub(super) fn stop_bridge(query: &Fields) -> Action {
     Action {
         consequence,
         destructive: true,
-        ..on_bridge(query, "Stop", "Bridge stopped")
+        ..on_bridge(query, routes::stop_bridge, "Stop", "Bridge stopped")
     }
 }
 
 /// `kind` is `connection` or `link`.
-pub(super) fn close(kind: &str, query: &Fields, form: &Fields) -> Action {
+pub(super) fn close<T>(
+    kind: &str,
+    route: fn(&str) -> Request<T>,
+    query: &Fields,
+    form: &Fields,
+) -> Action {
     Action {
         title: format!("Close {kind} {}?", query.get("id")),
         consequence:
@@ -75,16 +78,9 @@ pub(super) fn close(kind: &str, query: &Fields, form: &Fields) -> Action {
         button: "Close",
         destructive: true,
         inputs: vec![Input::new("reason", "Reason", Kind::Parameter).hint("Sent to the client.")],
-        request: (
-            Method::DELETE,
-            form.forward(
-                &format!("/{kind}s/{}", encode(query.get("id"))),
-                &["reason"],
-            ),
-        ),
         done: "Closed",
         back: "/console/connections".into(),
-        ..Action::default()
+        ..Action::new(route(query.get("id")).optional("reason", form.get("reason")))
     }
 }
 
@@ -93,13 +89,9 @@ pub(super) fn cancel(query: &Fields) -> Action {
         title: format!("Stop operation {}?", query.get("id")),
         consequence: "What it has already done is not reverted.".into(),
         button: "Stop",
-        request: (
-            Method::DELETE,
-            format!("/operations/{}", encode(query.get("id"))),
-        ),
         done: "The operation had already finished",
         back: "/console/operations".into(),
-        ..Action::default()
+        ..Action::new(routes::cancel_operation(query.get("id")))
     }
 }
 
@@ -109,9 +101,8 @@ pub(super) fn reload() -> Action {
         consequence: "The broker reads its configuration file and certificates again. After an error, nothing changes."
             .into(),
         button: "Reload",
-        request: (Method::POST, "/config/reload".into()),
         done: "Configuration reloaded",
         back: "/console/settings".into(),
-        ..Action::default()
+        ..Action::new(routes::reload())
     }
 }

@@ -4,9 +4,8 @@ use super::{Action, Input, Kind};
 use crate::console::form::Fields;
 use crate::console::format::Number;
 use crate::console::visit::Visit;
-use crate::internal::unreadable;
 use crate::problem::Problem;
-use axum::http::Method;
+use crate::routes;
 use packhorse_api::definitions::Imported;
 use packhorse_model::DuplicateId;
 
@@ -32,7 +31,7 @@ pub(super) fn import() -> Action {
                 .hint("TOML, as an export has it."),
         ],
         back: "/console/settings".into(),
-        ..Action::default()
+        ..Action::new(routes::import_definitions())
     }
 }
 
@@ -44,20 +43,13 @@ pub(super) async fn submit(visit: &Visit, form: &Fields) -> Result<(bool, Previe
         u128::from_be_bytes(DuplicateId::of(document.as_bytes()).0)
     );
     let applies = form.get("previewed") == digest;
-    let answer = visit
-        .call_raw(
-            Method::POST,
-            &format!("/definitions?wait=2000&dry_run={}", !applies),
-            &document,
-        )
-        .await?;
-    Ok((
-        applies,
-        Preview {
-            changes: serde_json::from_slice(&answer).map_err(unreadable)?,
-            digest,
-        },
-    ))
+
+    let request = routes::import_definitions()
+        .query("wait", "2000")
+        .query("dry_run", if applies { "false" } else { "true" })
+        .toml(document);
+    let changes = visit.call(request).await?.body()?;
+    Ok((applies, Preview { changes, digest }))
 }
 
 impl Preview {

@@ -2,14 +2,17 @@
 
 use super::queues::on_queue;
 use super::{Action, Input, Kind};
-use crate::console::form::{Fields, encode, url};
+use crate::console::form::Fields;
 use crate::console::format::Number;
 use crate::console::pages::message::{self, Body, FILTERS};
 use crate::console::visit::Visit;
 use crate::problem::Problem;
-use axum::http::Method;
+use crate::routes;
+use crate::service::{Request, encode};
 use packhorse_api::messages::{BulkArguments, MessageCount, MessageFields, SequenceNumber};
 use packhorse_api::nodes::by_node;
+use packhorse_api::operations::Operation;
+use packhorse_api::queues::Counts;
 use packhorse_api::{field, to_json};
 use serde_json::Value;
 
@@ -59,7 +62,7 @@ pub(super) fn send(query: &Fields) -> Action {
         ],
         body: Value::from_iter([(field!(MessageFields.body), "")]),
         done: "Sent",
-        ..on_queue(query, Method::POST, "/messages")
+        ..on_queue(query, routes::send)
     }
 }
 
@@ -68,10 +71,7 @@ fn publish(query: &Fields, address: &str, page: &str) -> Action {
         title: format!("Publish a message to {}", query.get("name")),
         consequence: String::new(),
         button: "Publish",
-        request: (
-            Method::POST,
-            format!("/addresses/{}/messages", encode(address)),
-        ),
+        request: routes::publish(address).untyped(),
         done: "Published",
         back: query.forward(page, &["name"]),
         ..send(query)
@@ -101,28 +101,33 @@ pub(super) fn publish_to_exchange(query: &Fields, form: &Fields) -> Action {
 
 /// Says how many messages the filters of a bulk action select now.
 pub(super) async fn count(visit: &Visit) -> Result<String, Problem> {
-    let queue = format!("/queues/{}", encode(visit.query.get("name")));
-    let filters = visit.query.forward("", FILTERS);
-    let (path, figure) = if filters.is_empty() {
-        (queue, "depth")
+    let queue = visit.query.get("name");
+    let is_filtered = FILTERS.iter().any(|name| !visit.query.get(name).is_empty());
+
+    let (count, shares) = if is_filtered {
+        let request = visit.query.add_to(routes::count_matches(queue), FILTERS);
+        let reply = visit.call(request).await?;
+        (
+            reply.body()?,
+            by_node(reply.json(), field!(MessageCount.messages)),
+        )
     } else {
-        (format!("{queue}/count{filters}"), "messages")
+        let reply = visit.call(routes::get_queue(queue)).await?;
+        let count = MessageCount {
+            messages: reply.body()?.counts.depth,
+            partial: false,
+        };
+        (count, by_node(reply.json(), field!(Counts.depth)))
     };
-    let answer = visit.call(Method::GET, &path, &Value::Null).await?;
-    let least = if answer[field!(MessageCount.partial)] == true {
-        "at least "
-    } else {
-        ""
-    };
+
+    let at_least = if count.partial { "at least " } else { "" };
+    let messages = count.messages.of("message");
     let shares = if visit.is_cluster() {
-        format!(" ({})", by_node(&answer, figure))
+        format!(" ({shares})")
     } else {
         String::new()
     };
-    Ok(format!(
-        "This selects {least}{}{shares}. ",
-        answer[figure].as_u64().unwrap_or(0).of("message")
-    ))
+    Ok(format!("This selects {at_least}{messages}{shares}. "))
 }
 
 pub(super) async fn edit_and_retry(visit: &Visit) -> Result<Action, Problem> {
@@ -153,11 +158,9 @@ pub(super) async fn edit_and_retry(visit: &Visit) -> Result<Action, Problem> {
         button: "Retry",
         inputs,
         done: "Retried",
-        ..on_queue(
-            &visit.query,
-            Method::POST,
-            &format!("/messages/{}/retry", encode(&message.sequence)),
-        )
+        ..on_queue(&visit.query, |queue| {
+            routes::retry_message(queue, &message.sequence)
+        })
     })
 }
 
@@ -177,7 +180,7 @@ fn body(body: &Body<'_>) -> Input {
 }
 
 /// Begins a bulk action on one message, or on those that the query's filters select.
-fn bulk(query: &Fields, verb: &'static str) -> Action {
+fn bulk(query: &Fields, verb: &'static str, route: fn(&str) -> Request<Operation>) -> Action {
     let filters = FILTERS
         .iter()
         .map(|name| (*name, query.get(name)))
@@ -206,15 +209,16 @@ fn bulk(query: &Fields, verb: &'static str) -> Action {
             )
         }
     };
-    let path = url(
-        &format!("/messages/{}?wait={WAIT_MS}", verb.to_lowercase()),
-        &[("node", node)],
-    );
+    let request = |queue: &str| {
+        route(queue)
+            .query("wait", &WAIT_MS.to_string())
+            .optional("node", node)
+    };
     Action {
         title: format!("{verb} {subject}?"),
         button: verb,
         body,
-        ..on_queue(query, Method::POST, &path)
+        ..on_queue(query, request)
     }
 }
 
@@ -223,7 +227,7 @@ pub(super) fn retry(query: &Fields) -> Action {
         consequence: "Each dead letter goes to the end of the queue that it came from.".into(),
         done: "Retried",
         back: "/console/dead-letters".into(),
-        ..bulk(query, "Retry")
+        ..bulk(query, "Retry", routes::retry_messages)
     }
 }
 
@@ -233,7 +237,7 @@ pub(super) fn relocate(query: &Fields) -> Action {
             .into(),
         inputs: vec![Input::new(field!(BulkArguments.to), "Target queue", Kind::Text).required()],
         done: "Moved",
-        ..bulk(query, "Move")
+        ..bulk(query, "Move", routes::move_messages)
     }
 }
 
@@ -243,6 +247,6 @@ pub(super) fn delete(query: &Fields) -> Action {
             .into(),
         destructive: true,
         done: "Deleted",
-        ..bulk(query, "Delete")
+        ..bulk(query, "Delete", routes::delete_messages)
     }
 }

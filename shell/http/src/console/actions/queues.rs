@@ -1,11 +1,12 @@
 //! Actions on queues, topics and subscriptions.
 
 use super::{Action, FLAG, Input, Kind};
-use crate::console::form::{Fields, encode, url};
+use crate::console::form::{Fields, url};
 use crate::console::format::{Json, Number};
 use crate::console::visit::Visit;
 use crate::problem::Problem;
-use axum::http::Method;
+use crate::routes;
+use crate::service::Request;
 use packhorse_api::field;
 use packhorse_api::queues::{Counts, Queue};
 use packhorse_api::settings::{AddressSettings, Settings};
@@ -14,23 +15,16 @@ use packhorse_model::{PolicySetting, SettingKind};
 
 const SETTINGS_HINT: &str = "An empty setting follows the address patterns or the default. Sizes and times take units, as in 500 MiB or 30s.";
 
-/// Begins an action on the queue that the query names. `path` is relative to the queue.
-pub(super) fn on_queue(query: &Fields, method: Method, path: &str) -> Action {
-    let request = (
-        method,
-        format!("/queues/{}{path}", encode(query.get("name"))),
-    );
+/// Begins an action on the queue that the query names. `route` gets the name of that queue.
+pub(super) fn on_queue<T>(query: &Fields, route: impl FnOnce(&str) -> Request<T>) -> Action {
     Action {
-        request,
         back: query.forward("/console/queue", &["name"]),
-        ..Action::default()
+        ..Action::new(route(query.get("name")))
     }
 }
 
 async fn current(visit: &Visit) -> Result<Queue, Problem> {
-    visit
-        .get(&format!("/queues/{}", encode(visit.query.get("name"))))
-        .await
+    visit.get(routes::get_queue(visit.query.get("name"))).await
 }
 
 fn name() -> Input {
@@ -66,7 +60,7 @@ fn settings(own: &Settings) -> impl Iterator<Item = Input> {
 
 pub(super) async fn configure(visit: &Visit) -> Result<Action, Problem> {
     let AddressSettings { name, own, .. } = visit
-        .get(&format!("/addresses/{}", encode(visit.query.get("name"))))
+        .get(routes::get_address(visit.query.get("name")))
         .await?;
     Ok(Action {
         title: format!("Change the settings of {name}"),
@@ -74,7 +68,7 @@ pub(super) async fn configure(visit: &Visit) -> Result<Action, Problem> {
         button: "Save",
         inputs: settings(&own).collect(),
         done: "Settings changed",
-        ..on_queue(&visit.query, Method::PATCH, "")
+        ..on_queue(&visit.query, routes::update_queue)
     })
 }
 
@@ -87,13 +81,9 @@ pub(super) fn create(form: &Fields) -> Action {
             .into_iter()
             .chain(settings(&Settings::default()))
             .collect(),
-        request: (
-            Method::PUT,
-            format!("/queues/{}", encode(form.get("name").trim())),
-        ),
         done: "The queue is ready",
         back: url("/console/queues", &[("search", form.get("name").trim())]),
-        ..Action::default()
+        ..Action::new(routes::put_queue(form.get("name").trim()))
     }
 }
 
@@ -118,7 +108,7 @@ pub(super) async fn limit(visit: &Visit) -> Result<Action, Problem> {
             .hint("With drop-oldest, messages above a limit leave the queue at once."),
         ],
         done: "Limits changed",
-        ..on_queue(&visit.query, Method::PATCH, "")
+        ..on_queue(&visit.query, routes::update_queue)
     })
 }
 
@@ -129,7 +119,7 @@ pub(super) fn pause(query: &Fields) -> Action {
             .into(),
         button: "Pause",
         done: "Queue paused",
-        ..on_queue(query, Method::POST, "/pause")
+        ..on_queue(query, routes::pause)
     }
 }
 
@@ -139,7 +129,7 @@ pub(super) fn resume(query: &Fields) -> Action {
         title,
         button: "Resume",
         done: "Queue resumed",
-        ..on_queue(query, Method::POST, "/resume")
+        ..on_queue(query, routes::resume)
     }
 }
 
@@ -158,7 +148,9 @@ pub(super) async fn purge(visit: &Visit) -> Result<Action, Problem> {
         button: "Purge",
         destructive: true,
         done: "Purged",
-        ..on_queue(&visit.query, Method::DELETE, "/messages?wait=5000")
+        ..on_queue(&visit.query, |queue| {
+            routes::purge_queue(queue).query("wait", "5000")
+        })
     })
 }
 
@@ -178,7 +170,9 @@ pub(super) async fn delete(visit: &Visit) -> Result<Action, Problem> {
         destructive: true,
         done: "Queue deleted",
         back: "/console/queues".into(),
-        ..on_queue(&visit.query, Method::DELETE, "?force")
+        ..on_queue(&visit.query, |queue| {
+            routes::delete_queue(queue).flag("force")
+        })
     })
 }
 
@@ -187,13 +181,9 @@ pub(super) fn create_topic(form: &Fields) -> Action {
         title: "Create a topic".into(),
         button: "Create",
         inputs: vec![name()],
-        request: (
-            Method::PUT,
-            format!("/topics/{}", encode(form.get("name").trim())),
-        ),
         done: "The topic is ready",
         back: url("/console/topics", &[("search", form.get("name").trim())]),
-        ..Action::default()
+        ..Action::new(routes::put_topic(form.get("name").trim()))
     }
 }
 
@@ -203,13 +193,9 @@ pub(super) fn delete_topic(query: &Fields) -> Action {
         consequence: "Its subscriptions and their messages are deleted permanently.".into(),
         button: "Delete",
         destructive: true,
-        request: (
-            Method::DELETE,
-            format!("/topics/{}?force", encode(query.get("name"))),
-        ),
         done: "Topic deleted",
         back: "/console/topics".into(),
-        ..Action::default()
+        ..Action::new(routes::delete_topic(query.get("name")).flag("force"))
     }
 }
 
@@ -249,10 +235,9 @@ pub(super) fn create_subscription(query: &Fields) -> Action {
             )
             .advanced(),
         ],
-        request: (Method::POST, "/subscriptions".into()),
         done: "Subscription created",
         back: query.forward("/console/topic", &["name"]),
-        ..Action::default()
+        ..Action::new(routes::create_subscription())
     }
 }
 
@@ -260,10 +245,9 @@ pub(super) fn delete_subscription(query: &Fields) -> Action {
     Action {
         title: format!("Delete the subscription {}?", query.get("name")),
         consequence: "Its messages are deleted permanently, and its consumers are detached.".into(),
-        request: (
-            Method::DELETE,
-            format!("/subscriptions/{}?force", encode(query.get("name"))),
-        ),
+        request: routes::delete_subscription(query.get("name"))
+            .flag("force")
+            .untyped(),
         done: "Subscription deleted",
         ..delete_topic(query)
     }

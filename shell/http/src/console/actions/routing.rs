@@ -1,20 +1,19 @@
 //! Actions on virtual hosts, exchanges, bindings, forwarding rules and bridges.
 
 use super::{Action, FLAG, Input, Kind};
-use crate::console::form::{Fields, encode};
+use crate::console::form::Fields;
 use crate::console::visit::Visit;
 use crate::problem::Problem;
-use axum::http::Method;
+use crate::routes;
+use crate::service::Request;
 use packhorse_api::field;
-use packhorse_api::network::{Bridge, BridgeArguments};
-use packhorse_api::routing::{
-    Binding, ExchangeArguments, ForwardArguments, ForwardPage, VhostArguments,
-};
+use packhorse_api::network::BridgeArguments;
+use packhorse_api::routing::{Binding, ExchangeArguments, ForwardArguments, VhostArguments};
 use serde_json::Value;
 
-fn create(
+fn create<T>(
     what: &str,
-    list: &str,
+    route: fn(&str) -> Request<T>,
     form: &Fields,
     inputs: impl IntoIterator<Item = Input>,
 ) -> Action {
@@ -25,12 +24,8 @@ fn create(
             .into_iter()
             .chain(inputs)
             .collect(),
-        request: (
-            Method::PUT,
-            format!("{list}/{}", encode(form.get("name").trim())),
-        ),
         back: "/console/exchanges".into(),
-        ..Action::default()
+        ..Action::new(route(form.get("name").trim()))
     }
 }
 
@@ -61,18 +56,19 @@ fn edit(what: &str, mut action: Action, current: &Value) -> Action {
     }
 }
 
-fn delete(what: &str, list: &str, query: &Fields, consequence: &str) -> Action {
+fn delete<T>(
+    what: &str,
+    route: fn(&str) -> Request<T>,
+    query: &Fields,
+    consequence: &str,
+) -> Action {
     Action {
         title: format!("Delete the {what} {}?", query.get("name")),
         consequence: consequence.into(),
         button: "Delete",
         destructive: true,
-        request: (
-            Method::DELETE,
-            format!("{list}/{}", encode(query.get("name"))),
-        ),
         back: "/console/exchanges".into(),
-        ..Action::default()
+        ..Action::new(route(query.get("name")))
     }
 }
 
@@ -93,7 +89,7 @@ pub(super) fn create_vhost(form: &Fields) -> Action {
     ];
     Action {
         done: "Virtual host saved",
-        ..create("a virtual host", "/vhosts", form, inputs)
+        ..create("a virtual host", routes::put_vhost, form, inputs)
     }
 }
 
@@ -102,7 +98,7 @@ pub(super) fn delete_vhost(query: &Fields) -> Action {
         "Its connections, exchanges and permissions end. Its queues must be deleted first.";
     Action {
         done: "Virtual host deleted",
-        ..delete("virtual host", "/vhosts", query, consequence)
+        ..delete("virtual host", routes::delete_vhost, query, consequence)
     }
 }
 
@@ -134,7 +130,7 @@ pub(super) fn create_exchange(form: &Fields) -> Action {
     ];
     Action {
         done: "Exchange created",
-        ..create("an exchange", "/exchanges", form, inputs)
+        ..create("an exchange", routes::put_exchange, form, inputs)
     }
 }
 
@@ -143,22 +139,17 @@ pub(super) fn delete_exchange(query: &Fields) -> Action {
         done: "Exchange deleted",
         ..delete(
             "exchange",
-            "/exchanges",
+            routes::delete_exchange,
             query,
             "Its bindings end, and its publishers get errors.",
         )
     }
 }
 
-fn on_binding(query: &Fields, verb: &str) -> Action {
-    let request = (
-        Method::POST,
-        format!("/exchanges/{}/{verb}", encode(query.get("name"))),
-    );
+fn on_binding(query: &Fields, route: fn(&str) -> Request<Binding>) -> Action {
     Action {
-        request,
         back: query.forward("/console/exchange", &["name"]),
-        ..Action::default()
+        ..Action::new(route(query.get("name")))
     }
 }
 
@@ -175,7 +166,7 @@ pub(super) fn bind(query: &Fields) -> Action {
                 .hint("For a headers exchange: name=value on each line."),
         ],
         done: "Binding added",
-        ..on_binding(query, "bind")
+        ..on_binding(query, routes::bind)
     }
 }
 
@@ -191,7 +182,7 @@ pub(super) fn unbind(query: &Fields) -> Action {
         destructive: true,
         body: packhorse_api::to_json(&binding),
         done: "Binding removed",
-        ..on_binding(query, "unbind")
+        ..on_binding(query, routes::unbind)
     }
 }
 
@@ -212,7 +203,7 @@ pub(super) fn create_forward(form: &Fields) -> Action {
         consequence: "It replaces a rule of the same name.".into(),
         done: "Rule saved",
         back: "/console/forwards".into(),
-        ..create("a forwarding rule", "/forwards", form, inputs)
+        ..create("a forwarding rule", routes::put_forward, form, inputs)
     }
 }
 
@@ -220,7 +211,7 @@ pub(super) async fn edit_forward(visit: &Visit) -> Result<Action, Problem> {
     let (name, rules) = (
         visit.query.get("name"),
         visit
-            .list_all::<ForwardPage>("/forwards?limit=1000")
+            .list_all(routes::list_forwards().largest_pages())
             .await?,
     );
     let missing = || {
@@ -233,13 +224,13 @@ pub(super) async fn edit_forward(visit: &Visit) -> Result<Action, Problem> {
         .iter()
         .find(|rule| rule.name == name)
         .ok_or_else(missing)?;
-    let request = (Method::PUT, format!("/forwards/{}", encode(name)));
+    let action = Action {
+        request: routes::put_forward(name).untyped(),
+        ..create_forward(&visit.query)
+    };
     Ok(edit(
         "forwarding rule",
-        Action {
-            request,
-            ..create_forward(&visit.query)
-        },
+        action,
         &packhorse_api::to_json(rule),
     ))
 }
@@ -247,7 +238,7 @@ pub(super) async fn edit_forward(visit: &Visit) -> Result<Action, Problem> {
 pub(super) fn delete_forward(query: &Fields) -> Action {
     let action = delete(
         "forwarding rule",
-        "/forwards",
+        routes::delete_forward,
         query,
         "Messages that it has forwarded stay where they are.",
     );
@@ -336,7 +327,7 @@ pub(super) fn create_bridge(form: &Fields) -> Action {
         back: "/console/network".into(),
         ..create(
             "a bridge",
-            "/bridges",
+            routes::put_bridge,
             form,
             common.into_iter().chain(advanced.map(Input::advanced)),
         )
@@ -344,10 +335,10 @@ pub(super) fn create_bridge(form: &Fields) -> Action {
 }
 
 pub(super) async fn edit_bridge(visit: &Visit, form: &Fields) -> Result<Action, Problem> {
-    let path = format!("/bridges/{}", encode(visit.query.get("name")));
-    let bridge: Bridge = visit.get(&path).await?;
+    let name = visit.query.get("name");
+    let bridge = visit.get(routes::get_bridge(name)).await?;
     let mut action = Action {
-        request: (Method::PUT, path),
+        request: routes::put_bridge(name).untyped(),
         ..create_bridge(&visit.query)
     };
     // Reusing the stored password would send it to any peer that the form names.
@@ -365,7 +356,7 @@ pub(super) async fn edit_bridge(visit: &Visit, form: &Fields) -> Result<Action, 
 pub(super) fn delete_bridge(query: &Fields) -> Action {
     let action = delete(
         "bridge",
-        "/bridges",
+        routes::delete_bridge,
         query,
         "Messages that have not left stay in their queues.",
     );

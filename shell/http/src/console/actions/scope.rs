@@ -1,7 +1,7 @@
 //! The choice between one node and all nodes of a cluster.
 
 use super::{Action, Input, Kind};
-use crate::console::form::{Fields, url};
+use crate::console::form::Fields;
 use crate::console::visit::Visit;
 use crate::nodes::Nodes;
 use crate::problem::Problem;
@@ -33,7 +33,7 @@ pub(super) async fn offer(
             .inputs
             .push(Input::new(FIELD, "Act on", Kind::Choice(CHOICES)).hint(hint));
         if form.get(FIELD) == CHOICES[1] {
-            action.request.1 = url(&action.request.1, &[(CLUSTER, "true")]);
+            action.request = action.request.clone().query(CLUSTER, "true");
         }
     }
     Ok(())

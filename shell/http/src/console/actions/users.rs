@@ -2,21 +2,20 @@
 
 use super::rights::Grid;
 use super::{Action, Input, Kind};
-use crate::console::form::{Fields, encode};
+use crate::console::form::Fields;
 use crate::console::visit::Visit;
 use crate::problem::Problem;
-use axum::http::Method;
+use crate::routes;
+use crate::service::Request;
 use packhorse_api::users::{TokenArguments, User, UserArguments};
 use packhorse_api::{field, to_json};
 
 const ROLES: &[&str] = &["user", "viewer", "admin"];
 
-fn on_user(method: Method, name: &str, query: &str) -> Action {
-    let request = (method, format!("/users/{}{query}", encode(name)));
+fn on_user<T>(request: Request<T>) -> Action {
     Action {
-        request,
         back: "/console/users".into(),
-        ..Action::default()
+        ..Action::new(request)
     }
 }
 
@@ -88,7 +87,7 @@ pub(super) fn add(visit: &Visit, form: &Fields) -> Action {
             Input::new(field!(UserArguments.role), "Role", Kind::Choice(roles)),
         ],
         done: "User added",
-        ..on_user(Method::PUT, form.get("name").trim(), "?exists=false")
+        ..on_user(routes::put_user(form.get("name").trim()).query("exists", "false"))
     };
     if is_first {
         action
@@ -99,7 +98,7 @@ pub(super) fn add(visit: &Visit, form: &Fields) -> Action {
 
 pub(super) async fn edit(visit: &Visit, form: &Fields) -> Result<Action, Problem> {
     let name = visit.query.get("name");
-    let user: User = visit.get(&format!("/users/{}", encode(name))).await?;
+    let user = visit.get(routes::get_user(name)).await?;
     let action = Action {
         title: format!("Edit the user {name}"),
         button: "Save",
@@ -113,7 +112,7 @@ pub(super) async fn edit(visit: &Visit, form: &Fields) -> Result<Action, Problem
             .hint("Empty to keep the password."),
         ],
         done: "User changed",
-        ..on_user(Method::PUT, name, "?exists=true")
+        ..on_user(routes::put_user(name).query("exists", "true"))
     };
     Ok(with_access(action, Some(user), form))
 }
@@ -125,7 +124,7 @@ pub(super) fn remove(query: &Fields) -> Action {
         button: "Remove",
         destructive: true,
         done: "User removed",
-        ..on_user(Method::DELETE, query.get("name"), "")
+        ..on_user(routes::delete_user(query.get("name")))
     }
 }
 
@@ -141,7 +140,7 @@ pub(super) fn create_token(query: &Fields) -> Action {
             Input::new(field!(TokenArguments.ttl_ms), "Lifetime", Kind::Duration)
                 .hint("Such as 30d. Empty for no limit."),
         ],
-        ..on_user(Method::POST, query.get("name"), "/tokens")
+        ..on_user(routes::create_token(query.get("name")))
     }
 }
 
@@ -155,10 +154,6 @@ pub(super) fn revoke_token(query: &Fields) -> Action {
         button: "Revoke",
         destructive: true,
         done: "Token revoked",
-        ..on_user(
-            Method::DELETE,
-            query.get("name"),
-            &format!("/tokens/{}", encode(query.get("token"))),
-        )
+        ..on_user(routes::revoke_token(query.get("name"), query.get("token")))
     }
 }

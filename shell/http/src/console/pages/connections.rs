@@ -2,14 +2,14 @@
 
 use super::table::Table;
 use crate::console::client::List;
-use crate::console::form::{encode, url};
 use crate::console::format::{Number, amounts};
 use crate::console::layout::Page;
 use crate::console::meters::{self, Rates};
 use crate::console::visit::Visit;
 use crate::problem::Problem;
+use crate::routes;
 use askama::Template;
-use packhorse_api::clients::{Connection, ConnectionPage, Link, LinkPage};
+use packhorse_api::clients::{Connection, Link};
 use packhorse_model::sort_by;
 use std::time::Instant;
 
@@ -34,7 +34,7 @@ struct Detail<'a> {
 pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let mut table = Table::new(visit);
     let mut all = visit
-        .list_all::<ConnectionPage>("/connections?limit=1000")
+        .list_all(routes::list_connections().largest_pages())
         .await?;
     all.retain(|one| {
         table.matches(&[
@@ -79,11 +79,11 @@ fn rates(visit: &Visit, of: &Connection) -> Rates {
 pub(super) async fn links(
     visit: &Visit,
     table: &mut Table<'_>,
-    filter: (&str, &str),
+    filter: &'static str,
+    value: &str,
 ) -> Result<List<Link>, Problem> {
-    let all = visit
-        .list_all::<LinkPage>(&url("/links?limit=1000", &[filter]))
-        .await?;
+    let request = routes::list_links().largest_pages().optional(filter, value);
+    let all = visit.list_all(request).await?;
     let items = table.sorted_page(all, |link, column| match column {
         "credit" => link.credit,
         "unacknowledged" => link.unsettled,
@@ -97,10 +97,10 @@ pub(super) async fn links(
 
 pub(super) async fn show(visit: &Visit) -> Result<Page, Problem> {
     let (id, mut table) = (visit.query.get("id"), Table::new(visit));
-    let connection = visit.get(&format!("/connections/{}", encode(id))).await?;
+    let connection = visit.get(routes::get_connection(id)).await?;
     let (rates, links) = (
         amounts(&rates(visit, &connection)),
-        links(visit, &mut table, ("connection", id)).await?,
+        links(visit, &mut table, "connection", id).await?,
     );
     Ok(Page::new(
         &format!("Connection {id}"),

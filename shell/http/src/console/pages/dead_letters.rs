@@ -1,13 +1,14 @@
 //! Dead letters by reason and original queue. Counting visits every dead letter, so this page is not live.
 
 use super::table::{ROWS, Table};
-use crate::console::form::{encode, url};
+use crate::console::form::url;
 use crate::console::format::{Number, Text};
 use crate::console::layout::Page;
 use crate::console::visit::Visit;
 use crate::problem::Problem;
+use crate::routes;
 use askama::Template;
-use packhorse_api::messages::{DeadLetterGroup as Group, DeadLetterGroups, DeadLetterQueues};
+use packhorse_api::messages::DeadLetterGroup as Group;
 use packhorse_model::{SortedMap, sort_by_key};
 use std::cmp::Reverse;
 
@@ -43,10 +44,9 @@ struct DeadLetters<'a> {
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let (mut table, mut reasons) = (Table::new(visit), Vec::new());
-    for queue in table.page(visit.get::<DeadLetterQueues>("/dead-letters").await?.queues) {
-        let groups = visit
-            .list_all::<DeadLetterGroups>(&format!("/queues/{}/dead-letters", encode(&queue)))
-            .await?;
+    let queues = visit.get(routes::list_dead_letter_queues()).await?.queues;
+    for queue in table.page(queues) {
+        let groups = visit.list_all(routes::count_dead_letters(&queue)).await?;
         reasons.extend(by_reason(&queue, groups));
     }
     for reason in &mut reasons {

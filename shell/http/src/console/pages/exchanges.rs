@@ -2,14 +2,13 @@
 
 use super::table::Table;
 use crate::console::client::List;
-use crate::console::form::{encode, url};
+use crate::console::form::url;
 use crate::console::layout::Page;
 use crate::console::visit::Visit;
 use crate::problem::Problem;
+use crate::routes;
 use askama::Template;
-use packhorse_api::routing::{
-    Binding, BindingPage, Exchange, ExchangePage, Route, Vhost, VhostPage,
-};
+use packhorse_api::routing::{Binding, Exchange, Route, Vhost};
 use serde_json::json;
 
 #[derive(Template)]
@@ -45,10 +44,12 @@ impl Detail<'_> {
 pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let mut table = Table::new(visit);
     let mut exchanges = visit
-        .list_all::<ExchangePage>("/exchanges?limit=1000")
+        .list_all(routes::list_exchanges().largest_pages())
         .await?;
     exchanges.retain(|exchange| table.matches(&[&exchange.name]));
-    let mut hosts = visit.list_all::<VhostPage>("/vhosts?limit=1000").await?;
+    let mut hosts = visit
+        .list_all(routes::list_vhosts().largest_pages())
+        .await?;
     hosts.retain(|host| table.matches(&[&host.name, &host.prefix]));
     Ok(Page::new(
         "Exchanges",
@@ -62,19 +63,18 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
 }
 
 pub(super) async fn show(visit: &Visit) -> Result<Page, Problem> {
-    let (query, path) = (
-        &visit.query,
-        format!("/exchanges/{}", encode(visit.query.get("name"))),
-    );
-    let exchange: Exchange = visit.get(&path).await?;
-    let bindings = visit
-        .list::<BindingPage>(&query.forward(&format!("{path}/bindings"), &["after"]))
-        .await?;
-    let explain = query.forward(&format!("{path}/explain"), &["key"]);
-    let route = if query.get("key").is_empty() {
+    let query = &visit.query;
+    let name = query.get("name");
+    let exchange = visit.get(routes::get_exchange(name)).await?;
+    let request = routes::list_bindings(name).optional("after", query.get("after"));
+    let bindings = visit.list(request).await?;
+
+    let key = query.get("key");
+    let route = if key.is_empty() {
         None
     } else {
-        Some(visit.get(&explain).await?)
+        let request = routes::explain_route(name).query("key", key);
+        Some(visit.get(request).await?)
     };
     Ok(Page::new(
         &exchange.name,

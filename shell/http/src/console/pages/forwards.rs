@@ -4,8 +4,9 @@ use super::table::Table;
 use crate::console::layout::Page;
 use crate::console::visit::Visit;
 use crate::problem::Problem;
+use crate::routes;
 use askama::Template;
-use packhorse_api::routing::{Forward, ForwardPage};
+use packhorse_api::routing::Forward;
 
 #[derive(Template)]
 #[template(path = "forwards.html")]
@@ -19,7 +20,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let (mut table, mut rules) = (
         Table::new(visit),
         visit
-            .list_all::<ForwardPage>("/forwards?limit=1000")
+            .list_all(routes::list_forwards().largest_pages())
             .await?,
     );
     rules.retain(|rule| {

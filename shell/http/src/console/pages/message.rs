@@ -1,11 +1,11 @@
 //! One message, with its body as text, JSON or hex.
 
-use crate::console::form::encode;
 use crate::console::format::{Json, Number, Text, hex_dump, indent_json};
 use crate::console::layout::Page;
 use crate::console::visit::Visit;
 use crate::database::unless_unavailable;
 use crate::problem::Problem;
+use crate::routes;
 use askama::Template;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -17,17 +17,10 @@ use serde_json::{Map, Value};
 pub(crate) const FILTERS: &[&str] = &["state", "search", "selector", "reason", "origin"];
 const HEX_BYTES: usize = 64 << 10;
 
-pub(in crate::console) fn path(visit: &Visit) -> String {
-    format!(
-        "/queues/{}/messages/{}",
-        encode(visit.query.get("name")),
-        encode(visit.query.get("sequence"))
-    )
-}
-
 /// Gets the message that the query names.
 pub(in crate::console) async fn get(visit: &Visit) -> Result<Message, Problem> {
-    unless_unavailable(&visit.console.app.node, visit.get(&path(visit))).await
+    let request = routes::get_message(visit.query.get("name"), visit.query.get("sequence"));
+    unless_unavailable(&visit.console.app.node, visit.get(request)).await
 }
 
 /// The body of a message, as JSON and as bytes.
@@ -103,7 +96,9 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let message = get(visit).await?;
     let fields = message.content();
     let body = Body::new(&message, &fields);
-    let why = visit.find(&format!("{}/explain", path(visit))).await?;
+    let request = routes::explain_message(visit.query.get("name"), visit.query.get("sequence"));
+    let why = visit.find(request).await?;
+
     let (raw, text) = (body.raw(), body.text());
     let json = text.as_deref().and_then(indent_json);
     let (view, content) = match (visit.query.get("view"), json, text) {

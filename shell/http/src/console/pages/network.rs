@@ -5,10 +5,11 @@ use crate::console::format::{Number, Text};
 use crate::console::layout::Page;
 use crate::console::visit::Visit;
 use crate::problem::Problem;
+use crate::routes;
 use askama::Template;
-use packhorse_api::Response;
-use packhorse_api::network::{Bridge, BridgePage, Cluster, Lane, LanePage, Progress};
+use packhorse_api::network::{Bridge, BridgePage, Cluster, Lane, Progress};
 use packhorse_api::nodes::{NODE, items};
+use packhorse_api::{Response, field};
 use packhorse_model::{SortedMap, sort_by_key};
 
 /// The height that the map gives each neighbor, in SVG units.
@@ -70,25 +71,14 @@ struct Network<'a> {
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
-    let cluster: Cluster = visit.get("/cluster").await?;
-    let bridges = visit
-        .list_all::<BridgePage>("/bridges?limit=1000&cluster=false")
-        .await?;
-    let mut all = visit
-        .call(
-            axum::http::Method::GET,
-            "/bridges?limit=1000",
-            &serde_json::Value::Null,
-        )
-        .await?;
-    let mut elsewhere = Vec::new();
-    for bridge in items(&all["bridges"].take()) {
-        let node = bridge[NODE]
-            .as_str()
-            .filter(|node| *node != visit.console.app.node.name);
-        elsewhere.extend(node.map(String::from).zip(Bridge::from_json(bridge).ok()));
-    }
-    let mut lanes = visit.list_all::<LanePage>("/lanes?limit=1000").await?;
+    let cluster = visit.get(routes::get_cluster()).await?;
+    let own_bridges = routes::list_bridges()
+        .largest_pages()
+        .query("cluster", "false");
+    let bridges = visit.list_all(own_bridges).await?;
+    let elsewhere = bridges_of_other_nodes(visit).await?;
+
+    let mut lanes = visit.list_all(routes::list_lanes().largest_pages()).await?;
     sort_by_key(&mut lanes, |lane| lane.progress.label() == "up");
     let (mut table, neighbors) = (Table::new(visit), neighbors(&cluster, &bridges, &lanes));
     let matching = lanes
@@ -116,6 +106,22 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
             table,
         },
     ))
+}
+
+/// Returns the bridges that other nodes run, each with the name of its node.
+async fn bridges_of_other_nodes(visit: &Visit) -> Result<Vec<(String, Bridge)>, Problem> {
+    let reply = visit.call(routes::list_bridges().largest_pages()).await?;
+
+    let mut bridges = Vec::new();
+    for item in items(&reply.json()[field!(BridgePage.bridges)]) {
+        if let Some(node) = item[NODE].as_str()
+            && node != visit.console.app.node.name
+            && let Ok(bridge) = Bridge::from_json(item)
+        {
+            bridges.push((node.into(), bridge));
+        }
+    }
+    Ok(bridges)
 }
 
 fn neighbors<'a>(

@@ -5,6 +5,7 @@ use crate::console::format::Number;
 use crate::console::layout::Page;
 use crate::console::visit::Visit;
 use crate::problem::Problem;
+use crate::routes;
 use askama::Template;
 use packhorse_api::operations::{Operation, OperationList, OperationState};
 
@@ -17,7 +18,7 @@ struct Operations<'a> {
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
-    let OperationList { mut operations } = visit.get("/operations").await?;
+    let OperationList { mut operations } = visit.get(routes::list_operations()).await?;
     let mut table = Table::new(visit);
     operations.retain(|operation| table.matches(&[&operation.queue, &operation.user]));
     let operations = table.sorted_page(operations, |operation, column| match column {

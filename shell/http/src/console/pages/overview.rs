@@ -3,18 +3,20 @@
 use super::queue::unexplained;
 use crate::access::hide_temporary_names;
 use crate::console::chart::Chart;
-use crate::console::form::encode;
 use crate::console::format::{Number, Text, amounts};
 use crate::console::layout::Page;
 use crate::console::snapshot::{OFFLINE, QueueRow, Snapshot};
 use crate::console::visit::Visit;
 use crate::database::{outage, unless_unavailable};
 use crate::problem::Problem;
+use crate::routes;
 use askama::Template;
 use futures_util::future::join_all;
+use packhorse_api::config::{Config, Setting};
+use packhorse_api::field;
 use packhorse_api::messages::Explanation;
 use packhorse_api::nodes::{NodePart, items, parts};
-use packhorse_api::status::{DiskStatus, Redundancy, Store};
+use packhorse_api::status::{AlarmLine, BlockedProducers, DiskStatus, Redundancy, Status, Store};
 use packhorse_model::{SortedMap, sort_by_key};
 use std::cmp::Reverse;
 
@@ -38,11 +40,45 @@ struct Alarms<'a> {
     count: u64,
 }
 
+/// The main statistics of the cluster, or of this broker if it is in none.
+struct Totals {
+    messages: u64,
+    bytes: u64,
+    queues: u64,
+    connections: u64,
+    in_doubt: u64,
+}
+
+impl Totals {
+    fn of(snapshot: &Snapshot) -> Totals {
+        if let Some(reply) = &snapshot.cluster
+            && let Ok(cluster) = reply.body()
+        {
+            return Totals {
+                messages: cluster.totals.depth,
+                bytes: cluster.totals.bytes,
+                queues: cluster.queues,
+                connections: cluster.connections,
+                in_doubt: cluster.transactions.in_doubt,
+            };
+        }
+
+        Totals {
+            messages: snapshot.totals.depth,
+            bytes: snapshot.totals.bytes,
+            queues: snapshot.status.queues,
+            connections: snapshot.status.connections,
+            in_doubt: snapshot.status.transactions.0.in_doubt,
+        }
+    }
+}
+
 #[derive(Template)]
 #[template(path = "overview.html")]
 struct Overview<'a> {
     visit: &'a Visit,
     snapshot: &'a Snapshot,
+    totals: Totals,
     nodes: Vec<NodePart<'a>>,
     disk: Option<DiskStatus>,
     memory_budget: Option<u64>,
@@ -61,15 +97,6 @@ struct Overview<'a> {
 }
 
 impl Overview<'_> {
-    /// Returns the cluster's statistic at this JSON pointer, or else this node's.
-    fn total(&self, pointer: &str, own: &u64) -> u64 {
-        self.snapshot
-            .cluster
-            .pointer(pointer)
-            .and_then(serde_json::Value::as_u64)
-            .unwrap_or(*own)
-    }
-
     fn unknown_nodes(&self) -> usize {
         self.visit.unknown_nodes().len()
     }
@@ -114,7 +141,10 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
         &*visit.console.snapshots.get(visit).await?,
     );
     let (nodes, findings, config) = (
-        parts(&snapshot.cluster),
+        match &snapshot.cluster {
+            Some(reply) => parts(reply.json()),
+            None => Vec::new(),
+        },
         findings(snapshot),
         node.current_config(),
     );
@@ -127,15 +157,16 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
             .chain(blocked.iter_mut().map(|(full, _)| full));
         texts.for_each(|text| *text = hide_temporary_names(text));
     }
-    let budget = items(&config["settings"])
+    let budget = items(&config[field!(Config.settings)])
         .iter()
-        .find(|setting| setting["name"] == "limits.memory_bytes");
+        .find(|setting| setting[field!(Setting.name)] == "limits.memory_bytes");
     let overview = Overview {
         visit,
         snapshot,
+        totals: Totals::of(snapshot),
         nodes,
         disk: node.directory.get().and_then(|directory| directory.disk()),
-        memory_budget: budget.and_then(|setting| setting["value"].as_u64()),
+        memory_budget: budget.and_then(|setting| setting[field!(Setting.value)].as_u64()),
         store: crate::render::store(snapshot.status.store),
         database: node.database.get().map(|_| outage(node).is_none()),
         redundancy: node.redundancy(),
@@ -172,13 +203,11 @@ fn blocked(snapshot: &Snapshot, nodes: &[NodePart<'_>]) -> Vec<(String, u64)> {
     let mut all =
         Vec::from_iter(own.map(|cause| (cause.address.unwrap_or(DISK.into()), cause.producers)));
     for node in nodes.iter().skip(1) {
-        for cause in items(&node.json["blocked"]) {
-            let full = format!(
-                "{} on node {}",
-                cause["address"].as_str().unwrap_or(DISK),
-                node.name
-            );
-            all.push((full, cause["producers"].as_u64().unwrap_or(0)));
+        for cause in items(&node.json[field!(Status.blocked)]) {
+            let address = cause[field!(BlockedProducers.address)].as_str();
+            let producers = cause[field!(BlockedProducers.producers)].as_u64();
+            let full = format!("{} on node {}", address.unwrap_or(DISK), node.name);
+            all.push((full, producers.unwrap_or(0)));
         }
     }
     sort_by_key(&mut all, |(_, producers)| Reverse(*producers));
@@ -203,9 +232,9 @@ fn alarms<'a>(snapshot: &'a Snapshot, nodes: &[NodePart<'a>]) -> Vec<Alarms<'a>>
         .iter()
         .for_each(|alarm| add(None, alarm.code, &alarm.text));
     for node in nodes.iter().skip(1) {
-        for alarm in items(&node.json["alarms"]) {
-            let [code, text] =
-                ["code", "text"].map(|field| alarm[field].as_str().unwrap_or_default());
+        for alarm in items(&node.json[field!(Status.alarms)]) {
+            let code = alarm[field!(AlarmLine.code)].as_str().unwrap_or_default();
+            let text = alarm[field!(AlarmLine.text)].as_str().unwrap_or_default();
             add(Some(node.name), code, text);
         }
     }
@@ -216,8 +245,8 @@ fn alarms<'a>(snapshot: &'a Snapshot, nodes: &[NodePart<'a>]) -> Vec<Alarms<'a>>
 
 /// Returns `None` if the queue was deleted after the survey.
 async fn explain(visit: &Visit, queue: &QueueRow) -> Option<Explanation> {
-    let path = format!("/queues/{}/explain", encode(&queue.name));
-    let found = unless_unavailable(&visit.console.app.node, visit.find(&path)).await;
+    let request = routes::explain_queue(&queue.name);
+    let found = unless_unavailable(&visit.console.app.node, visit.find(request)).await;
     found.unwrap_or_else(|problem| Some(unexplained(&problem)))
 }
 

@@ -4,18 +4,19 @@ use super::message::FILTERS;
 use super::table::Table;
 use crate::console::chart::Chart;
 use crate::console::client::List;
-use crate::console::form::{encode, url};
+use crate::console::form::url;
 use crate::console::format::{Json, Number, Text};
 use crate::console::layout::Page;
 use crate::console::snapshot::QueueRow;
 use crate::console::visit::Visit;
 use crate::database::{outage, unless_unavailable};
 use crate::problem::Problem;
+use crate::routes;
 use askama::Template;
 use packhorse_api::clients::Link;
-use packhorse_api::messages::{Explanation, Finding, Message, MessagePage};
+use packhorse_api::messages::{Explanation, Finding, Message};
 use packhorse_api::nodes::{NodePart, parts};
-use packhorse_api::{Response, queues};
+use packhorse_api::queues;
 use packhorse_broker::{Alarm, QueueFilter};
 use serde_json::{Map, Value};
 
@@ -86,27 +87,18 @@ impl Queue<'_> {
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let (console, query) = (&visit.console, &visit.query);
-    let path = format!("/queues/{}", encode(query.get("name")));
-    let json = visit
-        .call(axum::http::Method::GET, &path, &Value::Null)
-        .await?;
-    let queues::Queue { name, settings, .. } =
-        Response::from_json(&json).map_err(|_| Problem::unexpected_reply())?;
+    let address = query.get("name");
+    let reply = visit.call(routes::get_queue(address)).await?;
+    let queues::Queue { name, settings, .. } = reply.body()?;
+
     let (rows, _) = visit.survey(QueueFilter::Named(name.clone())).await?;
     let deleted = || Problem::not_found("queue-not-found", format!("there is no queue {name:?}"));
     let queue = rows.first().ok_or_else(deleted)?;
-    let browse = query.forward(
-        &format!("{path}/messages?limit={MESSAGES}"),
-        &[FILTERS, &["after"]].concat(),
-    );
-    let (node, explain) = (&console.app.node, format!("{path}/explain"));
-    let (why, messages) = tokio::join!(unless_unavailable(node, visit.get(&explain)), async {
-        if visit.is_refresh {
-            None
-        } else {
-            Some(unless_unavailable(node, visit.list::<MessagePage>(&browse)).await)
-        }
-    });
+
+    let node = &console.app.node;
+    let explain = unless_unavailable(node, visit.get(routes::explain_queue(address)));
+    let (why, messages) = tokio::join!(explain, browse(visit, address));
+
     // The parameter `after` pages the messages.
     let mut table = Table::new(visit);
     table.skip = 0;
@@ -115,12 +107,26 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
         queue,
         settings: settings.0,
         outage: outage(node),
-        nodes: parts(&json),
+        nodes: parts(reply.json()),
         why: why.unwrap_or_else(|problem| unexplained(&problem)),
         charts: Chart::pair(visit, Some(queue.id)),
-        links: super::connections::links(visit, &mut table, ("queue", &name)).await?,
+        links: super::connections::links(visit, &mut table, "queue", &name).await?,
         table,
         messages,
     };
     Ok(Page::new(&name, &page))
+}
+
+/// Returns one page of the messages that the filters select, or `None` for a refresh.
+async fn browse(visit: &Visit, address: &str) -> Option<Result<List<Message>, Problem>> {
+    if visit.is_refresh {
+        return None;
+    }
+
+    let request = routes::browse(address).query("limit", &MESSAGES.to_string());
+    let request = visit
+        .query
+        .add_to(request, FILTERS)
+        .optional("after", visit.query.get("after"));
+    Some(unless_unavailable(&visit.console.app.node, visit.list(request)).await)
 }

@@ -5,7 +5,10 @@ use crate::console::format::{Json, Number};
 use crate::console::layout::Page;
 use crate::console::visit::Visit;
 use crate::problem::Problem;
+use crate::routes;
+use crate::service::unreadable;
 use askama::Template;
+use packhorse_api::Response;
 use packhorse_api::config::{Config, Origin, Setting};
 use packhorse_model::sort_by_key;
 
@@ -27,7 +30,10 @@ struct Settings<'a> {
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let table = Table::new(visit);
-    let Config { mut settings } = visit.get("/config").await?;
+    // The runtime supplies this document as JSON, so its handler names no other type.
+    let reply = visit.call(routes::config()).await?;
+    let Config { mut settings } = Config::from_json(reply.json()).map_err(unreadable)?;
+
     settings.retain(|setting| table.matches(&[&setting.name, &setting.help]));
     sort_by_key(&mut settings, |setting| setting.origin == Origin::Default);
     Ok(Page::new("Settings", &Settings { visit, settings }))

@@ -1,13 +1,13 @@
 //! Topics and their subscriptions.
 
 use super::table::Table;
-use crate::console::form::{encode, url};
 use crate::console::format::Number;
 use crate::console::layout::Page;
 use crate::console::visit::Visit;
 use crate::problem::Problem;
+use crate::routes;
 use askama::Template;
-use packhorse_api::topics::{Subscription, SubscriptionPage, Topic, TopicPage};
+use packhorse_api::topics::{Subscription, Topic};
 
 #[derive(Template)]
 #[template(path = "topics.html")]
@@ -28,7 +28,9 @@ struct Detail<'a> {
 
 pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let mut table = Table::new(visit);
-    let mut topics = visit.list_all::<TopicPage>("/topics?limit=1000").await?;
+    let mut topics = visit
+        .list_all(routes::list_topics().largest_pages())
+        .await?;
     topics.retain(|topic| table.matches(&[&topic.name]));
     let topics = table.sorted_page(topics, |topic, column| match column {
         "subscriptions" => topic.subscriptions,
@@ -48,14 +50,15 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
 }
 
 pub(super) async fn show(visit: &Visit) -> Result<Page, Problem> {
-    let topic: Topic = visit
-        .get(&format!("/topics/{}", encode(visit.query.get("name"))))
+    let topic = visit
+        .get(routes::get_topic(visit.query.get("name")))
         .await?;
-    let (mut table, path) = (
-        Table::new(visit),
-        url("/subscriptions?limit=1000", &[("topic", &topic.name)]),
-    );
-    let mut all = visit.list_all::<SubscriptionPage>(&path).await?;
+
+    let mut table = Table::new(visit);
+    let request = routes::list_subscriptions()
+        .largest_pages()
+        .optional("topic", &topic.name);
+    let mut all = visit.list_all(request).await?;
     all.retain(|subscription| table.matches(&[&subscription.queue]));
     let subscriptions = table.sorted_page(all, |subscription, column| match column {
         "consumers" => subscription.consumers,

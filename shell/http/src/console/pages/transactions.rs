@@ -1,11 +1,11 @@
 //! XA branches: those in doubt, or all.
 
 use super::table::Table;
-use crate::console::form::url;
 use crate::console::format::{Number, Text};
 use crate::console::layout::Page;
 use crate::console::visit::Visit;
 use crate::problem::Problem;
+use crate::routes;
 use askama::Template;
 use packhorse_api::transactions::TransactionPage;
 
@@ -33,14 +33,14 @@ impl Transactions<'_> {
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let shows_all = visit.query.get("show") == "all";
-    let path = if shows_all {
-        "/transactions?limit=1000"
-    } else {
-        "/transactions?limit=1000&state=in-doubt"
-    };
-    let mut branches: TransactionPage = visit.get(path).await?;
+    let mut request = routes::list_transactions().largest_pages();
+    if !shows_all {
+        request = request.query("state", "in-doubt");
+    }
+
+    let mut branches = visit.get(request.clone()).await?;
     while let Some(after) = branches.next {
-        let page: TransactionPage = visit.get(&url(path, &[("after", &after)])).await?;
+        let page = visit.get(request.clone().optional("after", &after)).await?;
         branches.transactions.extend(page.transactions);
         branches.next = page.next;
         branches.unavailable_nodes = branches.unavailable_nodes.or(page.unavailable_nodes);

@@ -4,8 +4,9 @@ use super::table::Table;
 use crate::console::layout::Page;
 use crate::console::visit::Visit;
 use crate::problem::Problem;
+use crate::routes;
 use askama::Template;
-use packhorse_api::users::{User, UserPage};
+use packhorse_api::users::User;
 
 #[derive(Template)]
 #[template(path = "users.html")]
@@ -18,7 +19,7 @@ struct Users<'a> {
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let (mut table, mut users) = (
         Table::new(visit),
-        visit.list_all::<UserPage>("/users?limit=1000").await?,
+        visit.list_all(routes::list_users().largest_pages()).await?,
     );
     users.retain(|user| table.matches(&[&user.name]));
     Ok(Page::new(
