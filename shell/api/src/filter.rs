@@ -2,7 +2,7 @@
 
 use packhorse_model::Pattern;
 
-/// Ignores case. Matches the names that contain its text, and those that its wildcards describe.
+/// A case-insensitive filter. It matches the names that contain its text, and those that its wildcards describe.
 pub struct NameFilter {
     text: String,
     pattern: Option<Pattern>,
@@ -12,10 +12,14 @@ impl NameFilter {
     /// Takes an address pattern such as `orders.#`. In any other text, such as `*order*`, a star stands for anything.
     pub fn new(text: &str) -> NameFilter {
         let text = text.trim().to_lowercase();
-        NameFilter {
-            pattern: Pattern::new(&text).ok().filter(|_| text != "*"),
-            text,
-        }
+
+        // As an address pattern, a single star would match only names with one segment.
+        let pattern = if text == "*" {
+            None
+        } else {
+            Pattern::new(&text).ok()
+        };
+        NameFilter { text, pattern }
     }
 
     pub fn matches(&self, name: &str) -> bool {
@@ -23,13 +27,17 @@ impl NameFilter {
             return true;
         }
         let name = name.to_lowercase();
-        name.contains(&self.text)
-            || self.pattern.as_ref().map_or_else(
-                || self.match_stars(&name).is_some(),
-                |pattern| pattern.matches(&name),
-            )
+        if name.contains(&self.text) {
+            return true;
+        }
+
+        match &self.pattern {
+            Some(pattern) => pattern.matches(&name),
+            None => self.match_stars(&name).is_some(),
+        }
     }
 
+    /// Returns `Some` if the text has a star, and the name has the parts around the stars in their order.
     fn match_stars<'a>(&self, name: &'a str) -> Option<&'a str> {
         let mut parts = self.text.split('*');
         let middle = name

@@ -1,5 +1,7 @@
 //! The request and response bodies of the management API, for the server, the console and the command line.
 //!
+//! There is one module for each kind of resource; [`queues`] is a good one to read first. Clients decode a body through [`Response`], and walk a list through [`Page`]. [`nodes`] reads what a cluster adds to a response, and [`field!`] names a JSON field so that the compiler checks it.
+//!
 //! A client may be older or newer than its broker. It ignores the fields that it does not know, and keeps an unknown keyword
 //! as text. A field that the previous release lacks is an `Option`, or has `#[serde(default)]` and `#[schema(required)]`.
 #![expect(

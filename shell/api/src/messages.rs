@@ -162,9 +162,12 @@ impl ExportError {
         let is_error = line
             .strip_prefix("{\"")?
             .starts_with(crate::field!(ExportError.export_error));
-        is_error.then(|| {
-            ExportError::deserialize(&line.parse::<Value>().unwrap_or_default()).unwrap_or_default()
-        })
+        if !is_error {
+            return None;
+        }
+
+        let json: Value = line.parse().unwrap_or_default();
+        Some(ExportError::deserialize(&json).unwrap_or_default())
     }
 }
 

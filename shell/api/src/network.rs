@@ -143,7 +143,11 @@ impl Patterns {
             Patterns::List(patterns) => patterns,
             Patterns::Text(text) => {
                 let mut previous = ' ';
-                let parts = text.split(|c| std::mem::replace(&mut previous, c) != '\\' && c == ',');
+                let parts = text.split(|c| {
+                    let is_separator = c == ',' && previous != '\\';
+                    previous = c;
+                    is_separator
+                });
                 parts
                     .map(|part| part.trim().replace("\\,", ","))
                     .filter(|part| !part.is_empty())

@@ -28,8 +28,11 @@ impl NodePart<'_> {
 
     /// Returns a statistic for display. `path` is a field, or several with `/` between them.
     pub fn figure(&self, path: &str) -> String {
+        if self.is_unknown() {
+            return "unknown".into();
+        }
+
         match path.split('/').fold(self.json, |json, field| &json[field]) {
-            _ if self.is_unknown() => "unknown".into(),
             Value::Null => "-".into(),
             Value::String(text) => text.clone(),
             value => value.to_string(),
@@ -75,18 +78,20 @@ pub fn widen(json: &mut Value) {
     let Some(Value::Object(cluster)) = fields.get_mut(CLUSTER) else {
         return;
     };
-    let mut wide = std::mem::take(cluster);
-    cluster.extend(
-        [NODES, "complete"]
-            .into_iter()
-            .filter_map(|field| wide.remove_entry(field)),
-    );
-    fields.append(&mut wide);
-    fields
-        .values_mut()
-        .filter_map(Value::as_array_mut)
-        .flatten()
-        .for_each(widen);
+    // Only the description of the nodes stays in `cluster`.
+    let mut cluster_wide = std::mem::take(cluster);
+    for field in [NODES, "complete"] {
+        if let Some((key, value)) = cluster_wide.remove_entry(field) {
+            cluster.insert(key, value);
+        }
+    }
+    fields.append(&mut cluster_wide);
+
+    for list in fields.values_mut().filter_map(Value::as_array_mut) {
+        for item in list {
+            widen(item);
+        }
+    }
 }
 
 /// Splits an id of another node, such as `7-2@b`, into the plain id and the node.

@@ -61,6 +61,6 @@ impl Acceptor {
 fn refuse(stream: &TcpStream) {
     const ANSWER: &[u8] =
         b"HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\ncontent-length: 0\r\nretry-after: 1\r\n\r\n";
-    // A fresh socket takes these bytes at once; if not, closing it says enough.
+    // A new socket has room for these bytes. If the write fails, the client only sees the connection close.
     let _ = stream.try_write(ANSWER);
 }

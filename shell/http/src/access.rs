@@ -55,6 +55,7 @@ pub(crate) fn channel(extensions: &Extensions) -> Channel {
     }
 }
 
+/// The middleware that admits a request to its handler, or refuses it.
 pub(crate) async fn guard(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
     let channel = channel(request.extensions());
     let mut response = serve(&app, &channel, request, next).await.into_response();
@@ -91,22 +92,9 @@ async fn serve(
     } else {
         read_limited(body, BODY_BYTES).await?.into()
     };
-    // The asking node hides names after it has merged the lists.
     let is_forwarded = head.extensions.get::<FromNode>().is_some();
-    let slot = head.extensions.remove::<Arc<Slot>>();
-    if let Some(slot) = slot
-        .as_ref()
-        .filter(|_| head.headers.contains_key(header::AUTHORIZATION))
-    {
-        slot.begin_login();
-    }
-    let (principal, scheme) = match head.extensions.remove::<Authenticated>() {
-        Some(user) => (user.into_principal(), Scheme::Delegated),
-        None => login::authenticate(&app.node, channel, &head.headers).await?,
-    };
-    if let Some(slot) = slot {
-        slot.keep();
-    }
+    let (principal, scheme) = identify_user(app, channel, &mut head).await?;
+
     let caller = Caller::new(principal, app.node.accounts(), channel, &head);
     let response = match authorize(app, caller.principal(), scheme, route, &mut head).await {
         Ok(()) => {
@@ -116,7 +104,7 @@ async fn serve(
         Err(problem) => problem.into_response(),
     };
     caller.record_status(response.status());
-    // Messages are shown and exported as they are, including their reply-to.
+    // Messages are shown and exported as they are, including their reply-to. For a forwarded request, the asking node hides the names after it has merged the lists.
     let is_report = route.is_some_and(|route| !route.contains("/messages"));
     if is_report
         && !is_forwarded
@@ -127,6 +115,31 @@ async fn serve(
     Ok(response)
 }
 
+/// Logs the user in, unless that has happened elsewhere, and protects the connection from eviction.
+async fn identify_user(
+    app: &App,
+    channel: &Channel,
+    head: &mut Parts,
+) -> Result<(Principal, Scheme), Problem> {
+    let slot = head.extensions.remove::<Arc<Slot>>();
+    if let Some(slot) = &slot
+        && head.headers.contains_key(header::AUTHORIZATION)
+    {
+        slot.begin_login();
+    }
+
+    let login = match head.extensions.remove::<Authenticated>() {
+        Some(user) => (user.into_principal(), Scheme::Delegated),
+        None => login::authenticate(&app.node, channel, &head.headers).await?,
+    };
+
+    if let Some(slot) = slot {
+        slot.keep();
+    }
+    Ok(login)
+}
+
+/// Checks the user's role against the access rule of the route.
 async fn authorize(
     app: &App,
     principal: &Principal,
@@ -134,7 +147,7 @@ async fn authorize(
     route: Option<&str>,
     head: &mut Parts,
 ) -> Result<(), Problem> {
-    // Unknown paths lead to nothing but their own errors.
+    // An unknown path reaches only the handler that answers 404.
     let Some(route) = route else { return Ok(()) };
     if let Principal::Guest(_) = principal {
         guest::check(app, &head.method, route).await?;
@@ -143,24 +156,21 @@ async fn authorize(
         return Ok(());
     }
     let Some(rule) = Rule::of(&head.method, route) else {
-        return Err(match Rule::exists_for(route) {
-            true => no_method(head.method.clone(), head.uri.clone()).await,
-            false => Problem::new(
-                StatusCode::FORBIDDEN,
-                "no-rule",
-                format!("{route} has no access rule"),
-            ),
-        });
+        if Rule::exists_for(route) {
+            return Err(no_method(head.method.clone(), head.uri.clone()).await);
+        }
+        let detail = format!("{route} has no access rule");
+        return Err(Problem::new(StatusCode::FORBIDDEN, "no-rule", detail));
     };
     let name = principal.name();
     let is_self = head
         .extract::<RawPathParams>()
         .await
-        .is_ok_and(|all| all.iter().any(|pair| pair == ("user", name)));
+        .is_ok_and(|parameters| parameters.iter().any(|pair| pair == ("user", name)));
     let needed = match (rule, app.node.access().role(principal)) {
         (_, Some(Role::Admin)) | (Rule::Login, Some(_)) => return Ok(()),
         (Rule::Viewer, Some(Role::Viewer)) | (Rule::Permission, Some(Role::User)) => return Ok(()),
-        // A stolen token must not be able to outlive its expiry or revocation.
+        // Changing one's own account needs the password, so that a stolen token cannot create a login that outlives it.
         (Rule::Owner, Some(_)) if is_self && (scheme == Scheme::Basic || head.method.is_safe()) => {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Routes and handlers. A handler reads the request, asks shards, renders; it decides nothing about queues.
+//! What all handlers share: the application state, their result types and the common errors.
 
 use crate::metrics::{self, About};
 use crate::monitoring::survey;
@@ -21,7 +21,7 @@ use packhorse_model::ShardId;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What handlers need.
+/// The state that every handler receives.
 pub(crate) struct App {
     pub(crate) gateway: Arc<Gateway>,
     pub(crate) node: Arc<Node>,
@@ -48,28 +48,26 @@ impl App {
 
 /// Answers 201 if the resource is new, and otherwise 200.
 pub(crate) fn created_if<T>(new: bool, body: T) -> StatusAnswer<T> {
-    Ok((
-        if new {
-            StatusCode::CREATED
-        } else {
-            StatusCode::OK
-        },
-        Json(body),
-    ))
+    let status = if new {
+        StatusCode::CREATED
+    } else {
+        StatusCode::OK
+    };
+    Ok((status, Json(body)))
 }
 
 /// Limits the time of a request, including its login.
-pub(crate) async fn limit_time(request: Request, next: Next, patience: Duration) -> Response {
-    match tokio::time::timeout(patience, next.run(request)).await {
+pub(crate) async fn limit_time(request: Request, next: Next, timeout: Duration) -> Response {
+    match tokio::time::timeout(timeout, next.run(request)).await {
         Ok(response) => response,
         Err(_) => {
             let detail = format!(
                 "the request was not complete within {} ms",
-                patience.as_millis()
+                timeout.as_millis()
             );
             let mut response =
                 Problem::new(StatusCode::REQUEST_TIMEOUT, "too-slow", detail).into_response();
-            // The rest of its body may still come: this connection is of no further use.
+            // The rest of the body may still arrive, so the connection cannot be reused.
             response
                 .headers_mut()
                 .insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -99,29 +97,30 @@ pub(crate) async fn healthz(State(app): Shared) -> Answer<Health> {
     responses((status = 200, body = Health, description = "Recovery is complete, all listeners are open, and a node has joined its cluster"))
 ))]
 pub(crate) async fn readyz(State(app): Shared, uri: Uri) -> Answer<Health> {
+    let accepts_standby = Parameters::of(&uri)
+        .get("standby")
+        .is_some_and(|value| value == "ok");
     let status = match app.node.phase() {
-        Phase::Standby
-            if Parameters::of(&uri)
-                .get("standby")
-                .is_some_and(|value| value == "ok") =>
-        {
-            "standby"
-        }
+        Phase::Standby if accepts_standby => "standby",
         Phase::Ready if app.node.is_suspended() => {
             let detail =
                 "the lease was not renewed in time, so clients are refused; check the database";
             return Err(Problem::unavailable("suspended", detail));
         }
         Phase::Stopping => return Err(Problem::unavailable("stopping", "the broker is stopping")),
-        _ => network::check_ready(&app).await.map(|()| "ready")?,
+        _ => {
+            network::check_ready(&app).await?;
+            "ready"
+        }
     };
+
     crate::database::require_available(&app.node)?;
     Ok(Json(Health {
         status: status.into(),
     }))
 }
 
-/// Commands reach shards only when these run.
+/// Fails unless the shards are running, and so can take commands.
 pub(crate) fn ready(app: &App) -> Result<(), Problem> {
     let (code, detail) = match app.node.phase() {
         Phase::Ready | Phase::Stopping => return Ok(()),
@@ -146,7 +145,7 @@ pub(crate) fn ready(app: &App) -> Result<(), Problem> {
 pub(crate) async fn status(State(app): Shared) -> Answer<Status> {
     let node = &app.node;
     let (state, report) = match node.phase() {
-        // Answered from here, so that a person sees that it is not stuck.
+        // The shards do not run yet, but an operator should see that the process is alive.
         Phase::Recovering => (BrokerState::Recovering, ShardReport::default()),
         Phase::Failed(_) => {
             return Err(ready(&app).err().unwrap_or_else(Problem::unexpected_reply));
@@ -158,10 +157,11 @@ pub(crate) async fn status(State(app): Shared) -> Answer<Status> {
                 ..ShardReport::default()
             },
         ),
-        Phase::Ready if node.is_suspended() => (BrokerState::Suspended, gathered(&app).await?),
-        Phase::Ready => (BrokerState::Ready, gathered(&app).await?),
-        Phase::Stopping => (BrokerState::Stopping, gathered(&app).await?),
+        Phase::Ready if node.is_suspended() => (BrokerState::Suspended, node_report(&app).await?),
+        Phase::Ready => (BrokerState::Ready, node_report(&app).await?),
+        Phase::Stopping => (BrokerState::Stopping, node_report(&app).await?),
     };
+    let directory = node.directory.get();
     let status = Status {
         version: env!("CARGO_PKG_VERSION").into(),
         name: node.name.clone(),
@@ -179,12 +179,9 @@ pub(crate) async fn status(State(app): Shared) -> Answer<Status> {
             .into(),
         memory_bytes: report.memory_bytes,
         store: render::store(report.store),
-        disk: node.directory.get().and_then(|directory| directory.disk()),
-        compaction: node
-            .directory
-            .get()
-            .and_then(|directory| directory.compaction()),
-        scrub: node.directory.get().and_then(|directory| directory.scrub()),
+        disk: directory.and_then(|directory| directory.disk()),
+        compaction: directory.and_then(|directory| directory.compaction()),
+        scrub: directory.and_then(|directory| directory.scrub()),
         database: node.database.get().cloned(),
         redundancy: node.redundancy().map(|(_, figures)| figures),
         transactions: crate::transactions::figures(report.transactions),
@@ -212,96 +209,82 @@ fn uptime_ms(node: &Node) -> u64 {
     responses((status = 200, body = String, description = "Prometheus text format 0.0.4"))
 ))]
 pub(crate) async fn metrics(State(app): Shared, request: ApiRequest) -> Result<Response, Problem> {
-    let headers = [(
-        header::CONTENT_TYPE,
-        HeaderValue::from_static(metrics::CONTENT_TYPE),
-    )];
-    let about = About {
+    let about = describe_process(&app);
+    let text = if app.node.phase() == Phase::Standby {
+        metrics::render_standby(about, &app.node.database_alarms())
+    } else {
+        scrape_broker(&app, &request, about).await?
+    };
+
+    let content_type = HeaderValue::from_static(metrics::CONTENT_TYPE);
+    Ok(([(header::CONTENT_TYPE, content_type)], text).into_response())
+}
+
+fn describe_process(app: &App) -> About {
+    let directory = app.node.directory.get();
+    About {
         version: env!("CARGO_PKG_VERSION"),
         uptime_ms: uptime_ms(&app.node),
         shards: app.gateway.shards(),
         redundancy: app.node.redundancy(),
         certificate_expiry: app.node.certificate_expiry(),
-        disk: app
-            .node
-            .directory
-            .get()
-            .and_then(|directory| directory.disk()),
-        compaction: app
-            .node
-            .directory
-            .get()
-            .and_then(|directory| directory.compaction()),
-        scrub: app
-            .node
-            .directory
-            .get()
-            .and_then(|directory| directory.scrub()),
-    };
-    if app.node.phase() == Phase::Standby {
-        return Ok((
-            headers,
-            metrics::render_standby(about, &app.node.database_alarms()),
-        )
-            .into_response());
+        disk: directory.and_then(|directory| directory.disk()),
+        compaction: directory.and_then(|directory| directory.compaction()),
+        scrub: directory.and_then(|directory| directory.scrub()),
     }
-    ready(&app)?;
-    let report = gathered(&app).await?;
-    // The other metrics are useful even if these are unavailable.
+}
+
+/// Collects and renders the metrics of the shards and of the other nodes.
+async fn scrape_broker(
+    app: &Arc<App>,
+    request: &ApiRequest,
+    about: About,
+) -> Result<String, Problem> {
+    ready(app)?;
+    let report = node_report(app).await?;
+
+    // The other metrics are useful even if those of the network or of topics are unavailable.
     let network = tokio::try_join!(
-        network::bridges(&app),
-        network::cluster(&app, NetworkCommand::ClusterStatus)
+        network::bridges(app),
+        network::cluster(app, NetworkCommand::ClusterStatus)
     );
     let network = network
         .ok()
         .map(|(bridges, cluster)| metrics::Network { bridges, cluster });
-    let topics = metrics::Topics::gather(&app).await;
-    let survey = match app
-        .node
-        .monitoring
-        .get()
-        .map(|monitoring| monitoring.max_queues)
-    {
-        Some(limit) => Some(
-            survey(
-                &app,
-                SurveyQuery::new(QueueFilter::Lasting, QueueOrder::Attention, limit),
-            )
-            .await?,
-        ),
+    let topics = metrics::Topics::gather(app).await;
+
+    let monitoring = app.node.monitoring.get();
+    let max_queues = monitoring.map(|monitoring| monitoring.max_queues);
+    let survey = match max_queues {
+        Some(limit) => {
+            let query = SurveyQuery::new(QueueFilter::Lasting, QueueOrder::Attention, limit);
+            Some(survey(app, query).await?)
+        }
         None => None,
     };
-    let others = crate::nodes::Nodes::list(&app, request.caller.principal()).await?;
-    let is_wanted = request
+
+    let others = crate::nodes::Nodes::list(app, request.caller.principal()).await?;
+    let wants_cluster = request
         .query
         .get("cluster")
-        .is_none_or(|value| value != "false")
-        && !others.is_alone();
-    let mut nodes = None;
-    if let Some((survey, monitoring)) = survey
-        .as_ref()
-        .zip(app.node.monitoring.get())
-        .filter(|_| is_wanted)
+        .is_none_or(|value| value != "false");
+    let nodes = if wants_cluster
+        && !others.is_alone()
+        && let Some(survey) = &survey
+        && let Some(limit) = max_queues
     {
-        nodes = Some(
-            metrics::NodeSeries::gather(
-                &others,
-                &app.node.name,
-                &report,
-                survey,
-                monitoring.max_queues,
-            )
-            .await,
-        );
-    }
-    Ok((
-        headers,
-        metrics::render(about, report, network, topics, survey, nodes),
-    )
-        .into_response())
+        Some(metrics::NodeSeries::gather(&others, &app.node.name, &report, survey, limit).await)
+    } else {
+        None
+    };
+
+    Ok(metrics::render(
+        about, report, network, topics, survey, nodes,
+    ))
 }
 
-pub(crate) async fn gathered(app: &App) -> Result<ShardReport, Problem> {
+/// Returns the sum of all shards' reports, with the alarms of the store.
+pub(crate) async fn node_report(app: &App) -> Result<ShardReport, Problem> {
     let mut reports = Vec::new();
     for reply in app.gateway.ask_each(Command::Status).await? {
         let Reply::Shard(report) = reply else {
@@ -311,12 +294,9 @@ pub(crate) async fn gathered(app: &App) -> Result<ShardReport, Problem> {
     }
     let mut report = render::sum(reports);
     report.alarms.extend(app.node.database_alarms());
-    report.alarms.extend(
-        app.node
-            .directory
-            .get()
-            .and_then(|directory| directory.alarm()),
-    );
+    if let Some(directory) = app.node.directory.get() {
+        report.alarms.extend(directory.alarm());
+    }
     Ok(report)
 }
 
@@ -354,6 +334,7 @@ pub(crate) async fn no_method(method: Method, uri: Uri) -> Problem {
     )
 }
 
+/// Converts a reply that is not the expected one into an error.
 pub(crate) fn refusal(reply: Reply) -> Problem {
     match reply {
         Reply::Refused(refusal) => Refusal::into(refusal),

@@ -31,7 +31,10 @@ pub(crate) trait Arguments: DeserializeOwned + Default {
     }
 
     fn parse(body: Body) -> Result<Self, Problem> {
-        read_object(body)?.map_or_else(|| Ok(Self::default()), Self::from_object)
+        match read_object(body)? {
+            Some(object) => Self::from_object(object),
+            None => Ok(Self::default()),
+        }
     }
 
     fn from_object(object: Map<String, Value>) -> Result<Self, Problem> {
@@ -50,20 +53,20 @@ fn find_rule(rules: Rules, key: &str) -> Option<&'static str> {
 
 /// Returns `None` for an empty body. Going through a map rejects arrays, which serde would accept for a struct.
 fn read_object(body: Body) -> Result<Option<Map<String, Value>>, Problem> {
-    let body = body.map_err(|e| {
+    let body = body.map_err(|error| {
         let detail = format!(
             "cannot read the body: {}; the limit is {BODY_BYTES} bytes",
-            e.body_text()
+            error.body_text()
         );
-        Problem::new(e.status(), "body-too-large", detail)
+        Problem::new(error.status(), "body-too-large", detail)
     })?;
     if body.trim_ascii().is_empty() {
         return Ok(None);
     }
-    serde_json::from_slice(&body).map(Some).map_err(|e| {
+    serde_json::from_slice(&body).map(Some).map_err(|error| {
         Problem::bad(
             "invalid-body",
-            format!("the body is not a JSON object: {e}"),
+            format!("the body is not a JSON object: {error}"),
         )
     })
 }
@@ -71,8 +74,8 @@ fn read_object(body: Body) -> Result<Option<Map<String, Value>>, Problem> {
 /// Gives quoted numbers, durations and flags the types of their fields.
 fn unquote(rules: Rules, mut object: Map<String, Value>) -> Value {
     for (key, value) in &mut object {
-        if let Some(typed) =
-            find_rule(rules, key).and_then(|rule| crate::values::unquote(key, rule, value))
+        if let Some(rule) = find_rule(rules, key)
+            && let Some(typed) = crate::values::unquote(key, rule, value)
         {
             *value = typed;
         }
@@ -213,5 +216,8 @@ fn audit_text(
             format!("{key} must not contain control characters"),
         ));
     }
-    Ok(Some(text.trim().to_string()).filter(|text| !text.is_empty()))
+    match text.trim() {
+        "" => Ok(None),
+        trimmed => Ok(Some(trimmed.to_string())),
+    }
 }

@@ -50,9 +50,11 @@ pub(crate) async fn backup(
         BackupError::Failed(detail) => Problem::unavailable("backup-failed", detail),
     })?;
     let pieces = stream::unfold(pieces, |mut pieces| async move {
-        blocking(move || Some((Ok::<_, Infallible>(pieces.next()?), pieces)))
-            .await
-            .flatten()
+        let read_next = move || {
+            let piece = pieces.next()?;
+            Some((Ok::<_, Infallible>(piece), pieces))
+        };
+        blocking(read_next).await.flatten()
     });
     Ok((
         [(header::CONTENT_TYPE, "application/octet-stream")],

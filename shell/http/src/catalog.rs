@@ -7,39 +7,25 @@ use crate::request::ApiRequest;
 use axum::Json;
 use axum::extract::State;
 use packhorse_api::catalog::{Catalog, Conflict, ResolveArguments};
-use packhorse_broker::{
-    CatalogConflict, CatalogReport, Command, NetworkCommand, NetworkReply, Reply,
-};
+use packhorse_broker::{Command, NetworkCommand, NetworkReply, Reply};
 
 async fn ask(app: &App, command: NetworkCommand) -> Answer<Catalog> {
-    let CatalogReport {
-        definitions,
-        digest,
-        sent_total,
-        received_total,
-        conflicts,
-        ..
-    } = match app.ask(Command::Network(command)).await? {
+    let report = match app.ask(Command::Network(command)).await? {
         Reply::Network(NetworkReply::Catalog(report)) => *report,
         other => return Err(refusal(other)),
     };
-    let conflict = |CatalogConflict {
-                        kind, name, nodes, ..
-                    }| Conflict {
-        kind: kind.into(),
-        name,
-        nodes,
-    };
-    let (digest, conflicts) = (
-        format!("{digest:016x}"),
-        conflicts.into_iter().map(conflict).collect(),
-    );
+
+    let conflicts = report.conflicts.into_iter().map(|conflict| Conflict {
+        kind: conflict.kind.into(),
+        name: conflict.name,
+        nodes: conflict.nodes,
+    });
     Ok(Json(Catalog {
-        definitions,
-        digest,
-        sent_total,
-        received_total,
-        conflicts,
+        definitions: report.definitions,
+        digest: format!("{:016x}", report.digest),
+        sent_total: report.sent_total,
+        received_total: report.received_total,
+        conflicts: conflicts.collect(),
     }))
 }
 

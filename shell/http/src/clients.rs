@@ -24,7 +24,11 @@ use packhorse_broker::{
 use packhorse_model::sort_by_key;
 
 /// A report, and whether its producers are blocked.
-type Found = (BlockedState, ClientReport);
+struct Found {
+    report: ClientReport,
+    blocked: BlockedState,
+}
+
 type Request = (Shared, ApiRequest);
 
 #[cfg(test)]
@@ -47,18 +51,17 @@ struct ListQuery {
 pub(crate) struct Links(Vec<ClientReport>);
 
 impl Links {
-    /// Finds nothing for a user who may not list links.
+    /// Looks up links by id. Finds none for a user who may not list links.
     pub(crate) async fn fetch(
         app: &App,
         user: &Principal,
         mut ids: Vec<ClientId>,
     ) -> Result<Links, Problem> {
-        if ids.is_empty()
-            || !matches!(
-                app.node.access().role(user),
-                Some(Role::Admin | Role::Viewer)
-            )
-        {
+        if ids.is_empty() {
+            return Ok(Links(Vec::new()));
+        }
+        let role = app.node.access().role(user);
+        if !matches!(role, Some(Role::Admin | Role::Viewer)) {
             return Ok(Links(Vec::new()));
         }
         ids.sort_unstable();
@@ -99,12 +102,11 @@ async fn list(
     (State(app), request): Request,
 ) -> Result<(Vec<Found>, Option<String>), Problem> {
     let query = request.query;
-    let known = ["queue", "limit", "after", "connection", "user"];
-    query.allow(if kind == ClientKind::Link {
-        &known
+    if kind == ClientKind::Link {
+        query.allow(&["queue", "limit", "after", "connection", "user"])?;
     } else {
-        &known[1..]
-    })?;
+        query.allow(&["limit", "after", "connection", "user"])?;
+    }
     let id = |key| {
         let invalid = |text| invalid_parameter(key, text, "an id, such as 7 or 7-2");
         query
@@ -124,14 +126,11 @@ async fn list(
     let reports = ask(&app, ClientCommand::List(kind, filter)).await?;
     let next = (reports.len() > limit).then(|| reports[limit - 1].id.to_string());
     let blocked = BlockedLinks::fetch(&app).await?;
-    Ok((
-        reports
-            .into_iter()
-            .take(limit)
-            .map(|report| (blocked.state(report.id), report))
-            .collect(),
-        next,
-    ))
+    let page = reports.into_iter().take(limit).map(|report| Found {
+        blocked: blocked.state(report.id),
+        report,
+    });
+    Ok((page.collect(), next))
 }
 
 async fn show(kind: ClientKind, (State(app), request): Request) -> Result<Found, Problem> {
@@ -175,7 +174,8 @@ async fn ask_one(
     };
     let mut found = ask(app, command(ClientId::parse(id).ok_or_else(missing)?)).await?;
     let report = found.pop().ok_or_else(missing)?;
-    Ok((BlockedLinks::fetch(app).await?.state(report.id), report))
+    let blocked = BlockedLinks::fetch(app).await?.state(report.id);
+    Ok(Found { report, blocked })
 }
 
 /// List connections

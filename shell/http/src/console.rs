@@ -33,7 +33,7 @@ use axum::routing::{get, post};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Path, content type and content.
+/// The path, content type and content of each static file.
 const ASSETS: [(&str, &str, &str); 3] = [
     (
         "/console/style.css",
@@ -76,15 +76,14 @@ struct Console {
 
 /// Starts sampling for the charts, and returns the console's routes.
 pub(crate) fn start(app: Arc<App>, service: Service, timeout: Duration) -> Router {
-    let (history, snapshots, connection_meters, notices) = Default::default();
     let console = Arc::new(Console {
         app,
         service,
         sessions: sessions::Sessions::new(),
-        history,
-        snapshots,
-        connection_meters,
-        notices,
+        history: history::History::default(),
+        snapshots: snapshot::Snapshots::default(),
+        connection_meters: meters::Meters::default(),
+        notices: actions::Notices::default(),
     });
     if console.app.node.monitoring.get().is_some() {
         tokio::spawn(history::sample(Arc::clone(&console)));
@@ -110,12 +109,8 @@ pub(crate) fn start(app: Arc<App>, service: Service, timeout: Duration) -> Route
             get(erase(actions::ask)).post(erase(actions::perform)),
         );
     for (path, content_type, content) in ASSETS {
-        router = router.route(
-            path,
-            get(erase(async move || {
-                ([(header::CONTENT_TYPE, content_type)], content)
-            })),
-        );
+        let asset = async move || ([(header::CONTENT_TYPE, content_type)], content);
+        router = router.route(path, get(erase(asset)));
     }
     router
         .layer(from_fn_with_state(Arc::clone(&console), protect))

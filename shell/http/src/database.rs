@@ -47,11 +47,12 @@ pub(crate) fn outage(node: &Node) -> Option<Alarm> {
 
 /// Fails while the process cannot commit, or as a standby cannot read the lease.
 pub(crate) fn require_available(node: &Node) -> Result<(), Problem> {
-    // The alarm's text names the server, and the probe needs no login.
+    // The alarm's own text names the database server, which a probe without a login must not learn.
     let detail = "the database is unavailable; see `packhorse status`";
-    outage(node).map_or(Ok(()), |alarm| {
-        Err(Problem::unavailable(alarm.code, detail))
-    })
+    match outage(node) {
+        Some(alarm) => Err(Problem::unavailable(alarm.code, detail)),
+        None => Ok(()),
+    }
 }
 
 /// Waits until a change of the drain is in the database, if there is one, because the process may be stopped next.

@@ -48,7 +48,7 @@ enum Definition {
 /// What an operator has set on a queue, or on the queue of a subscription.
 #[derive(Default, PartialEq)]
 struct QueueState {
-    /// Without what follows from the declaration.
+    /// The queue's own settings, without those that follow from the declaration.
     own: PolicyPatch,
     paused: bool,
     declaration: Option<QueueDeclaration>,
@@ -57,11 +57,12 @@ struct QueueState {
 impl QueueState {
     /// Returns the settings that follow from the declaration.
     fn implied(&self, queue: &str) -> PolicyPatch {
-        self.declaration
-            .as_ref()
-            .and_then(|it| it.normalized(queue).ok())
-            .unwrap_or_default()
-            .1
+        if let Some(declaration) = &self.declaration
+            && let Ok((_, settings)) = declaration.normalized(queue)
+        {
+            return settings;
+        }
+        PolicyPatch::default()
     }
 
     fn drop_implied(&mut self, queue: &str) {
@@ -92,25 +93,7 @@ impl Definition {
             }
             Definition::Vhost(host) => format!("vhost {:?}", host.name),
             Definition::Exchange(exchange) => format!("exchange {:?}", exchange.name),
-            Definition::Binding(BindingDefinition {
-                source,
-                destination,
-                to_exchange,
-                key,
-                arguments,
-                ..
-            }) => {
-                let (kind, shown) = (
-                    if *to_exchange { "exchange" } else { "queue" },
-                    crate::exchanges::show_arguments(arguments),
-                );
-                let shown = if shown.is_empty() {
-                    String::new()
-                } else {
-                    format!(" and {}", serde_json::json!(shown))
-                };
-                format!("binding from {source:?} to {kind} {destination:?} by {key:?}{shown}")
-            }
+            Definition::Binding(binding) => binding_identity(binding),
             Definition::User(name, _) => format!("user {name:?}"),
             Definition::Forward(rule) => format!("forward {:?}", rule.name),
             Definition::Bridge(bridge) => format!("bridge {:?}", bridge.name),
@@ -126,6 +109,27 @@ fn fields_of(body: impl serde::Serialize) -> serde_json::Map<String, serde_json:
         .unwrap_or_default();
     fields.remove("name");
     fields
+}
+
+fn binding_identity(binding: &BindingDefinition) -> String {
+    let BindingDefinition {
+        source,
+        destination,
+        key,
+        ..
+    } = binding;
+    let kind = if binding.to_exchange {
+        "exchange"
+    } else {
+        "queue"
+    };
+    let mut identity = format!("binding from {source:?} to {kind} {destination:?} by {key:?}");
+
+    let arguments = crate::exchanges::show_arguments(&binding.arguments);
+    if !arguments.is_empty() {
+        identity += &format!(" and {}", serde_json::json!(arguments));
+    }
+    identity
 }
 
 async fn ask(app: &App, command: Command) -> Result<Reply, Problem> {
@@ -194,14 +198,11 @@ pub(crate) async fn import_definitions(
         )
     })?;
     ready(&app)?;
-    let (changes, mut summary) = import::plan(
-        definitions,
-        export::current(&app).await?,
-        &app.node.access(),
-    )?;
+    let current = export::current(&app).await?;
+    let (changes, mut summary) = import::plan(definitions, current, &app.node.access())?;
     summary.warnings.extend(warnings);
     if app.node.access().is_open() && changes.iter().any(import::Change::adds_user) {
-        // Afterwards the caller could not ask for the result.
+        // The first user locks the anonymous caller out, who could then not poll for the result.
         wait = Wait::default();
     }
     if dry_run {
@@ -222,6 +223,8 @@ pub(crate) async fn import_definitions(
         import::apply(&app, caller, changes, &progress).await
     };
     let (status, Json(operation)) = operations::complete(reported, wait, Box::pin(work)).await?;
-    summary.operation = (status == StatusCode::ACCEPTED).then_some(operation.id);
+    if status == StatusCode::ACCEPTED {
+        summary.operation = Some(operation.id);
+    }
     Ok((status, Json(summary)))
 }

@@ -66,6 +66,7 @@ pub(crate) fn read_arguments(
         let argument = match value {
             Value::String(text) => Argument::Text(text),
             Value::Bool(flag) => Argument::Flag(flag),
+            // In an AMQP 0-9-1 table, `V` is the tag of void and `d` that of a double.
             Value::Null => Argument::Encoded(b"V".into()),
             _ if let Some(number) = value.as_i64() => Argument::Integer(number),
             _ if let Some(number) = value.as_f64() => {
@@ -100,26 +101,15 @@ pub(crate) fn show_arguments(all: &packhorse_broker::Arguments) -> Map<String, V
         .collect()
 }
 
-pub(crate) fn shape(
-    ExchangeDefinition {
-        name,
-        kind,
-        delayed,
-        durable,
-        auto_delete,
-        internal,
-        alternate,
-        ..
-    }: ExchangeDefinition,
-) -> Exchange {
+pub(crate) fn shape(exchange: ExchangeDefinition) -> Exchange {
     Exchange {
-        name,
-        kind,
-        delayed,
-        durable,
-        auto_delete,
-        internal,
-        alternate,
+        name: exchange.name,
+        kind: exchange.kind,
+        delayed: exchange.delayed,
+        durable: exchange.durable,
+        auto_delete: exchange.auto_delete,
+        internal: exchange.internal,
+        alternate: exchange.alternate,
     }
 }
 
@@ -127,36 +117,19 @@ pub(crate) fn definition(name: String, given: ExchangeArguments) -> ExchangeDefi
     let mut exchange = ExchangeDefinition::default();
     (exchange.name, exchange.kind, exchange.alternate) =
         (name, given.kind.unwrap_or("direct".into()), given.alternate);
-    [
-        exchange.delayed,
-        exchange.auto_delete,
-        exchange.internal,
-        exchange.durable,
-    ] = [
-        given.delayed,
-        given.auto_delete,
-        given.internal,
-        given.durable.or(Some(true)),
-    ]
-    .map(Option::unwrap_or_default);
+    exchange.delayed = given.delayed.unwrap_or(false);
+    exchange.auto_delete = given.auto_delete.unwrap_or(false);
+    exchange.internal = given.internal.unwrap_or(false);
+    exchange.durable = given.durable.unwrap_or(true);
     exchange
 }
 
-pub(crate) fn binding_shape(
-    BindingDefinition {
-        destination,
-        to_exchange,
-        key,
-        arguments,
-        ..
-    }: BindingDefinition,
-) -> Binding {
-    let arguments = Some(show_arguments(&arguments).into_iter().collect());
+pub(crate) fn binding_shape(binding: BindingDefinition) -> Binding {
     Binding {
-        destination,
-        to_exchange: Some(to_exchange),
-        key: Some(key),
-        arguments,
+        destination: binding.destination,
+        to_exchange: Some(binding.to_exchange),
+        key: Some(binding.key),
+        arguments: Some(show_arguments(&binding.arguments).into_iter().collect()),
     }
 }
 
@@ -194,23 +167,16 @@ pub(crate) async fn declarations(
     Ok(all)
 }
 
-/// An exchange that was deleted since it was listed has none.
+/// Returns the bindings from an exchange. One that was deleted since it was listed has none.
 pub(crate) async fn bindings_from(
     app: &App,
     exchange: &str,
 ) -> Result<Vec<BindingDefinition>, Problem> {
-    let all = bindings(
-        app,
-        RoutingCommand::BindingList(exchange.into(), 0..usize::MAX),
-    )
-    .await;
-    all.or_else(|problem| {
-        if problem.status == 404 {
-            Ok(Vec::new())
-        } else {
-            Err(problem)
-        }
-    })
+    let command = RoutingCommand::BindingList(exchange.into(), 0..usize::MAX);
+    match bindings(app, command).await {
+        Err(problem) if problem.status == 404 => Ok(Vec::new()),
+        result => result,
+    }
 }
 
 /// Returns the queues that a message would reach.

@@ -1,4 +1,4 @@
-//! `/api/v1/failpoints`, in builds for tests only: what there is, arm one, disarm it. Knows nothing of what a point does.
+//! `/api/v1/failpoints`: lists, arms and disarms failpoints. Only builds for tests have these routes.
 
 use crate::api::App;
 use crate::erased::erase;
@@ -12,19 +12,19 @@ use std::sync::Arc;
 
 /// The failpoints of a process.
 pub trait Failpoints: Send + Sync {
-    /// All of them, as JSON.
+    /// Returns all failpoints as JSON.
     fn list(&self) -> Value;
 
-    /// Arms one.
+    /// Makes the failpoint `name` perform `action`.
     ///
     /// # Errors
-    /// A sentence: there is no such point, or no such action.
+    /// The failpoint or the action is unknown.
     fn arm(&self, name: &str, action: &str) -> Result<(), String>;
 
-    /// Disarms one, and lets go who waits there.
+    /// Disarms a failpoint, and releases the threads that wait at it.
     ///
     /// # Errors
-    /// A sentence: there is no such point.
+    /// The failpoint is unknown.
     fn disarm(&self, name: &str) -> Result<(), String>;
 }
 

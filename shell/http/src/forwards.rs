@@ -4,7 +4,7 @@ use crate::access::Caller;
 use crate::api::{Answer, App, Shared, StatusAnswer, created_if, refusal};
 use crate::arguments::{Arguments, Body};
 use crate::problem::Problem;
-use crate::request::ApiRequest;
+use crate::request::{ApiRequest, next_cursor};
 use axum::Json;
 use axum::extract::State;
 use packhorse_api::routing::{Forward, ForwardArguments, ForwardPage};
@@ -28,30 +28,20 @@ pub(crate) fn definition(name: String, arguments: ForwardArguments) -> Forwardin
     rule
 }
 
-pub(crate) fn shape(
-    ForwardingRule {
-        name,
-        from,
-        to,
-        selector,
-        redirect,
-        ..
-    }: ForwardingRule,
-) -> Forward {
+pub(crate) fn shape(rule: ForwardingRule) -> Forward {
     Forward {
-        name,
-        from,
-        to,
-        selector,
-        redirect,
+        name: rule.name,
+        from: rule.from,
+        to: rule.to,
+        selector: rule.selector,
+        redirect: rule.redirect,
     }
 }
 
+/// Runs a routing command without checking any user's rights.
 pub(crate) async fn ask(app: &App, command: RoutingCommand) -> Result<RoutingReply, Problem> {
-    unwrap(
-        app.ask(Command::Topics(TopicCommand::Routing(command)))
-            .await?,
-    )
+    let command = Command::Topics(TopicCommand::Routing(command));
+    routing_reply(app.ask(command).await?)
 }
 
 /// As [`ask`], with the caller's rights.
@@ -60,13 +50,11 @@ pub(crate) async fn ask_as(
     caller: &Caller,
     command: RoutingCommand,
 ) -> Result<RoutingReply, Problem> {
-    unwrap(
-        app.ask(caller.command(Command::Topics(TopicCommand::Routing(command))))
-            .await?,
-    )
+    let command = Command::Topics(TopicCommand::Routing(command));
+    routing_reply(app.ask(caller.command(command)).await?)
 }
 
-fn unwrap(reply: Reply) -> Result<RoutingReply, Problem> {
+fn routing_reply(reply: Reply) -> Result<RoutingReply, Problem> {
     match reply {
         Reply::Topics(TopicReply::Routing(reply)) => Ok(reply),
         other => Err(refusal(other)),
@@ -103,13 +91,9 @@ pub(crate) async fn list_forwards(State(app): Shared, request: ApiRequest) -> An
         .into_iter()
         .filter(|rule| Some(&rule.name) > request.query.get("after"));
     let forwards = Vec::from_iter(rest.by_ref().take(request.query.limit()?).map(shape));
-    Ok(Json(ForwardPage {
-        next: rest
-            .next()
-            .and(forwards.last())
-            .map(|last| last.name.clone()),
-        forwards,
-    }))
+    let has_more = rest.next().is_some();
+    let next = next_cursor(&forwards, has_more, |rule| &rule.name);
+    Ok(Json(ForwardPage { forwards, next }))
 }
 
 /// Create or replace a forwarding rule
@@ -129,14 +113,9 @@ pub(crate) async fn put_forward(
 ) -> StatusAnswer<Forward> {
     request.query.allow(&[])?;
     request.caller.check_unchanged(&app.node.access())?;
-    change(
-        &app,
-        RoutingCommand::RulePut(definition(
-            request.name()?,
-            ForwardArguments::parse(content)?,
-        )),
-    )
-    .await
+
+    let rule = definition(request.name()?, ForwardArguments::parse(content)?);
+    change(&app, RoutingCommand::RulePut(rule)).await
 }
 
 /// Delete a forwarding rule

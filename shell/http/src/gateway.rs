@@ -1,4 +1,4 @@
-//! Commands to shards and their replies: a number a command, a one-shot a number.
+//! Sends commands to shards, and matches each reply to its request by the command's id.
 
 use packhorse_broker::{Command, Reply};
 use packhorse_model::{ShardId, SortedMap};
@@ -15,7 +15,7 @@ type Pending = Arc<Mutex<SortedMap<u64, oneshot::Sender<Reply>>>>;
 /// A shard did not answer in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoAnswer {
-    /// How long it had.
+    /// The timeout that expired.
     pub waited: Duration,
 }
 
@@ -23,22 +23,22 @@ pub struct NoAnswer {
 pub struct Gateway {
     shards: u16,
     post: Box<Post>,
-    patience: Duration,
+    timeout: Duration,
     next: AtomicU64,
     waiting: Pending,
 }
 
 impl Gateway {
-    /// A gateway to `shards` shards; a reply may take as long as `patience`.
+    /// Creates a gateway to `shards` shards, which waits up to `timeout` for each reply.
     pub fn new(
         shards: u16,
-        patience: Duration,
+        timeout: Duration,
         post: impl Fn(ShardId, u64, Command) + Send + Sync + 'static,
     ) -> Gateway {
         Gateway {
             shards,
             post: Box::new(post),
-            patience,
+            timeout,
             next: AtomicU64::new(1),
             waiting: Pending::default(),
         }
@@ -51,30 +51,31 @@ impl Gateway {
 
     /// Asks one shard.
     pub async fn ask(&self, shard: ShardId, command: Command) -> Result<Reply, NoAnswer> {
-        self.begin(shard, command).finish(self.patience).await
+        self.begin(shard, command).finish(self.timeout).await
     }
 
-    /// Asks every shard the same; the replies in the order of shards.
+    /// Sends a command to every shard, and returns the replies in shard order.
     pub async fn ask_each(&self, command: Command) -> Result<Vec<Reply>, NoAnswer> {
-        // All are asked before the first is waited for.
+        // Posting to all shards first lets them work in parallel.
         let asked: Vec<_> = (0..self.shards)
             .map(|shard| self.begin(ShardId(shard), command.clone()))
             .collect();
         let mut replies = Vec::with_capacity(asked.len());
         for mut waiting in asked {
-            replies.push(waiting.finish(self.patience).await?);
+            replies.push(waiting.finish(self.timeout).await?);
         }
         Ok(replies)
     }
 
-    /// Takes a reply from a shard. One that nobody waits for any more is dropped.
+    /// Delivers a shard's reply to the request that waits for it. Drops it if that request has ended.
     pub fn reply(&self, id: u64, reply: Reply) {
         if let Some(sender) = self.lock().remove(&id) {
-            // The request may have ended in this instant: then nobody listens, which is no fault.
+            // The request may have been canceled just now.
             let _ = sender.send(reply);
         }
     }
 
+    /// Posts a command without waiting for its reply.
     pub(crate) fn begin(&self, shard: ShardId, command: Command) -> Waiting {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
@@ -94,7 +95,7 @@ impl Gateway {
     }
 }
 
-/// A command under way. Dropping it forgets the number, so that a request given up holds nothing.
+/// A command that awaits its reply. Dropping it unregisters the id, so a canceled request leaks nothing.
 pub(crate) struct Waiting {
     pending: Pending,
     pub(crate) id: u64,
@@ -103,12 +104,12 @@ pub(crate) struct Waiting {
 
 impl Waiting {
     /// Waits for the reply. After a timeout it may be called again.
-    pub(crate) async fn finish(&mut self, patience: Duration) -> Result<Reply, NoAnswer> {
-        let reply = tokio::time::timeout(patience, &mut self.receiver).await;
+    pub(crate) async fn finish(&mut self, timeout: Duration) -> Result<Reply, NoAnswer> {
+        let reply = tokio::time::timeout(timeout, &mut self.receiver).await;
         reply
             .ok()
             .and_then(Result::ok)
-            .ok_or(NoAnswer { waited: patience })
+            .ok_or(NoAnswer { waited: timeout })
     }
 }
 

@@ -1,7 +1,8 @@
-//! The management API: `/api/v1/…`, `/healthz`, `/readyz`, over HTTP/1.1 on a thread of its own.
+//! The broker's HTTP server: the management API, the web console, a part of RabbitMQ's API, metrics and the export of traces.
 //!
-//! Renders commands and replies of `packhorse-broker` as JSON; a command goes to a shard's mailbox and its reply wakes a
-//! one-shot. Must not know the journal, sockets of AMQP, or any rule about queues: those are the shards'.
+//! A [`Server`] runs on its own thread. Its handlers send commands to the shards through a [`Gateway`], and convert the replies to the bodies of `packhorse-api`. [`Node`] holds what the runtime reports about the process. All rules about queues belong to the shards.
+//!
+//! Start with `routes.rs`, which lists each route with its access rule and handler, and with `service.rs`, which puts the checks around them. `queues.rs` has typical handlers. `console.rs` and `rabbitmq.rs` are clients of the service, and `nodes.rs` extends it to a cluster.
 
 mod accept;
 mod access;

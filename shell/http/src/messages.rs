@@ -111,21 +111,13 @@ pub(crate) async fn browse(app: Shared, request: ApiRequest) -> Answer<MessagePa
             .filter_map(|message| Some(message.holder?.link))
             .collect();
         let links = Links::fetch(&queue.app, &queue.user, holders).await?;
-        bytes += found
-            .iter()
-            .filter_map(|message| message.content.as_ref())
-            .map(|content| content.len())
-            .sum::<usize>();
-        messages.extend(
-            found
-                .into_iter()
-                .map(|message| shapes::listed(message, &links)),
-        );
-        if next.is_none()
-            || messages.len() == limit
-            || bytes >= PAGE_BYTES
-            || started.elapsed() >= PAGE_TIME
-        {
+        for message in found {
+            bytes += message.content.as_ref().map_or(0, |content| content.len());
+            messages.push(shapes::listed(message, &links));
+        }
+
+        let is_page_full = messages.len() == limit || bytes >= PAGE_BYTES;
+        if next.is_none() || is_page_full || started.elapsed() >= PAGE_TIME {
             return Ok(Json(MessagePage {
                 messages,
                 next: next.map(|next| (next - 1).to_string()),
@@ -175,23 +167,19 @@ pub(crate) async fn send(app: Shared, request: ApiRequest, body: Body) -> Status
     let queue = open(app, &request)?;
     request.query.allow(&[])?;
     let message = json::parse(upload::object(&queue.app, body).await?).map_err(invalid_message)?;
-    // Unlike an import, a send names no other user even for an administrator.
-    queue
-        .app
-        .node
-        .access()
-        .check_user_id(&queue.user, message.user_id())?;
-    let (messages, stopped) = queue.change(MessageCommand::Insert(vec![message])).await?;
-    stopped.map_or(
-        Ok((
-            StatusCode::CREATED,
-            Json(Enqueued {
-                name: queue.name,
-                messages,
-            }),
-        )),
-        Err,
-    )
+    // Unlike an import, a send must not carry another user's id, even from an administrator.
+    let access = queue.app.node.access();
+    access.check_user_id(&queue.user, message.user_id())?;
+    let changed = queue.change(MessageCommand::Insert(vec![message])).await?;
+    if let Some(problem) = changed.stopped {
+        return Err(problem);
+    }
+
+    let enqueued = Enqueued {
+        name: queue.name,
+        messages: changed.messages,
+    };
+    Ok((StatusCode::CREATED, Json(enqueued)))
 }
 
 /// Publish a message to a queue, a topic or an exchange

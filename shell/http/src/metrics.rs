@@ -30,9 +30,9 @@ pub(crate) struct About {
     pub(crate) version: &'static str,
     pub(crate) uptime_ms: u64,
     pub(crate) shards: u16,
-    /// In seconds since the Unix epoch.
+    /// When the TLS certificate expires, in seconds since the Unix epoch.
     pub(crate) certificate_expiry: Option<u64>,
-    /// With the replication mode.
+    /// The replication mode, and the standbys and replicas.
     pub(crate) redundancy: Option<(String, Redundancy)>,
     pub(crate) disk: Option<DiskStatus>,
     pub(crate) compaction: Option<CompactionStatus>,
@@ -47,12 +47,10 @@ pub(crate) fn render(
     survey: Option<Survey>,
     nodes: Option<NodeSeries>,
 ) -> String {
-    report.totals.add(
-        &survey
-            .as_ref()
-            .map(|survey| survey.deleted)
-            .unwrap_or_default(),
-    );
+    // Counters must not fall when a queue is deleted.
+    if let Some(survey) = &survey {
+        report.totals.add(&survey.deleted);
+    }
     encode(Snapshot {
         about,
         alarms: codes(&report.alarms),
@@ -131,82 +129,35 @@ impl Collector for Snapshot {
             nodes,
         } = self;
         let out = &mut encoder;
-        let help = "Broker version as a label; the value is always 1";
-        labeled(
-            out,
-            "info",
-            help,
-            "version",
-            &mut [(about.version, 1)].into_iter(),
-        )?;
-        metric(
-            out,
-            "uptime_seconds",
-            "Time since the broker started, in seconds",
-            about.uptime_ms as f64 / 1e3,
-        )?;
-        let help = "1 while this process is a standby, which has no broker metrics";
-        metric(out, "standby", help, u64::from(report.is_none()))?;
-        if let Some(expiry) = about.certificate_expiry {
-            let help = "When the TLS certificate expires, in seconds since the Unix epoch";
-            metric(
-                out,
-                "tls_certificate_expiry_timestamp_seconds",
-                help,
-                expiry,
-            )?;
-        }
-        about
-            .redundancy
-            .iter()
-            .try_for_each(|(mode, figures)| redundancy::encode(out, mode, figures))?;
+        let is_standby = report.is_none();
+        process(out, about, is_standby)?;
+
         let alarm_help = "1 for each active alarm code; absent when the alarm is inactive";
         let alarms = &mut alarms.iter().map(|code| (*code, 1));
         let Some(report) = report else {
             return labeled(out, "alarm", alarm_help, "code", alarms);
         };
-        metric(
-            out,
-            "shards",
-            "Number of shard threads",
-            u64::from(about.shards),
-        )?;
-        metric(
-            out,
-            "connections",
-            "Number of open AMQP connections",
-            report.connections,
-        )?;
-        metric(
-            out,
-            "sessions",
-            "Number of open AMQP sessions",
-            report.sessions,
-        )?;
-        metric(out, "links", "Number of attached AMQP links", report.links)?;
-        metric(out, "queues", "Number of queues", report.queues)?;
-        metric(
-            out,
-            "memory_bytes",
-            "Size of the message bodies held in memory, in bytes",
-            report.memory_bytes,
-        )?;
+        resources(out, about, report)?;
         queues(out, report)?;
         discards(out, report)?;
         transactions(out, report)?;
         store(out, report)?;
         directory(out, about)?;
         labeled(out, "alarm", alarm_help, "code", alarms)?;
-        survey
-            .iter()
-            .try_for_each(|survey| queues::encode(out, survey))?;
-        network
-            .iter()
-            .try_for_each(|network| network::encode(out, network))?;
-        nodes.iter().try_for_each(|nodes| nodes.encode(out))?;
-        topics
-            .iter()
-            .try_for_each(|topics| topics::encode(out, topics))
+
+        if let Some(survey) = survey {
+            queues::encode(out, survey)?;
+        }
+        if let Some(network) = network {
+            network::encode(out, network)?;
+        }
+        if let Some(nodes) = nodes {
+            nodes.encode(out)?;
+        }
+        if let Some(topics) = topics {
+            topics::encode(out, topics)?;
+        }
+        Ok(())
     }
 }
 
@@ -236,7 +187,11 @@ fn labeled(
     values: &mut dyn Iterator<Item = (&str, u64)>,
 ) -> fmt::Result {
     let counter = name.strip_suffix("_total");
-    let kind = counter.map_or(MetricType::Gauge, |_| MetricType::Counter);
+    let kind = if counter.is_some() {
+        MetricType::Counter
+    } else {
+        MetricType::Gauge
+    };
     let mut family = out.encode_descriptor(counter.unwrap_or(name), help, None, kind)?;
     for (text, value) in values {
         let labels = [(label, text)];
@@ -245,6 +200,55 @@ fn labeled(
             Some(_) => series.encode_counter::<NoLabelSet, _, f64>(&value, None)?,
             None => series.encode_gauge(&value)?,
         }
+    }
+    Ok(())
+}
+
+/// Encodes the metrics that a standby has too.
+fn process(out: &mut DescriptorEncoder<'_>, about: &About, is_standby: bool) -> fmt::Result {
+    let help = "Broker version as a label; the value is always 1";
+    let versions = &mut [(about.version, 1)].into_iter();
+    labeled(out, "info", help, "version", versions)?;
+
+    let help = "Time since the broker started, in seconds";
+    metric(out, "uptime_seconds", help, about.uptime_ms as f64 / 1e3)?;
+
+    let help = "1 while this process is a standby, which has no broker metrics";
+    metric(out, "standby", help, u64::from(is_standby))?;
+
+    if let Some(expiry) = about.certificate_expiry {
+        let help = "When the TLS certificate expires, in seconds since the Unix epoch";
+        metric(
+            out,
+            "tls_certificate_expiry_timestamp_seconds",
+            help,
+            expiry,
+        )?;
+    }
+    if let Some((mode, statistics)) = &about.redundancy {
+        redundancy::encode(out, mode, statistics)?;
+    }
+    Ok(())
+}
+
+fn resources(out: &mut DescriptorEncoder<'_>, about: &About, report: &ShardReport) -> fmt::Result {
+    for (name, help, value) in [
+        ("shards", "Number of shard threads", u64::from(about.shards)),
+        (
+            "connections",
+            "Number of open AMQP connections",
+            report.connections,
+        ),
+        ("sessions", "Number of open AMQP sessions", report.sessions),
+        ("links", "Number of attached AMQP links", report.links),
+        ("queues", "Number of queues", report.queues),
+        (
+            "memory_bytes",
+            "Size of the message bodies held in memory, in bytes",
+            report.memory_bytes,
+        ),
+    ] {
+        metric(out, name, help, value)?;
     }
     Ok(())
 }
@@ -343,17 +347,24 @@ fn queues(out: &mut DescriptorEncoder<'_>, report: &ShardReport) -> fmt::Result 
     ] {
         metric(out, name, &format!("{help}, summed over all queues"), value)?;
     }
+    prepared_messages(out, report)
+}
+
+/// Encodes the messages that in-doubt branches add to each queue and remove from it.
+fn prepared_messages(out: &mut DescriptorEncoder<'_>, report: &ShardReport) -> fmt::Result {
+    let sums = &report.totals;
     let mut in_doubt = |name: &str, verb: &str, total: u64, count: fn(&QueueInDoubt) -> u64| {
         let help = format!(
             "Messages that in-doubt XA branches {verb}, by queue; unlabeled for all other queues"
         );
         let mut gauge = out.encode_descriptor(name, &help, None, MetricType::Gauge)?;
         gauge.encode_gauge(&total.saturating_sub(report.in_doubt.iter().map(count).sum()))?;
-        report.in_doubt.iter().try_for_each(|queue| {
+        for queue in &report.in_doubt {
             gauge
                 .encode_family(&[("queue", &queue.name)])?
-                .encode_gauge(&count(queue))
-        })
+                .encode_gauge(&count(queue))?;
+        }
+        fmt::Result::Ok(())
     };
     in_doubt("queue_prepared_in", "add", sums.prepared_in, |queue| {
         queue.prepared_in

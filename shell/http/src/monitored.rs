@@ -51,16 +51,16 @@ impl<S> Monitored<S> {
         cx: &mut Context<'_>,
         wrote: Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
-        let Some(limit) = self.stall_limit.filter(|_| wrote.is_pending()) else {
+        if wrote.is_ready() {
             self.stalled = None;
             return wrote;
+        }
+        let Some(limit) = self.stall_limit else {
+            return Poll::Pending;
         };
-        ready!(
-            self.stalled
-                .get_or_insert_with(|| Box::pin(sleep(limit)))
-                .as_mut()
-                .poll(cx)
-        );
+
+        let timer = self.stalled.get_or_insert_with(|| Box::pin(sleep(limit)));
+        ready!(timer.as_mut().poll(cx));
         Poll::Ready(Err(io::Error::new(
             io::ErrorKind::TimedOut,
             "the peer does not read",
@@ -68,7 +68,7 @@ impl<S> Monitored<S> {
     }
 }
 
-/// Logs each protocol at most once per second and layer.
+/// Warns if the first bytes belong to another protocol, at most once per second for each protocol and layer.
 fn check_greeting(bytes: &[u8], layer: Layer, peer: SocketAddr) {
     static LAST_SECOND: Mutex<SortedMap<(Layer, Greeting), i64>> = Mutex::new(SortedMap::new());
     let expected = if layer == Layer::Tls {
@@ -80,12 +80,11 @@ fn check_greeting(bytes: &[u8], layer: Layer, peer: SocketAddr) {
         return;
     };
     let second = crate::node::wall_ms() / 1000;
-    if LAST_SECOND
+    let last_logged = LAST_SECOND
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
-        .insert((layer, greeting), second)
-        != Some(second)
-    {
+        .insert((layer, greeting), second);
+    if last_logged != Some(second) {
         let served = if layer == Layer::Http {
             "HTTP"
         } else {

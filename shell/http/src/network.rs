@@ -13,7 +13,7 @@ use crate::arguments::{Arguments, Body};
 use crate::erased::blocking;
 use crate::problem::Problem;
 use crate::queues;
-use crate::request::ApiRequest;
+use crate::request::{ApiRequest, next_cursor};
 use axum::Json;
 use axum::extract::State;
 use packhorse_api::network::{
@@ -96,7 +96,7 @@ async fn lanes(app: &App, filter: LaneFilter) -> Result<LanePage, Problem> {
     else {
         return Err(Problem::unexpected_reply());
     };
-    let next = lanes.last().filter(|_| more).map(|last| last.id.clone());
+    let next = next_cursor(&lanes, more, |lane| &lane.id);
     Ok(LanePage {
         lanes: lanes.into_iter().map(shapes::lane).collect(),
         next,
@@ -217,7 +217,8 @@ pub(crate) async fn delete_bridge(
     } else {
         NetworkCommand::BridgeRemove
     };
-    let discarded = discarded(&request.caller, &ask(&app, command(name.clone())).await?);
+    let reply = ask(&app, command(name.clone())).await?;
+    let discarded = record_discarded(&request.caller, &reply);
     Ok(Json(RemovedBridge {
         name,
         held,
@@ -226,7 +227,7 @@ pub(crate) async fn delete_bridge(
 }
 
 /// Returns how many messages a command has discarded, and adds that to the audit log.
-fn discarded(caller: &Caller, reply: &NetworkReply) -> u64 {
+fn record_discarded(caller: &Caller, reply: &NetworkReply) -> u64 {
     let NetworkReply::Discarded(messages) = *reply else {
         return 0;
     };
@@ -241,15 +242,7 @@ fn discarded(caller: &Caller, reply: &NetworkReply) -> u64 {
     responses((status = 200, body = Bridge, description = "The bridge is enabled, also after a restart"))
 ))]
 pub(crate) async fn start_bridge(State(app): Shared, request: ApiRequest) -> StatusAnswer<Bridge> {
-    request.query.allow(&[])?;
-    bridge(
-        &app,
-        NetworkCommand::BridgeEnable {
-            name: not_a_url(request.name()?)?,
-            enabled: true,
-        },
-    )
-    .await
+    set_enabled(&app, &request, true).await
 }
 
 /// Stop a bridge
@@ -259,15 +252,13 @@ pub(crate) async fn start_bridge(State(app): Shared, request: ApiRequest) -> Sta
     responses((status = 200, body = Bridge, description = "The bridge is disabled, also after a restart"))
 ))]
 pub(crate) async fn stop_bridge(State(app): Shared, request: ApiRequest) -> StatusAnswer<Bridge> {
+    set_enabled(&app, &request, false).await
+}
+
+async fn set_enabled(app: &App, request: &ApiRequest, enabled: bool) -> StatusAnswer<Bridge> {
     request.query.allow(&[])?;
-    bridge(
-        &app,
-        NetworkCommand::BridgeEnable {
-            name: not_a_url(request.name()?)?,
-            enabled: false,
-        },
-    )
-    .await
+    let name = not_a_url(request.name()?)?;
+    bridge(app, NetworkCommand::BridgeEnable { name, enabled }).await
 }
 
 /// List lanes in id order
@@ -287,7 +278,8 @@ pub(crate) async fn list_lanes(State(app): Shared, request: ApiRequest) -> Answe
         .allow(&["queue", "bridge", "limit", "after"])?;
     let mut filter = LaneFilter::default();
     filter.limit = Some(request.query.limit()?);
-    [filter.after, filter.bridge] = ["after", "bridge"].map(|key| request.query.get(key).cloned());
+    filter.after = request.query.get("after").cloned();
+    filter.bridge = request.query.get("bridge").cloned();
     if let Some(address) = request.query.get("queue") {
         ready(&app)?;
         filter.queue = Some(queues::resolve(&app, address).await?);
@@ -306,6 +298,7 @@ pub(crate) async fn get_lane(State(app): Shared, request: ApiRequest) -> Answer<
     let id = request.name()?;
     let (mut by_id, mut by_queue) = (LaneFilter::default(), LaneFilter::default());
     (by_id.id, by_queue.queue) = (Some(id.clone()), Some(id.clone()));
+    // The path may also name a queue, if that has only one lane.
     for filter in [by_id, by_queue] {
         let mut found = lanes(&app, filter).await?.lanes;
         if found.len() > 1 {
@@ -409,12 +402,10 @@ pub(crate) async fn abandon_peer(
 ))]
 pub(crate) async fn discard_stranded(State(app): Shared, request: ApiRequest) -> Answer<Discarded> {
     request.query.allow(&[])?;
-    Ok(Json(Discarded {
-        discarded: discarded(
-            &request.caller,
-            &ask(&app, NetworkCommand::DiscardStranded).await?,
-        ),
-    }))
+
+    let reply = ask(&app, NetworkCommand::DiscardStranded).await?;
+    let discarded = record_discarded(&request.caller, &reply);
+    Ok(Json(Discarded { discarded }))
 }
 
 impl Arguments for RemoveArguments {

@@ -1,4 +1,4 @@
-//! What the process knows of itself beside its shards: version, age, phase, configuration.
+//! The state of the process outside its shards: its phase, configuration, users and store.
 
 use crate::operations::Operations;
 use crate::{DataDirectory, DatabaseStatus, LeaseHolder, Monitoring, ReloadRequest};
@@ -11,22 +11,22 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Instant, UNIX_EPOCH};
 use tokio::sync::Semaphore;
 
-/// Where the process is in its life.
+/// The lifecycle phase of the process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Phase {
     /// Reading the journal; listeners of AMQP are closed.
     Recovering,
     /// Serving.
     Ready,
-    /// Ending in order.
+    /// Shutting down gracefully.
     Stopping,
-    /// The store has failed, in these words; the process is about to end.
+    /// The store has failed for this reason, and the process is about to exit.
     Failed(String),
     /// Waiting for the lease of a node that another process holds.
     Standby,
 }
 
-/// Facts about the process.
+/// What the runtime reports about the process, and the state that all requests share.
 pub struct Node {
     /// The broker's name (`broker.name`).
     pub name: String,
@@ -57,7 +57,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// A node that is recovering.
+    /// Creates a node in the phase [`Phase::Recovering`].
     pub fn new(name: String, config: serde_json::Value) -> Node {
         Node {
             name,
@@ -148,15 +148,9 @@ impl Node {
     }
 
     pub(crate) fn certificate_expiry(&self) -> Option<u64> {
-        Some(
-            self.tls
-                .get()?
-                .current()
-                .expires
-                .duration_since(UNIX_EPOCH)
-                .ok()?
-                .as_secs(),
-        )
+        let expires = self.tls.get()?.current().expires;
+        let since_epoch = expires.duration_since(UNIX_EPOCH).ok()?;
+        Some(since_epoch.as_secs())
     }
 
     /// Sets the users. Without them the API is open to loopback peers only. Only the first call has an effect.
@@ -178,12 +172,12 @@ impl Node {
             .unwrap_or_default()
     }
 
-    /// Replaces the figures on standbys and replicas. `None` means that they are unknown.
+    /// Replaces the statistics on standbys and replicas. `None` means that they are unknown.
     pub fn set_redundancy(&self, redundancy: Option<Redundancy>) {
         *self.redundancy.lock().expect("a panic ends the process") = redundancy;
     }
 
-    /// Returns the replication mode with those figures.
+    /// Returns the replication mode, and the statistics on standbys and replicas.
     pub(crate) fn redundancy(&self) -> Option<(String, Redundancy)> {
         let mode = self.database.get()?.replication().into();
         Some((
@@ -228,16 +222,16 @@ impl Node {
         self.holder.get().is_some_and(|holder| !holder.may_serve())
     }
 
-    /// The present phase.
+    /// Returns the current phase.
     pub fn phase(&self) -> Phase {
         self.phase.lock().expect("a panic ends the process").clone()
     }
 
-    /// Goes on to `phase`. A failure is final.
+    /// Changes the phase, unless it is [`Phase::Failed`], which is final.
     pub fn enter(&self, phase: Phase) {
-        let mut now = self.phase.lock().expect("a panic ends the process");
-        if !matches!(*now, Phase::Failed(_)) {
-            *now = phase;
+        let mut current = self.phase.lock().expect("a panic ends the process");
+        if !matches!(*current, Phase::Failed(_)) {
+            *current = phase;
         }
     }
 
@@ -249,7 +243,7 @@ impl Node {
             .clone()
     }
 
-    /// Tells the id of the data directory.
+    /// Sets the id of the data directory.
     pub fn set_broker_id(&self, id: String) {
         *self.broker_id.lock().expect("a panic ends the process") = Some(id);
     }

@@ -27,11 +27,12 @@ use axum::http::{Method, Uri};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use calls::Call;
+use futures_util::future::BoxFuture;
 use packhorse_api::nodes::{CLUSTER, NODE, split_id};
 use packhorse_broker::MAX_MANAGEMENT_BYTES;
 use percent_encoding::percent_decode_str;
 
-/// Runs between the access check and the handler.
+/// The middleware between the access check and the handler. Decides which nodes run a request.
 pub(crate) async fn extend(
     State(app): Shared,
     mut request: Request,
@@ -42,10 +43,8 @@ pub(crate) async fn extend(
         .get::<MatchedPath>()
         .map_or("", MatchedPath::as_str)
         .to_owned();
-    let (is_forwarded, caller) = (
-        extensions.get::<FromNode>().is_some(),
-        extensions.get::<crate::access::Caller>(),
-    );
+    let is_forwarded = extensions.get::<FromNode>().is_some();
+    let caller = extensions.get::<crate::access::Caller>();
     let (reach, principal) = match (Reach::of(request.method(), &route), caller) {
         (Some(reach), Some(caller)) if !is_forwarded => (reach, caller.principal().clone()),
         (None, _) if is_forwarded => {
@@ -53,142 +52,227 @@ pub(crate) async fn extend(
         }
         _ => return Ok(next.run(request).await),
     };
+
     let query = Parameters::of(request.uri());
-    let on_all = query
-        .get(CLUSTER)
-        .map(|_| query.flag(CLUSTER))
-        .transpose()?;
-    let uri = with_parameter(
-        &with_parameter(&path_and_query(request.uri()), CLUSTER, None),
-        NODE,
-        None,
-    );
+    let on_all = match query.get(CLUSTER) {
+        Some(_) => Some(query.flag(CLUSTER)?),
+        None => None,
+    };
+
+    // Handlers reject parameters that they do not know.
+    let uri = with_parameter(&path_and_query(request.uri()), CLUSTER, None);
+    let uri = with_parameter(&uri, NODE, None);
     *request.uri_mut() = uri.parse().map_err(|_| Problem::unexpected_reply())?;
 
     let nodes = Nodes::list(&app, &principal).await?;
     let (uri, owner) = take_owner(&nodes, &route, &uri);
-    let target = match (query.get(NODE), &owner) {
-        (Some(node), Some(owner)) if node != owner => {
-            return Err(invalid_parameter(NODE, node, "the node in the id"));
-        }
-        (Some(node), _) if !nodes.contains(node) => {
-            return Err(invalid_parameter(NODE, node, &nodes.choices()));
-        }
-        (node, owner) => node.or(owner.as_ref()),
-    };
-    if on_all == Some(true) && (target.is_some() || reach == Reach::One) {
-        return Err(invalid_parameter(
-            CLUSTER,
-            "true",
-            "omitted, because the request names something on one node",
-        ));
-    }
-    let is_for_one = target.is_some() || on_all == Some(false);
-    let remote = target.filter(|node| owner.is_some() || **node != app.node.name);
-    // The nodes of a database find branches through it, which also tells whether a node that is down has any.
-    let is_in_database = app.node.holder.get().is_some()
-        && route.starts_with("/api/v1/transactions")
-        && query.get("kind").is_none_or(|kind| kind != "local");
-    if !nodes.is_alone() && !is_for_one && subscriptions::ends_some(request.method(), &route) {
-        let call = Call {
-            method: Method::DELETE,
-            uri,
-            ..Call::default()
-        };
-        let local =
-            Box::pin(async { NodeAnswer::read(&app.node.name, next.run(request).await).await });
-        let deletion = subscriptions::Deletion {
-            is_forced: query.flag("force")?,
-            needs_all: on_all == Some(true),
-        };
-        return Ok(deletion
-            .run(&nodes, local, &route, &call)
-            .await
-            .into_response());
-    }
-    if !nodes.is_alone()
-        && !is_for_one
-        && let Some(queue) = queue_deletion::find(&nodes, request.method(), &route, &uri).await
-    {
-        let call = Call {
-            method: Method::DELETE,
-            uri,
-            ..Call::default()
-        };
-        let local =
-            Box::pin(async { NodeAnswer::read(&app.node.name, next.run(request).await).await });
-        let deletion = subscriptions::Deletion {
-            is_forced: query.flag("force")?,
-            needs_all: on_all == Some(true),
-        };
-        return Ok(deletion
-            .delete_queue(&nodes, local, &queue, &call)
-            .await
-            .into_response());
-    }
-    if reach == Reach::Change && !nodes.is_alone() && remote.is_none() && on_all != Some(true) {
-        return Ok(changes::on_this_node(
-            NodeAnswer::read(&app.node.name, next.run(request).await).await,
-        ));
-    }
-    let stays_here =
-        (is_for_one && reach != Reach::Change) || is_in_database || reach == Reach::One;
-    if nodes.is_alone() || (remote.is_none() && stays_here) {
+    let scope = Scope::new(&nodes, reach, on_all, query.get(NODE), owner.as_ref())?;
+    if nodes.is_alone() {
         return Ok(next.run(request).await);
     }
 
-    let (mut head, body) = request.into_parts();
-    let limit = if route.ends_with("{sequence}/retry") {
-        MAX_MANAGEMENT_BYTES
-    } else {
-        crate::arguments::BODY_BYTES
-    };
-    let body = crate::upload::read_limited(body, limit).await?;
-    let text = str::from_utf8(&body)
-        .map_err(|_| Problem::bad("invalid-body", "the body must be UTF-8"))?;
-    let mut call = Call {
-        method: head.method.clone(),
+    let cluster_request = ClusterRequest {
+        nodes,
+        route,
+        reach,
+        scope,
         uri,
-        body: text.into(),
-        content_type: content_type(&head.headers),
+        query,
     };
-    if let Some(node) = remote {
-        if let Some(after) = query
-            .get("after")
-            .and_then(|after| after.strip_suffix(&format!("@{node}")))
-        {
-            call.uri = with_parameter(&call.uri, "after", Some(after));
-        }
-        return Ok(nodes.ask(node, &call).await.labeled().into_response());
-    }
-    if reach == Reach::Change {
-        changes::prepare(&route, &mut call)?;
-        head.uri = call.uri.parse().map_err(|_| Problem::unexpected_reply())?;
-    }
-    let request = Request::from_parts(head, body.into());
-    let local = Box::pin(async { NodeAnswer::read(&app.node.name, next.run(request).await).await });
-    let answer = match reach {
-        Reach::Sum(figures) => answers::sum(nodes.ask_all(local, &call).await, figures),
-        Reach::Status => answers::status(nodes.ask_all(local, &call).await),
-        Reach::Explanation => explanations::combine(nodes.ask_all(local, &call).await),
-        Reach::Names => lists::unite(nodes.ask_all(local, &call).await),
-        Reach::Merged(list, figures) => lists::merge(
-            nodes.ask_all(local, &call).await,
-            list,
-            figures,
-            query.limit()?,
-        ),
-        Reach::Chained(list) => lists::chain(&nodes, local, &call, list, &query).await?,
-        Reach::Change => changes::combine(nodes.ask_all(local, &call).await, &call),
-        Reach::Anywhere | Reach::One => match local.await {
-            here if here.status != 404 => here,
-            here if names_sequence(&route, &call.uri) => {
-                here.with_note("for another node, write SEQUENCE@NODE")
+    cluster_request.run(request, next).await
+}
+
+/// The nodes that a request asks for.
+struct Scope {
+    /// The request has `cluster=true`.
+    needs_all: bool,
+    /// The request names a node, or has `cluster=false`.
+    is_for_one: bool,
+    /// The node to forward the request to.
+    remote: Option<String>,
+}
+
+impl Scope {
+    /// `on_all` and `named` are the parameters `cluster` and `node`. `owner` is the node in an id such as `7@b`.
+    fn new(
+        nodes: &Nodes,
+        reach: Reach,
+        on_all: Option<bool>,
+        named: Option<&String>,
+        owner: Option<&String>,
+    ) -> Result<Scope, Problem> {
+        if let Some(node) = named {
+            if owner.is_some_and(|owner| owner != node) {
+                return Err(invalid_parameter(NODE, node, "the node in the id"));
             }
-            here => answers::locate(nodes.ask_all(Box::pin(async { here }), &call).await),
-        },
-    };
-    Ok(answer.into_response())
+            if !nodes.contains(node) {
+                return Err(invalid_parameter(NODE, node, &nodes.choices()));
+            }
+        }
+
+        let target = named.or(owner);
+        let needs_all = on_all == Some(true);
+        if needs_all && (target.is_some() || reach == Reach::One) {
+            let rule = "omitted, because the request names something on one node";
+            return Err(invalid_parameter(CLUSTER, "true", rule));
+        }
+
+        // An id with a node is forwarded even to this node, because the route was matched with `@NODE` in its path.
+        let remote = target.filter(|node| owner.is_some() || **node != nodes.app.node.name);
+        Ok(Scope {
+            needs_all,
+            is_for_one: target.is_some() || on_all == Some(false),
+            remote: remote.cloned(),
+        })
+    }
+}
+
+/// A request at a node of a cluster, for a route that extends to the other nodes.
+struct ClusterRequest {
+    nodes: Nodes,
+    route: String,
+    reach: Reach,
+    scope: Scope,
+    /// The URI for other nodes, without the parts that select a node.
+    uri: String,
+    /// The query as the client sent it.
+    query: Parameters,
+}
+
+impl ClusterRequest {
+    async fn run(&self, request: Request, next: Next) -> Result<Response, Problem> {
+        let ClusterRequest {
+            nodes,
+            route,
+            scope,
+            uri,
+            ..
+        } = self;
+
+        if !scope.is_for_one {
+            if subscriptions::deletes_subscriptions(request.method(), route) {
+                let (deletion, call) = self.deletion()?;
+                let local = self.run_here(request, next);
+                let answer = deletion.run(nodes, local, route, &call).await;
+                return Ok(answer.into_response());
+            }
+            if let Some(queue) = queue_deletion::find(nodes, request.method(), route, uri).await {
+                let (deletion, call) = self.deletion()?;
+                let local = self.run_here(request, next);
+                let answer = deletion.delete_queue(nodes, local, &queue, &call).await;
+                return Ok(answer.into_response());
+            }
+        }
+
+        if scope.remote.is_none() {
+            if self.reach == Reach::Change && !scope.needs_all {
+                return Ok(changes::on_this_node(self.run_here(request, next).await));
+            }
+            if self.stays_here() {
+                return Ok(next.run(request).await);
+            }
+        }
+
+        Ok(self.forward(request, next).await?.into_response())
+    }
+
+    fn deletion(&self) -> Result<(subscriptions::Deletion, Call), Problem> {
+        let deletion = subscriptions::Deletion {
+            is_forced: self.query.flag("force")?,
+            needs_all: self.scope.needs_all,
+        };
+        let call = Call {
+            method: Method::DELETE,
+            uri: self.uri.clone(),
+            ..Call::default()
+        };
+        Ok((deletion, call))
+    }
+
+    /// Returns a future that runs the handler of this node.
+    fn run_here(&self, request: Request, next: Next) -> BoxFuture<'_, NodeAnswer> {
+        Box::pin(async move {
+            let response = next.run(request).await;
+            NodeAnswer::read(&self.nodes.app.node.name, response).await
+        })
+    }
+
+    /// Returns whether this node's handler gives the whole answer.
+    fn stays_here(&self) -> bool {
+        // The nodes of a database find branches through it, which also tells whether a node that is down has any.
+        let is_in_database = self.nodes.app.node.holder.get().is_some()
+            && self.route.starts_with("/api/v1/transactions")
+            && self.query.get("kind").is_none_or(|kind| kind != "local");
+        let is_limited_to_here = self.scope.is_for_one && self.reach != Reach::Change;
+
+        is_limited_to_here || is_in_database || self.reach == Reach::One
+    }
+
+    /// Reads the body, and sends the request to the node that it names, or else to all.
+    async fn forward(&self, request: Request, next: Next) -> Result<NodeAnswer, Problem> {
+        let (mut head, body) = request.into_parts();
+        let limit = if self.route.ends_with("{sequence}/retry") {
+            MAX_MANAGEMENT_BYTES
+        } else {
+            crate::arguments::BODY_BYTES
+        };
+        let body = crate::upload::read_limited(body, limit).await?;
+        let text = str::from_utf8(&body)
+            .map_err(|_| Problem::bad("invalid-body", "the body must be UTF-8"))?;
+        let mut call = Call {
+            method: head.method.clone(),
+            uri: self.uri.clone(),
+            body: text.into(),
+            content_type: content_type(&head.headers),
+        };
+
+        if let Some(node) = &self.scope.remote {
+            if let Some(cursor) = self.query.get("after")
+                && let Some(after) = cursor.strip_suffix(&format!("@{node}"))
+            {
+                call.uri = with_parameter(&call.uri, "after", Some(after));
+            }
+            return Ok(self.nodes.ask(node, &call).await.labeled());
+        }
+
+        if self.reach == Reach::Change {
+            changes::prepare(&self.route, &mut call)?;
+            head.uri = call.uri.parse().map_err(|_| Problem::unexpected_reply())?;
+        }
+        let local = self.run_here(Request::from_parts(head, body.into()), next);
+        self.combine(local, &call).await
+    }
+
+    /// Asks the nodes, and combines their answers as the route's [`Reach`] says.
+    async fn combine(
+        &self,
+        local: BoxFuture<'_, NodeAnswer>,
+        call: &Call,
+    ) -> Result<NodeAnswer, Problem> {
+        let nodes = &self.nodes;
+        Ok(match self.reach {
+            Reach::Sum(statistics) => answers::sum(nodes.ask_all(local, call).await, statistics),
+            Reach::Status => answers::status(nodes.ask_all(local, call).await),
+            Reach::Explanation => explanations::combine(nodes.ask_all(local, call).await),
+            Reach::Names => lists::unite(nodes.ask_all(local, call).await),
+            Reach::Merged(list, statistics) => {
+                let answers = nodes.ask_all(local, call).await;
+                lists::merge(answers, list, statistics, self.query.limit()?)
+            }
+            Reach::Chained(list) => lists::chain(nodes, local, call, list, &self.query).await?,
+            Reach::Change => changes::combine(nodes.ask_all(local, call).await, call),
+            Reach::Anywhere | Reach::One => {
+                let here = local.await;
+                if here.status != 404 {
+                    here
+                } else if names_sequence(&self.route, &call.uri) {
+                    here.with_note("for another node, write SEQUENCE@NODE")
+                } else {
+                    answers::locate(nodes.ask_all(Box::pin(async { here }), call).await)
+                }
+            }
+        })
+    }
 }
 
 fn path_and_query(uri: &Uri) -> String {
@@ -233,20 +317,17 @@ fn parameter(uri: &str, key: &str) -> Option<String> {
 /// Returns the position and the decoded text of the path segment for a placeholder of the route.
 fn segment(route: &str, uri: &str, placeholder: &str) -> Option<(usize, String)> {
     let index = route.split('/').position(|part| part == placeholder)?;
-    Some((
-        index,
-        percent_decode_str(uri.split(['/', '?']).nth(index)?)
-            .decode_utf8_lossy()
-            .into(),
-    ))
+    let encoded = uri.split(['/', '?']).nth(index)?;
+    let text = percent_decode_str(encoded).decode_utf8_lossy();
+    Some((index, text.into()))
 }
 
-/// Each node numbers its own messages, so a sequence number must never be tried on another.
+/// Returns whether the path has a sequence number. Each node numbers its own messages, so that number must never be tried on another node.
 fn names_sequence(route: &str, uri: &str) -> bool {
     segment(route, uri, "{sequence}").is_some_and(|(_, text)| text.parse::<u64>().is_ok())
 }
 
-/// Removes the node from an id such as `7@b`, in the path or in the filter by connection, and returns it too.
+/// Removes the node from an id such as `7@b`, in the path or in the parameter `connection`. Returns the new URI and that node.
 fn take_owner(nodes: &Nodes, route: &str, uri: &str) -> (String, Option<String>) {
     let in_path = segment(route, uri, "{id}").or_else(|| segment(route, uri, "{sequence}"));
     let (index, text) = in_path.unzip();
@@ -265,23 +346,16 @@ fn take_owner(nodes: &Nodes, route: &str, uri: &str) -> (String, Option<String>)
         );
     };
     let (path, query) = uri.split_at(uri.find('?').unwrap_or(uri.len()));
-    let segments = path
-        .split('/')
-        .enumerate()
-        .map(|(at, segment)| if at == index { id } else { segment });
-    (
-        Vec::from_iter(segments).join("/") + query,
-        Some(node.into()),
-    )
+    let mut segments: Vec<_> = path.split('/').collect();
+    if let Some(segment) = segments.get_mut(index) {
+        *segment = id;
+    }
+    (segments.join("/") + query, Some(node.into()))
 }
 
 /// Returns the status of each other node that answers, for metrics.
 pub(crate) async fn statuses(nodes: &Nodes) -> Vec<(String, Option<serde_json::Value>)> {
-    let call = Call {
-        method: Method::GET,
-        uri: "/api/v1/status".into(),
-        ..Call::default()
-    };
+    let call = Call::get("/api/v1/status");
     let answers = nodes.ask_others("", &call).await.into_iter();
     answers
         .map(|answer| (answer.node, (answer.status == 200).then_some(answer.body)))

@@ -93,7 +93,9 @@ fn describe_cluster(document: &mut serde_json::Value) {
         } else {
             "With `false`, ask no other node"
         };
-        parameters.extend((reach != Reach::One).then(|| parameter("cluster", "boolean", text)));
+        if reach != Reach::One {
+            parameters.push(parameter("cluster", "boolean", text));
+        }
         operation["parameters"] = parameters.into();
         let body = operation
             .pointer("/responses/200/content/application~1json/schema/$ref")

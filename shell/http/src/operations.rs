@@ -60,12 +60,8 @@ impl Progress {
         total: u64,
     ) -> Result<Progress, Problem> {
         let mut all = queue.app.node.operations.lock();
-        if all
-            .values()
-            .filter(|progress| progress.is_running())
-            .count()
-            >= MAX_RUNNING
-        {
+        let running = all.values().filter(|progress| progress.is_running());
+        if running.count() >= MAX_RUNNING {
             let detail = format!(
                 "{MAX_RUNNING} operations are running, which is the limit; wait for one, or cancel it"
             );
@@ -77,6 +73,7 @@ impl Progress {
         }
         let id = all.last_key_value().map_or(1, |(last, _)| last + 1);
         if all.len() >= MAX_LISTED {
+            // Only the first match is removed, which is the oldest finished operation.
             all.extract_if(.., |_, progress| !progress.is_running())
                 .next();
         }
@@ -204,7 +201,7 @@ impl Wait {
         Wait::parse(&query.split_off("wait"))
     }
 
-    fn or(&self, default_ms: u64) -> Duration {
+    fn duration_or(&self, default_ms: u64) -> Duration {
         Duration::from_millis(self.wait.unwrap_or(default_ms).min(MAX_WAIT_MS))
     }
 }
@@ -216,39 +213,42 @@ pub(crate) type Started = StatusAnswer<Operation>;
 
 /// Runs `work` in the background. If it fails within the wait and has changed nothing, the request fails.
 pub(crate) async fn run(progress: Progress, wait: Wait, work: Work) -> Started {
-    match (
-        tokio::time::timeout(wait.or(MAX_WAIT_MS), spawn(progress.clone(), work)).await,
-        progress.report(),
-    ) {
-        (Ok(Ok(Err(problem))), Operation { messages: 0, .. }) => Err(problem),
-        (Ok(_), operation) => Ok((StatusCode::OK, Json(operation))),
-        (Err(_), operation) => Ok((StatusCode::ACCEPTED, Json(operation))),
+    let task = spawn(progress.clone(), work);
+    let Ok(joined) = tokio::time::timeout(wait.duration_or(MAX_WAIT_MS), task).await else {
+        return Ok((StatusCode::ACCEPTED, Json(progress.report())));
+    };
+
+    let operation = progress.report();
+    if let Ok(Err(problem)) = joined
+        && operation.messages == 0
+    {
+        return Err(problem);
     }
+    Ok((StatusCode::OK, Json(operation)))
 }
 
 /// Like [`run`], but answers 200 only if all the work is done, and 202 only if the request has limited the wait.
 pub(crate) async fn complete(progress: Progress, wait: Wait, work: Work) -> Started {
-    let limit = wait.wait.map_or(Duration::MAX, |_| wait.or(0));
-    match (
-        tokio::time::timeout(limit, spawn(progress.clone(), work)).await,
-        progress.report(),
-    ) {
-        (Ok(Ok(Err(problem))), _) => Err(problem),
-        (
-            Ok(_),
-            Operation {
-                state: OperationState::Canceled,
-                id,
-                messages,
-                ..
-            },
-        ) => Err(Problem::conflict(
-            "canceled",
-            format!("operation {id} was canceled after {messages} changes"),
-        )),
-        (Ok(_), operation) => Ok((StatusCode::OK, Json(operation))),
-        (Err(_), operation) => Ok((StatusCode::ACCEPTED, Json(operation))),
+    let limit = if wait.wait.is_some() {
+        wait.duration_or(0)
+    } else {
+        Duration::MAX
+    };
+    let task = spawn(progress.clone(), work);
+    let Ok(joined) = tokio::time::timeout(limit, task).await else {
+        return Ok((StatusCode::ACCEPTED, Json(progress.report())));
+    };
+    if let Ok(Err(problem)) = joined {
+        return Err(problem);
     }
+
+    let operation = progress.report();
+    if operation.state == OperationState::Canceled {
+        let Operation { id, messages, .. } = operation;
+        let detail = format!("operation {id} was canceled after {messages} changes");
+        return Err(Problem::conflict("canceled", detail));
+    }
+    Ok((StatusCode::OK, Json(operation)))
 }
 
 fn spawn(progress: Progress, work: Work) -> JoinHandle<Result<(), Problem>> {
@@ -287,11 +287,9 @@ pub(crate) async fn list_operations(
     responses((status = 200, body = Operation, description = "The operation"))
 ))]
 pub(crate) async fn get_operation(State(app): Shared, request: ApiRequest) -> Answer<Operation> {
-    Ok(Json(
-        find(&app, &request)?
-            .report_at_end(Wait::parse(&request.query)?.or(0))
-            .await,
-    ))
+    let progress = find(&app, &request)?;
+    let wait = Wait::parse(&request.query)?;
+    Ok(Json(progress.report_at_end(wait.duration_or(0)).await))
 }
 
 /// Cancel an operation
@@ -307,7 +305,9 @@ pub(crate) async fn cancel_operation(State(app): Shared, request: ApiRequest) ->
     progress
         .0
         .send_modify(|record| record.cancel_requested = true);
-    Ok(Json(progress.report_at_end(wait.or(MAX_WAIT_MS)).await))
+    Ok(Json(
+        progress.report_at_end(wait.duration_or(MAX_WAIT_MS)).await,
+    ))
 }
 
 fn find(app: &App, request: &ApiRequest) -> Result<Progress, Problem> {
@@ -316,8 +316,14 @@ fn find(app: &App, request: &ApiRequest) -> Result<Progress, Problem> {
         .parse()
         .ok()
         .and_then(|id| app.node.operations.lock().get(&id).cloned());
-    progress.filter(|progress| progress.is_visible(app, &request.caller)).ok_or_else(|| {
-        let detail = format!("there is no operation {id}; a restart of the broker ends and forgets all operations");
-        Problem::not_found("operation-not-found", detail)
-    })
+    if let Some(progress) = progress
+        && progress.is_visible(app, &request.caller)
+    {
+        return Ok(progress);
+    }
+
+    let detail = format!(
+        "there is no operation {id}; a restart of the broker ends and forgets all operations"
+    );
+    Err(Problem::not_found("operation-not-found", detail))
 }

@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Response};
 use packhorse_access::ErrorKind;
 use packhorse_broker::{Refusal, RefusalKind};
 
-/// A refusal as it goes out.
+/// The error of a handler, which is sent as a problem document.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Problem {
     pub(crate) status: StatusCode,
@@ -79,11 +79,11 @@ impl From<packhorse_access::Error> for Problem {
 }
 
 impl From<NoAnswer> for Problem {
-    fn from(no: NoAnswer) -> Problem {
+    fn from(timeout: NoAnswer) -> Problem {
         let detail = format!(
             "the shard did not answer within {} ms and may be waiting for the store; check the alarms in \
              `packhorse status`; the command may still take effect",
-            no.waited.as_millis()
+            timeout.waited.as_millis()
         );
         Problem::new(StatusCode::GATEWAY_TIMEOUT, "no-answer", detail)
     }

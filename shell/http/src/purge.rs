@@ -53,13 +53,11 @@ pub(crate) async fn purge_queue(
         })
         .into_response()
     };
-    let mut purge = app.gateway.begin(
-        ShardId(0),
-        request.caller.command(Command::QueuePurge {
-            name,
-            by: by.filter(|_| force),
-        }),
-    );
+    // Only a forced purge may roll back in-doubt work.
+    let by = if force { by } else { None };
+    let command = request.caller.command(Command::QueuePurge { name, by });
+    let mut purge = app.gateway.begin(ShardId(0), command);
+
     let progress = loop {
         if let Some(messages) = poll(&mut purge).await? {
             return Ok(removed(messages));
@@ -69,18 +67,11 @@ pub(crate) async fn purge_queue(
             break progress;
         }
     };
-    Ok(
-        match operations::complete(
-            progress.clone(),
-            wait,
-            Box::pin(follow(queue.clone(), purge, progress)),
-        )
-        .await?
-        {
-            (StatusCode::OK, Json(operation)) => removed(operation.messages),
-            running => running.into_response(),
-        },
-    )
+    let work = Box::pin(follow(queue.clone(), purge, progress.clone()));
+    match operations::complete(progress, wait, work).await? {
+        (StatusCode::OK, Json(operation)) => Ok(removed(operation.messages)),
+        running => Ok(running.into_response()),
+    }
 }
 
 /// Returns the number of removed messages if the purge ends within one interval.
@@ -92,27 +83,11 @@ async fn poll(purge: &mut Waiting) -> Result<Option<u64>, Problem> {
     }
 }
 
+/// Reports the progress of a purge until it ends.
 async fn follow(queue: QueueHandle, mut purge: Waiting, progress: Progress) -> Result<(), Problem> {
-    let ask = |command| queue.app.gateway.ask(ShardId(0), command);
     loop {
-        let command = MessageCommand::PurgeProgress {
-            command: purge.id,
-            stop: !progress.may_continue(),
-        };
-        if let Reply::Messages(MessageReply::Purging(Some(purged))) = ask(Command::Messages {
-            queue: queue.name.clone(),
-            command,
-        })
-        .await?
-            && let Reply::Queue(report) = ask(Command::QueueGet {
-                name: queue.name.clone(),
-            })
-            .await?
-        {
-            progress.update(|operation| {
-                (operation.scanned, operation.total) = (purged, purged + report.counters.depth)
-            });
-        }
+        update_progress(&queue, purge.id, &progress).await?;
+
         if let Some(messages) = poll(&mut purge).await? {
             progress.update(|operation| {
                 (operation.scanned, operation.messages) = (messages, messages);
@@ -121,4 +96,33 @@ async fn follow(queue: QueueHandle, mut purge: Waiting, progress: Progress) -> R
             return Ok(());
         }
     }
+}
+
+/// Asks the shard how far the purge has come, and tells it to stop if the operation is canceled.
+async fn update_progress(
+    queue: &QueueHandle,
+    command_id: u64,
+    progress: &Progress,
+) -> Result<(), Problem> {
+    let ask = |command| queue.app.gateway.ask(ShardId(0), command);
+
+    let command = Command::Messages {
+        queue: queue.name.clone(),
+        command: MessageCommand::PurgeProgress {
+            command: command_id,
+            stop: !progress.may_continue(),
+        },
+    };
+    let Reply::Messages(MessageReply::Purging(Some(purged))) = ask(command).await? else {
+        return Ok(());
+    };
+
+    let name = queue.name.clone();
+    if let Reply::Queue(report) = ask(Command::QueueGet { name }).await? {
+        progress.update(|operation| {
+            operation.scanned = purged;
+            operation.total = purged + report.counters.depth;
+        });
+    }
+    Ok(())
 }

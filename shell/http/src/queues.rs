@@ -4,7 +4,7 @@ use crate::api::{Answer, App, Shared, StatusAnswer, created_if, ready, refusal};
 use crate::arguments::{Body, audit_record};
 use crate::problem::Problem;
 use crate::render;
-use crate::request::ApiRequest;
+use crate::request::{ApiRequest, next_cursor};
 use crate::settings::{add_configured, declaration};
 use axum::Json;
 use axum::extract::State;
@@ -17,20 +17,19 @@ use packhorse_model::{Address, ShardId, sort_by};
 
 /// Returns the name of the queue that `address` refers to, or `address` itself if there is no such queue.
 pub(crate) async fn resolve(app: &App, address: &str) -> Result<String, Problem> {
-    if matches!(Address::parse(address), Ok(Address::Queue(name)) if name.as_str() != address)
-        && let Reply::Queue(queue) = app
-            .gateway
-            .ask(
-                ShardId(0),
-                Command::QueueGet {
-                    name: address.into(),
-                },
-            )
-            .await?
-    {
-        return Ok(queue.name);
+    let is_address =
+        matches!(Address::parse(address), Ok(Address::Queue(name)) if name.as_str() != address);
+    if !is_address {
+        return Ok(address.into());
     }
-    Ok(address.into())
+
+    let command = Command::QueueGet {
+        name: address.into(),
+    };
+    match app.gateway.ask(ShardId(0), command).await? {
+        Reply::Queue(queue) => Ok(queue.name),
+        _ => Ok(address.into()),
+    }
 }
 
 /// List queues in name order
@@ -61,10 +60,7 @@ pub(crate) async fn list_queues(State(app): Shared, request: ApiRequest) -> Answ
     sort_by(&mut reports, |a, b| a.name.cmp(&b.name));
     more |= reports.len() > limit;
     reports.truncate(limit);
-    let next = reports
-        .last()
-        .filter(|_| more)
-        .map(|last| last.name.clone());
+    let next = next_cursor(&reports, more, |report| &report.name);
     Ok(Json(QueuePage {
         queues: describe_all(&app, reports).await?,
         next,

@@ -49,13 +49,14 @@ pub(crate) fn has_route(route: &str) -> bool {
 
 /// Returns the routes of RabbitMQ's API.
 pub(crate) fn router(app: Arc<App>, service: Service, timeout: Duration) -> Router {
-    let paths = RESOURCES
-        .iter()
-        .flat_map(|resource| ["", "/", "/{*rest}"].map(|rest| format!("/api/{resource}{rest}")));
-    paths
-        .fold(Router::new(), |router, path| {
-            router.route(&path, any(erase(serve)))
-        })
+    let mut router = Router::new();
+    for resource in RESOURCES {
+        for rest in ["", "/", "/{*rest}"] {
+            router = router.route(&format!("/api/{resource}{rest}"), any(erase(serve)));
+        }
+    }
+
+    router
         .layer(from_fn_with_state(Arc::clone(&app), crate::access::guard))
         .layer(from_fn(move |request: Request, next: Next| {
             limit_time(request, next, timeout)
@@ -68,27 +69,26 @@ pub(crate) fn router(app: Arc<App>, service: Service, timeout: Duration) -> Rout
 }
 
 async fn serve(State(server): State<Arc<Server>>, request: Request) -> Response {
-    run(server, request)
-        .await
-        .unwrap_or_else(|Problem { status, detail, .. }| {
-            let (status, error, reason) = match status {
-                StatusCode::NOT_FOUND => (status, "Object Not Found", "Not Found"),
-                StatusCode::FORBIDDEN => (status, "not_authorised", &*detail),
-                StatusCode::BAD_REQUEST | StatusCode::CONFLICT => {
-                    (StatusCode::BAD_REQUEST, "bad_request", &*detail)
-                }
-                _ => (
-                    status,
-                    status.canonical_reason().unwrap_or_default(),
-                    &*detail,
-                ),
-            };
-            (
-                status,
-                Json(json!({ "error": error, "reason": reason, "detail": detail })),
-            )
-                .into_response()
-        })
+    run(server, request).await.unwrap_or_else(error_response)
+}
+
+/// Renders an error as RabbitMQ does.
+fn error_response(Problem { status, detail, .. }: Problem) -> Response {
+    let (status, error, reason) = match status {
+        StatusCode::NOT_FOUND => (status, "Object Not Found", "Not Found"),
+        StatusCode::FORBIDDEN => (status, "not_authorised", &*detail),
+        StatusCode::BAD_REQUEST | StatusCode::CONFLICT => {
+            (StatusCode::BAD_REQUEST, "bad_request", &*detail)
+        }
+        _ => (
+            status,
+            status.canonical_reason().unwrap_or_default(),
+            &*detail,
+        ),
+    };
+
+    let body = json!({ "error": error, "reason": reason, "detail": detail });
+    (status, Json(body)).into_response()
 }
 
 async fn run(server: Arc<Server>, request: Request) -> Result<Response, Problem> {
@@ -114,10 +114,8 @@ async fn run(server: Arc<Server>, request: Request) -> Result<Response, Problem>
             return Ok(Json(messages::publish(call, host, name).await?).into_response());
         }
         ("POST", ["queues", host, name, "get"]) => {
-            return Ok(Json(
-                messages::get(call, &queues::qualify_shared(call, host, name).await?).await?,
-            )
-            .into_response());
+            let queue = queues::qualify_shared(call, host, name).await?;
+            return Ok(Json(messages::get(call, &queue).await?).into_response());
         }
         ("PUT", ["vhosts", host]) => node::put_host(call, host).await?,
         ("DELETE", ["vhosts", host]) => node::delete_host(call, host).await?,
@@ -161,15 +159,14 @@ async fn run(server: Arc<Server>, request: Request) -> Result<Response, Problem>
             ));
         }
     };
-    Ok(if status == StatusCode::OK {
-        StatusCode::NO_CONTENT
-    } else {
-        status
+    // RabbitMQ answers a change with 204, unless it has created something.
+    if status == StatusCode::OK {
+        return Ok(StatusCode::NO_CONTENT.into_response());
     }
-    .into_response())
+    Ok(status.into_response())
 }
 
-/// Returns `None` for a path that is not supported.
+/// Answers a GET request. Returns `None` for a path that is not supported.
 async fn read(call: &Call, path: &[&str]) -> Result<Option<serde_json::Value>, Problem> {
     let host = path.get(1).copied();
     let items = match path {
@@ -193,7 +190,7 @@ async fn read(call: &Call, path: &[&str]) -> Result<Option<serde_json::Value>, P
         ["vhosts", host, "connections"] => node::connections(call)
             .await?
             .into_iter()
-            .filter(|it| it["vhost"] == *host)
+            .filter(|connection| connection["vhost"] == *host)
             .collect(),
         ["queues"] | ["queues", _] => queues::list(call, host).await?,
         ["exchanges"] | ["exchanges", _] => exchanges::list(call, host).await?,
@@ -223,9 +220,8 @@ async fn read(call: &Call, path: &[&str]) -> Result<Option<serde_json::Value>, P
                 .collect();
             if let [key] = key {
                 return lists::find(all, "properties_key", key).map(Some);
-            } else {
-                all
             }
+            all
         }
         _ => return Ok(None),
     };

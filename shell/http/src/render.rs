@@ -67,7 +67,7 @@ pub(crate) fn store(status: StoreStatus) -> Store {
     }
 }
 
-/// One report of all shards'. The store is shared, so its figures are taken once.
+/// Sums the reports of all shards. They share the store, so its statistics are taken once.
 pub(crate) fn sum(reports: Vec<ShardReport>) -> ShardReport {
     let mut all = ShardReport::default();
     let mut seen = SortedSet::new();
@@ -86,12 +86,13 @@ pub(crate) fn sum(reports: Vec<ShardReport>) -> ShardReport {
         all.transactions.add(&report.transactions);
         all.blocked.extend(report.blocked);
         all.in_doubt.extend(report.in_doubt);
-        all.alarms.extend(
-            report
-                .alarms
-                .into_iter()
-                .filter(|alarm| seen.insert((alarm.code, alarm.text.clone()))),
-        );
+
+        for alarm in report.alarms {
+            let is_new = seen.insert((alarm.code, alarm.text.clone()));
+            if is_new {
+                all.alarms.push(alarm);
+            }
+        }
     }
     QueueInDoubt::keep_most(&mut all.in_doubt);
     all

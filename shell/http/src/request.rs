@@ -73,7 +73,7 @@ impl Parameters {
         )
     }
 
-    /// Refuses any other parameter: ignored, it would look like a filter that matches everything.
+    /// Rejects parameters that are not `known`. An ignored one would look like a filter that matches everything.
     pub(crate) fn allow(&self, known: &[&str]) -> Result<(), Problem> {
         let Some(unknown) = self.0.keys().find(|key| !known.contains(&key.as_str())) else {
             return Ok(());
@@ -100,13 +100,11 @@ impl Parameters {
 
     /// Removes a parameter, and returns a query that has only that one.
     pub(crate) fn split_off(&mut self, key: &str) -> Parameters {
-        Parameters(
-            self.0
-                .remove(key)
-                .map(|value| (key.to_owned(), value))
-                .into_iter()
-                .collect(),
-        )
+        let mut removed = SortedMap::new();
+        if let Some(value) = self.0.remove(key) {
+            removed.insert(key.to_owned(), value);
+        }
+        Parameters(removed)
     }
 
     /// Returns the page size.
@@ -114,17 +112,24 @@ impl Parameters {
         let Some(text) = self.get("limit") else {
             return Ok(PAGE);
         };
-        let limit = text.parse().ok().filter(|n| (1..=PAGE_MAX).contains(n));
-        limit.ok_or_else(|| invalid_parameter("limit", text, &format!("1 to {PAGE_MAX}")))
+        match text.parse() {
+            Ok(limit @ 1..=PAGE_MAX) => Ok(limit),
+            _ => Err(invalid_parameter(
+                "limit",
+                text,
+                &format!("1 to {PAGE_MAX}"),
+            )),
+        }
     }
 
     pub(crate) fn whole_number(&self, key: &str) -> Result<Option<u64>, Problem> {
-        self.given(key)
-            .map(|text| {
-                text.parse()
-                    .map_err(|_| invalid_parameter(key, text, "a whole number"))
-            })
-            .transpose()
+        let Some(text) = self.given(key) else {
+            return Ok(None);
+        };
+        match text.parse() {
+            Ok(number) => Ok(Some(number)),
+            Err(_) => Err(invalid_parameter(key, text, "a whole number")),
+        }
     }
 
     /// Returns a flag, which is true if it has no value.
@@ -142,4 +147,12 @@ pub(crate) fn invalid_parameter(key: &str, value: &str, rule: &str) -> Problem {
         "invalid-parameter",
         format!("{key}={value}: must be {rule}"),
     )
+}
+
+/// Returns the `after` value for the next page: the key of this page's last item, if more follow.
+pub(crate) fn next_cursor<T>(page: &[T], has_more: bool, key: fn(&T) -> &str) -> Option<String> {
+    if !has_more {
+        return None;
+    }
+    page.last().map(|last| key(last).to_owned())
 }

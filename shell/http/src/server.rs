@@ -1,4 +1,4 @@
-//! The thread that serves HTTP: accepts within a cap, bounds what a peer may cost, ends in order.
+//! The HTTP thread: accepts connections, enforces their limits, and shuts down gracefully.
 
 use crate::accept::{Accepted, Acceptor};
 use crate::api::App;
@@ -23,7 +23,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
-/// Who is at the other end of a request's connection.
+/// The remote address of a request's connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Peer(pub(crate) SocketAddr);
 
@@ -31,18 +31,18 @@ pub(crate) struct Peer(pub(crate) SocketAddr);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Encrypted;
 
-/// What a peer may cost.
+/// Limits on the connections and the time that clients can use.
 #[derive(Clone, Copy, Debug)]
 pub struct HttpLimits {
-    /// Connections at a time; one more replaces a connection that lacks a login, or else gets 503.
+    /// Maximum open connections. A further one evicts a connection that has not logged in, or else gets 503.
     pub connections: usize,
-    /// Time for a request's head; also how long an idle connection is kept.
+    /// Timeout for reading a request's head, and for an idle connection.
     pub head: Duration,
-    /// Time for a whole request: reading its body and making the answer.
+    /// Timeout for a whole request, from reading its body to producing the response.
     pub request: Duration,
-    /// How long a peer may take no byte of an answer.
+    /// How long a write may wait for a peer that does not read.
     pub stall: Duration,
-    /// Time for requests under way when the server stops.
+    /// How long running requests may continue when the server stops.
     pub stop: Duration,
 }
 
@@ -58,7 +58,7 @@ impl Default for HttpLimits {
     }
 }
 
-/// Largest head of a request, bytes. Also hyper's read buffer.
+/// Maximum size of a request's head, which is also the size of hyper's read buffer.
 const HEAD_BYTES: usize = 32 << 10;
 
 /// A running server.
@@ -68,7 +68,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Serves on `listener` from now on.
+    /// Starts the thread that serves on `listener`.
     pub fn start(
         listener: std::net::TcpListener,
         gateway: Arc<Gateway>,
@@ -94,13 +94,13 @@ impl Server {
             .build()?;
         let adopt = |listener: std::net::TcpListener| {
             let _entered = runtime.enter();
-            listener
-                .set_nonblocking(true)
-                .and_then(|()| TcpListener::from_std(listener))
+            listener.set_nonblocking(true)?;
+            TcpListener::from_std(listener)
         };
-        let https = https
-            .map(|(listener, tls)| adopt(listener).map(|listener| (listener, tls)))
-            .transpose()?;
+        let https = match https {
+            Some((listener, tls)) => Some((adopt(listener)?, tls)),
+            None => None,
+        };
         let acceptor = Acceptor {
             plain: adopt(listener)?,
             https,
@@ -118,7 +118,7 @@ impl Server {
         Ok(Server { thread, stop })
     }
 
-    /// Takes no more requests; those under way have [`HttpLimits::stop`]. Returns when the thread has ended.
+    /// Stops accepting requests, and waits for the thread to end. Running requests may continue for [`HttpLimits::stop`].
     pub fn stop(self) {
         // Without a receiver the thread has ended already.
         let _ = self.stop.send(true);
@@ -126,6 +126,7 @@ impl Server {
     }
 }
 
+/// Starts the background tasks, and serves connections until the server stops.
 async fn accept(
     acceptor: Acceptor,
     app: Arc<App>,
@@ -156,6 +157,7 @@ async fn accept(
         else {
             continue;
         };
+        // Without users nobody logs in, so a missing login is no reason for eviction.
         if tls.is_none() && node.access().is_open() {
             slot.keep();
         }
@@ -208,11 +210,8 @@ impl Connection {
         };
         match tokio::time::timeout(self.limits.head, tls.accept(stream)).await {
             Ok(Ok(stream)) => {
-                self.serve(
-                    Box::new(Monitored::new(stream, Layer::HttpInTls, peer, None)),
-                    Some(Encrypted),
-                )
-                .await
+                let stream = Monitored::new(stream, Layer::HttpInTls, peer, None);
+                self.serve(Box::new(stream), Some(Encrypted)).await
             }
             Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
                 report_handshake(peer, &error)
@@ -245,7 +244,7 @@ impl Connection {
                 .max_buf_size(HEAD_BYTES)
                 .serve_connection(TokioIo::new(stream), service)
         );
-        // Errors are the peer's: it went away, broke HTTP or was too slow. Nothing of ours depends on it.
+        // An error means that the peer left, sent invalid HTTP or was too slow, which needs no action.
         tokio::select! {
             _ = connection.as_mut() => return,
             _ = stopped.wait_for(|stop| *stop) => connection.as_mut().graceful_shutdown(),

@@ -35,29 +35,22 @@ pub(crate) async fn add_configured(
     name: String,
 ) -> Result<(), Problem> {
     // A gateway that is embedded without the runtime gets only the plain queue commands.
-    if app.node.accounts().is_some()
-        && let Reply::Settings(report) = app
-            .gateway
-            .ask(
-                ShardId(0),
-                Command::Settings(SettingsCommand::Show { name }),
-            )
-            .await?
-    {
-        let layers = || {
-            report
-                .rules
-                .iter()
-                .map(|rule| &rule.settings)
-                .chain(&report.own)
-        };
-        settings.0.extend(
-            of_policy(&report.policy, |name| {
-                layers().any(|layer| layer.get(name).is_some())
-            })
-            .0,
-        );
+    if app.node.accounts().is_none() {
+        return Ok(());
     }
+
+    let command = Command::Settings(SettingsCommand::Show { name });
+    let Reply::Settings(report) = app.gateway.ask(ShardId(0), command).await? else {
+        return Ok(());
+    };
+
+    let is_configured = |name: &str| {
+        let patterns = report.rules.iter().map(|rule| &rule.settings);
+        let mut layers = patterns.chain(&report.own);
+        layers.any(|layer| layer.get(name).is_some())
+    };
+    let configured = of_policy(&report.policy, is_configured);
+    settings.0.extend(configured.0);
     Ok(())
 }
 
@@ -122,11 +115,10 @@ pub(crate) fn declaration(name: String, content: Body) -> Result<Command, Proble
         .any(|key| fields.get(*key).is_some_and(Value::is_u64));
     // Beside a limit, `QueuePut` cannot tell a chosen `block` from the default, which an address rule overrides.
     let chooses_block = has_limit && fields.get("full").is_some_and(|full| full == "block");
-    if !chooses_block
-        && fields
-            .iter()
-            .all(|(key, value)| QueueArguments::rule(key).is_some() && value != "")
-    {
+    let fits_queue_put = fields
+        .iter()
+        .all(|(key, value)| QueueArguments::rule(key).is_some() && value != "");
+    if fits_queue_put && !chooses_block {
         return Ok(Command::QueuePut {
             name,
             patch: QueueArguments::from_object(fields)?.into(),

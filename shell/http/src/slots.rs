@@ -9,9 +9,9 @@ use tokio::time::Instant;
 
 /// How long a new connection is safe from eviction. Without this, a flood would evict every client before its login.
 const GRACE: Duration = Duration::from_millis(250);
-/// The same for a connection that has sent credentials.
+/// How long a connection that has sent credentials is safe from eviction.
 const LOGIN_GRACE: Duration = Duration::from_secs(1);
-/// The same while its password may still be waiting to be hashed.
+/// How long a connection is safe while its password may still be waiting to be hashed.
 const BACKLOG_GRACE: Duration = Duration::from_secs(5);
 const RECHECK: Duration = Duration::from_millis(2);
 

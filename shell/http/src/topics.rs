@@ -9,7 +9,7 @@ use crate::api::{Answer, App, Shared, StatusAnswer, created_if, refusal};
 use crate::arguments::{Arguments, Body};
 use crate::problem::Problem;
 use crate::queues::forced;
-use crate::request::ApiRequest;
+use crate::request::{ApiRequest, next_cursor};
 use axum::Json;
 use axum::extract::State;
 use packhorse_api::queues::Removed;
@@ -64,10 +64,7 @@ pub(crate) async fn list_topics(State(app): Shared, request: ApiRequest) -> Answ
     let TopicReply::Topics(reports, more) = ask(&app, &request.caller, command).await? else {
         return Err(Problem::unexpected_reply());
     };
-    let next = reports
-        .last()
-        .filter(|_| more)
-        .map(|last| last.name.clone());
+    let next = next_cursor(&reports, more, |report| &report.name);
     Ok(Json(TopicPage {
         topics: reports.into_iter().map(shapes::topic).collect(),
         next,
@@ -150,10 +147,7 @@ pub(crate) async fn list_subscriptions(
     else {
         return Err(Problem::unexpected_reply());
     };
-    let next = reports
-        .last()
-        .filter(|_| more)
-        .map(|last| last.queue.clone());
+    let next = next_cursor(&reports, more, |report| &report.queue);
     Ok(Json(SubscriptionPage {
         subscriptions: reports.into_iter().map(shapes::subscription).collect(),
         next,

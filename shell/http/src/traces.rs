@@ -40,12 +40,8 @@ pub(crate) async fn export(app: Arc<App>) {
         if ready(&app).is_err() {
             continue;
         }
-        for reply in app
-            .gateway
-            .ask_each(Command::TakeSpans)
-            .await
-            .unwrap_or_default()
-        {
+        let replies = app.gateway.ask_each(Command::TakeSpans).await;
+        for reply in replies.unwrap_or_default() {
             let Reply::Spans(taken) = reply else { continue };
             losses.add(
                 taken.dropped,
@@ -75,7 +71,10 @@ async fn send(collector: &TraceCollector, broker: &str, spans: &[Span]) -> Resul
             ),
             Err(error) => (format!("cannot reach the collector: {error}"), true),
         };
-        sleep(backoff.next().filter(|_| is_transient).ok_or(cause)?).await;
+        match backoff.next() {
+            Some(delay) if is_transient => sleep(delay).await,
+            _ => return Err(cause),
+        }
     }
 }
 

@@ -1,5 +1,6 @@
-//! `/api/v1/transactions`: branches in the words of XA, what they hold, and an operator's decisions on them. What a decision does is
-//! the shards' business; here is who decides and why, for no decision goes without.
+//! `/api/v1/transactions`: XA branches, their messages, and an operator's heuristic decisions.
+//!
+//! The shards carry out a decision. These handlers make sure that it records who made it, and why.
 
 pub(crate) mod forward;
 mod shapes;
@@ -64,7 +65,7 @@ pub(crate) async fn list_transactions(
             );
             return Err(Problem::bad("invalid-parameter", detail));
         }
-        return locals(&app, limit).await.map(Json);
+        return local_transactions(&app, limit).await.map(Json);
     }
     let after = request
         .query
@@ -90,8 +91,8 @@ pub(crate) async fn list_transactions(
     }
 }
 
-/// The first of all shards'.
-async fn locals(app: &App, limit: usize) -> Result<TransactionPage, Problem> {
+/// Returns the first `limit` local transactions of all shards.
+async fn local_transactions(app: &App, limit: usize) -> Result<TransactionPage, Problem> {
     let mut all: Vec<TxReport> = Vec::new();
     for reply in app.ask_each(Command::TxLocals { limit: limit + 1 }).await? {
         let Reply::Transactions(page) = reply else {
@@ -123,33 +124,59 @@ pub(crate) async fn get_transaction(State(app): Shared, request: ApiRequest) -> 
     let xid = xid(&request)?;
     request.query.allow(&["limit", "after", "queue"])?;
     let limit = request.query.limit()?;
-    let (first, mut from) = request
-        .query
-        .given("after")
-        .map_or(Ok((QueueId(0), 0)), |text| place(text))?;
+    let start = match request.query.given("after") {
+        Some(text) => parse_cursor(text)?,
+        None => Cursor {
+            queue: QueueId(0),
+            position: 0,
+        },
+    };
     let reply = app.ask(Command::TxShow { xid }).await?;
     let Reply::Transaction(report) = reply else {
         return Err(refusal(reply));
     };
-    let only = match request.query.get("queue") {
+    let only_queue = match request.query.get("queue") {
         Some(address) => Some(crate::queues::resolve(&app, address).await?),
         None => None,
     };
-    let (mut contents, mut left, mut next) = (Vec::new(), limit, None);
-    // Of what is decided only figures are left.
-    let held = report.view.state.heuristic().is_none();
+
+    read_contents(&app, *report, only_queue, start, limit)
+        .await
+        .map(Json)
+}
+
+/// A position among the messages that a branch has in a queue.
+struct Cursor {
+    queue: QueueId,
+    position: u64,
+}
+
+/// Returns a branch with up to `limit` of its messages, queue after queue.
+async fn read_contents(
+    app: &App,
+    report: TxReport,
+    only_queue: Option<String>,
+    start: Cursor,
+    limit: usize,
+) -> Result<Shown, Problem> {
+    let mut contents = Vec::new();
+    let mut remaining = limit;
+    let mut next = None;
+    let mut from = start.position;
+    // A branch that an operator has decided has only its statistics left.
+    let has_messages = report.view.state.heuristic().is_none();
     for part in report
         .parts
         .iter()
-        .filter(|part| held && part.queue >= first)
+        .filter(|part| has_messages && part.queue >= start.queue)
     {
-        if only.is_some() && part.name != only {
+        if only_queue.is_some() && part.name != only_queue {
             continue;
         }
-        if part.queue != first {
+        if part.queue != start.queue {
             from = 0;
         }
-        if left == 0 {
+        if remaining == 0 {
             next = Some(format!("{}:0", part.queue));
             break;
         }
@@ -157,16 +184,16 @@ pub(crate) async fn get_transaction(State(app): Shared, request: ApiRequest) -> 
             txn: report.view.txn,
             queue: part.queue,
             from,
-            limit: left,
+            limit: remaining,
         };
         let page = match app.ask(command).await? {
             Reply::TxContents(page) => page,
-            // It was decided in this moment, or its queue went.
+            // The branch has just been decided, or the queue was deleted.
             Reply::Refused(_) => continue,
             other => return Err(refusal(other)),
         };
         let found = page.messages.len();
-        left -= found.min(left);
+        remaining -= found.min(remaining);
         contents.push(Contents {
             queue: part.name.clone(),
             queue_id: part.queue.to_string(),
@@ -177,11 +204,11 @@ pub(crate) async fn get_transaction(State(app): Shared, request: ApiRequest) -> 
             break;
         }
     }
-    Ok(Json(Shown {
-        transaction: shapes::transaction(*report),
+    Ok(Shown {
+        transaction: shapes::transaction(report),
         contents,
         next,
-    }))
+    })
 }
 
 /// Heuristically commit an in-doubt branch
@@ -256,17 +283,14 @@ async fn decide(
     }
 }
 
-/// A page in a browser may send a POST of another type to any address without asking first; of this type it may not.
+/// Requires a JSON content type. A web page can post other types to any address without a CORS preflight.
 fn json_only(headers: &HeaderMap) -> Result<(), Problem> {
     let kind = headers
         .get(header::CONTENT_TYPE)
         .and_then(|kind| kind.to_str().ok())
         .unwrap_or("");
-    if kind
-        .split(';')
-        .next()
-        .is_some_and(|kind| kind.trim().eq_ignore_ascii_case("application/json"))
-    {
+    let media_type = kind.split(';').next().unwrap_or_default();
+    if media_type.trim().eq_ignore_ascii_case("application/json") {
         return Ok(());
     }
     let detail = format!("content-type {kind:?}: must be application/json");
@@ -292,15 +316,23 @@ fn parse(text: &str) -> Result<Xid, Problem> {
     Xid::parse(text).map_err(|e| Problem::bad("invalid-xid", format!("{text:?}: {e}")))
 }
 
-/// A place in the contents of a branch, as [`get_transaction`] gives it.
-fn place(text: &str) -> Result<(QueueId, u64), Problem> {
-    let parts = text
-        .split_once(':')
-        .and_then(|(queue, from)| Some((QueueId(queue.parse().ok()?), from.parse().ok()?)));
-    parts.ok_or_else(|| invalid_parameter("after", text, "the `next` value of the previous page"))
+/// Parses the cursor of [`get_transaction`], which is `QUEUE-ID:POSITION`.
+fn parse_cursor(text: &str) -> Result<Cursor, Problem> {
+    if let Some((queue, position)) = text.split_once(':')
+        && let Ok(queue) = queue.parse()
+        && let Ok(position) = position.parse()
+    {
+        return Ok(Cursor {
+            queue: QueueId(queue),
+            position,
+        });
+    }
+
+    let rule = "the `next` value of the previous page";
+    Err(invalid_parameter("after", text, rule))
 }
 
-/// States in one word each, or two words for several: `in-doubt` and `heuristic`.
+/// Parses a comma-separated list of states. `in-doubt` and `heuristic` each stand for several.
 fn states(text: &str) -> Result<Vec<TxState>, Problem> {
     let mut states = Vec::new();
     for word in text.split(',').map(str::trim) {
@@ -327,5 +359,5 @@ fn states(text: &str) -> Result<Vec<TxState>, Problem> {
     Ok(states)
 }
 
-/// Those that are prepared and have no outcome on the disk.
+/// The states of a prepared branch that has no durable outcome yet.
 const IN_DOUBT: [TxState; 2] = [TxState::Prepared, TxState::Deciding];

@@ -9,7 +9,7 @@ use crate::api::{Answer, StatusAnswer, no_method, no_route};
 use crate::arguments::{Arguments, Body};
 use crate::erased::{blocking, erase};
 use crate::problem::Problem;
-use crate::request::ApiRequest;
+use crate::request::{ApiRequest, next_cursor};
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::{Json, Router};
@@ -45,21 +45,17 @@ pub fn offline_request(
     let router = router
         .fallback(erase(no_route))
         .method_not_allowed_fallback(erase(no_method));
-    tokio::runtime::Builder::new_current_thread()
-        .build()?
-        .block_on(async {
-            let Ok(response) = TowerToHyperService::new(router)
-                .call(Request::from_parts(head, body))
-                .await;
-            let (head, body) = response.into_parts();
-            Ok((
-                head.status.as_u16(),
-                axum::body::to_bytes(body, usize::MAX)
-                    .await
-                    .map_err(io::Error::other)?
-                    .into(),
-            ))
-        })
+    let runtime = tokio::runtime::Builder::new_current_thread().build()?;
+    runtime.block_on(async {
+        let Ok(response) = TowerToHyperService::new(router)
+            .call(Request::from_parts(head, body))
+            .await;
+        let (head, body) = response.into_parts();
+        let body = axum::body::to_bytes(body, usize::MAX)
+            .await
+            .map_err(io::Error::other)?;
+        Ok((head.status.as_u16(), body.into()))
+    })
 }
 
 /// Returns the names in the path, and refuses query parameters that are not `known`.
@@ -71,15 +67,9 @@ fn names<const N: usize>(request: &ApiRequest, known: &[&str]) -> Result<[String
 /// Returns the user whom a request names.
 fn find(request: &ApiRequest) -> Result<User, Problem> {
     let [name] = &names(request, &[])?;
-    Ok(shapes::report(
-        name,
-        request
-            .caller
-            .accounts()?
-            .access()
-            .user(name)
-            .ok_or_else(|| Users::not_found(name))?,
-    ))
+    let access = request.caller.accounts()?.access();
+    let user = access.user(name).ok_or_else(|| Users::not_found(name))?;
+    Ok(shapes::report(name, user))
 }
 
 fn page(ApiRequest { caller, query, .. }: &ApiRequest) -> Result<UserPage, Problem> {
@@ -98,10 +88,9 @@ fn page(ApiRequest { caller, query, .. }: &ApiRequest) -> Result<UserPage, Probl
         .take(query.limit()?)
         .map(|(name, user)| shapes::report(name, user))
         .collect();
-    Ok(UserPage {
-        next: rest.next().and(users.last()).map(|last| last.name.clone()),
-        users,
-    })
+    let has_more = rest.next().is_some();
+    let next = next_cursor(&users, has_more, |user| &user.name);
+    Ok(UserPage { users, next })
 }
 
 /// Applies a change off the HTTP thread, because it may hash a password and waits for the disk.
@@ -207,9 +196,10 @@ pub(crate) async fn put_user(request: ApiRequest, body: Body) -> StatusAnswer<Us
     let arguments = UserArguments::parse(body)?;
     request.caller.record_change(shapes::describe(&arguments));
     edit(request.caller, move |users| {
-        let (status, user) = match exists.unwrap_or(users.get(&name).is_some()) {
-            true => (StatusCode::OK, users.get_mut(&name)?),
-            false => (StatusCode::CREATED, users.add(&name, new_user_id())?),
+        let (status, user) = if exists.unwrap_or(users.get(&name).is_some()) {
+            (StatusCode::OK, users.get_mut(&name)?)
+        } else {
+            (StatusCode::CREATED, users.add(&name, new_user_id())?)
         };
         shapes::apply(arguments, user)?;
         Ok((status, Json(shapes::report(&name, user))))
@@ -246,7 +236,8 @@ pub(crate) async fn set_password(request: ApiRequest, body: Body) -> Answer<User
     let ([name], PasswordArguments { password }) =
         (names(&request, &[])?, PasswordArguments::parse(body)?);
     edit_user(request.caller, name, move |user| {
-        hash_password(&password).map(|hash| user.password = Some(hash))
+        user.password = Some(hash_password(&password)?);
+        Ok(())
     })
     .await
 }

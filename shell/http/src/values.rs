@@ -32,22 +32,29 @@ pub fn find_address_setting(typed: &str) -> Result<&'static PolicySetting, Strin
         .map_or(key.as_str(), |(_, name)| name);
     PolicySetting::find(key)
         .or_else(|| PolicySetting::find(&format!("{key}_ms")))
-        .ok_or_else(|| {
-            let names = PolicySetting::ALL.iter().map(|setting| setting.name);
-            match names
-                .clone()
-                .map(|name| (strsim::levenshtein(key, name), name))
-                .min()
-            {
-                Some((distance, near)) if distance <= 1 + key.len() / 4 => {
-                    format!("unknown address setting {typed}; did you mean {near}?")
-                }
-                _ => format!(
-                    "unknown address setting {typed}; expected {}",
-                    names.collect::<Vec<_>>().join(", ")
-                ),
-            }
-        })
+        .ok_or_else(|| describe_unknown_setting(typed, key))
+}
+
+/// Suggests the most similar setting, or lists all. `key` is the normalized form of `typed`.
+fn describe_unknown_setting(typed: &str, key: &str) -> String {
+    let names: Vec<_> = PolicySetting::ALL
+        .iter()
+        .map(|setting| setting.name)
+        .collect();
+    let nearest = names
+        .iter()
+        .map(|name| (strsim::levenshtein(key, name), name))
+        .min();
+
+    if let Some((distance, near)) = nearest
+        && distance <= 1 + key.len() / 4
+    {
+        return format!("unknown address setting {typed}; did you mean {near}?");
+    }
+    format!(
+        "unknown address setting {typed}; expected {}",
+        names.join(", ")
+    )
 }
 
 /// Converts a value as people write it, such as `30s`, `1GiB` or `none`, to the form that a [`PolicyPatch`] takes.
@@ -107,9 +114,9 @@ pub(crate) fn unquote(key: &str, rule: &str, value: &Value) -> Option<Value> {
         parse_flag(text).map(Value::from)
     } else if key.ends_with("_ms") {
         parse_millis(text).ok().map(Value::from)
+    } else if rule.contains("whole number") {
+        parse_count(text).map(Value::from)
     } else {
-        parse_count(text)
-            .filter(|_| rule.contains("whole number"))
-            .map(Value::from)
+        None
     }
 }

@@ -5,7 +5,7 @@ use crate::api::{Answer, App, Shared, StatusAnswer, created_if, refusal};
 use crate::arguments::{Arguments, Body};
 use crate::forwards::ask_as;
 use crate::problem::Problem;
-use crate::request::ApiRequest;
+use crate::request::{ApiRequest, next_cursor};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -13,11 +13,11 @@ use futures_util::future::try_join_all;
 use packhorse_access::Users;
 use packhorse_api::routing::{Vhost, VhostArguments, VhostPage};
 use packhorse_broker::{Command, Reply, RoutingCommand, RoutingReply, VirtualHost};
-use packhorse_model::{Pattern, host_prefix};
+use packhorse_model::host_prefix;
 
 /// Deletions in flight on each shard. They share flushes.
 const CONCURRENT: usize = 256;
-/// While a host's queues are being deleted, its clients, schedules and dead letters can create new ones.
+/// Maximum attempts at a forced deletion. While a host's queues are being deleted, its clients, schedules and dead letters can create new ones.
 const MAX_ATTEMPTS: usize = 20;
 
 impl Arguments for VhostArguments {
@@ -34,19 +34,12 @@ pub(crate) fn definition(name: String, given: &VhostArguments) -> VirtualHost {
     host
 }
 
-fn shape(
-    VirtualHost {
-        name,
-        max_connections,
-        max_queues,
-        ..
-    }: VirtualHost,
-) -> Vhost {
+fn shape(host: VirtualHost) -> Vhost {
     Vhost {
-        prefix: host_prefix(&name),
-        name,
-        max_connections,
-        max_queues,
+        prefix: host_prefix(&host.name),
+        name: host.name,
+        max_connections: host.max_connections,
+        max_queues: host.max_queues,
     }
 }
 
@@ -82,17 +75,16 @@ pub(crate) async fn list_vhosts(
 ) -> Answer<VhostPage> {
     query.allow(&["limit", "after"])?;
     let (all, access) = (all(&app).await?.into_iter().map(shape), app.node.access());
-    let mut rest = all.filter(|it| {
-        Some(&it.name) > query.get("after")
+    let mut rest = all.filter(|host| {
+        Some(&host.name) > query.get("after")
             && access
-                .authorize_host(caller.principal(), &it.prefix)
+                .authorize_host(caller.principal(), &host.prefix)
                 .is_ok()
     });
     let vhosts = Vec::from_iter(rest.by_ref().take(query.limit()?));
-    Ok(Json(VhostPage {
-        next: rest.next().and(vhosts.last()).map(|last| last.name.clone()),
-        vhosts,
-    }))
+    let has_more = rest.next().is_some();
+    let next = next_cursor(&vhosts, has_more, |host| &host.name);
+    Ok(Json(VhostPage { vhosts, next }))
 }
 
 /// Create a virtual host, or replace its limits
@@ -149,21 +141,21 @@ pub(crate) async fn delete_vhost(State(app): Shared, request: ApiRequest) -> Sta
     };
 
     if !app.node.access().is_open() {
-        // They would apply to a later host of the same name.
-        let revoke = move |users: &mut Users| {
-            for name in Vec::from_iter(users.iter().map(|(name, _)| name.to_owned())) {
-                let is_kept = |pattern: &Pattern| !pattern.as_str().starts_with(&prefix);
-                users
-                    .get_mut(&name)?
-                    .permissions
-                    .iter_mut()
-                    .for_each(|all| all.retain(|pattern, _| is_kept(pattern)));
-            }
-            Ok(())
-        };
+        let revoke = move |users: &mut Users| revoke_permissions(users, &prefix);
         crate::users::edit(request.caller, revoke).await?;
     }
     Ok(answer)
+}
+
+/// Removes all permissions in a deleted virtual host, which would otherwise apply to a later one of the same name.
+fn revoke_permissions(users: &mut Users, prefix: &str) -> Result<(), packhorse_access::Error> {
+    let names: Vec<_> = users.iter().map(|(name, _)| name.to_owned()).collect();
+    for name in names {
+        if let Some(permissions) = &mut users.get_mut(&name)?.permissions {
+            permissions.retain(|pattern, _| !pattern.as_str().starts_with(prefix));
+        }
+    }
+    Ok(())
 }
 
 /// Deletes the first queues of a virtual host. Returns whether there may be more.
@@ -184,17 +176,14 @@ async fn delete_queues(app: &App, caller: &Caller, prefix: &str) -> Result<bool,
             .into_iter()
             .map(|queue| queue.name)
             .filter(|name| name.starts_with(prefix));
-        deletions.extend(names.map(|name| {
-            ask_as(
-                app,
-                caller,
-                RoutingCommand::QueueDelete {
-                    name,
-                    if_unused: false,
-                    if_empty: false,
-                },
-            )
-        }));
+        for name in names {
+            let command = RoutingCommand::QueueDelete {
+                name,
+                if_unused: false,
+                if_empty: false,
+            };
+            deletions.push(ask_as(app, caller, command));
+        }
     }
     Ok(try_join_all(deletions).await?.len() >= CONCURRENT)
 }

@@ -1,4 +1,6 @@
-//! A blocking HTTPS client. ureq's own TLS support cannot take a rustls configuration.
+//! A blocking HTTPS client, for the command line and for identity providers.
+//!
+//! [`agent`] is the only entry point. It gives ureq a transport that uses a configuration from `packhorse-tls`, because ureq's own TLS support cannot take a rustls configuration.
 
 use packhorse_tls::rustls::pki_types::ServerName;
 use packhorse_tls::rustls::{ClientConfig, ClientConnection, StreamOwned};
@@ -16,17 +18,22 @@ pub fn agent(
     tls: Arc<ClientConfig>,
     name: ServerName<'static>,
 ) -> ureq::Agent {
-    ureq::Agent::with_parts(
-        config,
-        ().chain(TcpConnector::default()).chain(Tls(tls, name)),
-        DefaultResolver::default(),
-    )
+    let tls = TlsConnector {
+        config: tls,
+        server_name: name,
+    };
+    let connector = ().chain(TcpConnector::default()).chain(tls);
+    ureq::Agent::with_parts(config, connector, DefaultResolver::default())
 }
 
+/// Wraps each TCP connection in TLS.
 #[derive(Debug)]
-struct Tls(Arc<ClientConfig>, ServerName<'static>);
+struct TlsConnector {
+    config: Arc<ClientConfig>,
+    server_name: ServerName<'static>,
+}
 
-impl<In: Transport> Connector<In> for Tls {
+impl<In: Transport> Connector<In> for TlsConnector {
     type Out = Https;
 
     fn connect(
@@ -35,8 +42,8 @@ impl<In: Transport> Connector<In> for Tls {
         tcp: Option<In>,
     ) -> Result<Option<Https>, ureq::Error> {
         let Some(tcp) = tcp else { return Ok(None) };
-        let connection =
-            ClientConnection::new(Arc::clone(&self.0), self.1.clone()).map_err(io::Error::other)?;
+        let connection = ClientConnection::new(Arc::clone(&self.config), self.server_name.clone())
+            .map_err(io::Error::other)?;
         let socket = TransportAdapter::new(tcp.boxed(), Arc::clone(&details.current_time));
         let buffers = LazyBuffers::new(
             details.config.input_buffer_size(),

@@ -12,9 +12,10 @@ pub(crate) fn check(access: &Access, headers: &HeaderMap) -> Result<(), Problem>
     if access.is_open() {
         check_host(host)?;
     }
-    text(header::ORIGIN).map_or(Ok(()), |origin| {
-        check_origin(origin, host, &access.policy().allowed_origins)
-    })
+    if let Some(origin) = text(header::ORIGIN) {
+        check_origin(origin, host, &access.policy().allowed_origins)?;
+    }
+    Ok(())
 }
 
 /// Refuses any name that a page could have pointed at this machine.
@@ -42,11 +43,10 @@ fn check_origin(origin: &str, host: &str, allowed: &[String]) -> Result<(), Prob
     let is_own = origin
         .split_once("://")
         .is_some_and(|(_, authority)| authority.eq_ignore_ascii_case(host));
-    if is_own
-        || allowed
-            .iter()
-            .any(|allowed| allowed.trim_end_matches('/').eq_ignore_ascii_case(origin))
-    {
+    let is_listed = allowed
+        .iter()
+        .any(|allowed| allowed.trim_end_matches('/').eq_ignore_ascii_case(origin));
+    if is_own || is_listed {
         return Ok(());
     }
     let detail =

@@ -8,6 +8,7 @@ use packhorse_auth::{Accounts, TOKEN_PREFIX};
 use packhorse_broker::Command;
 use std::sync::{Arc, OnceLock};
 
+/// The user of a request. If the request is a change, dropping the last clone writes its audit line.
 #[derive(Clone)]
 pub(crate) struct Caller(Arc<Call>);
 
@@ -26,35 +27,24 @@ struct Call {
 /// Logging on drop also covers a client that disconnects before its change is answered.
 impl Drop for Call {
     fn drop(&mut self) {
-        if !self.method.is_safe() {
-            let (user, peer, status, change) = (
-                self.principal.name(),
-                &*self.peer,
-                self.status.get(),
-                self.change.get(),
-            );
-            // Someone may try to revoke a token by its secret instead of its name.
-            let path = match self.uri.path().split_once("/tokens/") {
-                Some((user, token)) if token.starts_with(TOKEN_PREFIX) => {
-                    &format!("{user}/tokens/(hidden)")
-                }
-                _ if self
-                    .uri
-                    .path()
-                    .strip_prefix("/api/v1/bridges/")
-                    .is_some_and(crate::has_credentials) =>
-                {
-                    "/api/v1/bridges/(hidden)"
-                }
-                _ => self.uri.path(),
-            };
-            let query = self
-                .uri
-                .query()
-                .map(audited_parameters)
-                .filter(|query| !query.is_empty());
-            tracing::info!(target: "audit", user, peer, status, change, query, "audit: {} {path:.1000}", self.method);
+        if self.method.is_safe() {
+            return;
         }
+
+        let user = self.principal.name();
+        let peer = &*self.peer;
+        let status = self.status.get();
+        let change = self.change.get();
+        let path = audited_path(self.uri.path());
+        let query = self
+            .uri
+            .query()
+            .map(audited_parameters)
+            .filter(|query| !query.is_empty());
+        tracing::info!(
+            target: "audit", user, peer, status, change, query,
+            "audit: {} {path:.1000}", self.method
+        );
     }
 }
 
@@ -71,6 +61,21 @@ fn audited_parameters(query: &str) -> String {
         .filter(is_known)
         .collect::<Vec<_>>()
         .join("&")
+}
+
+/// Hides a secret that was given in place of a name: a token itself, or the URL of a bridge.
+fn audited_path(path: &str) -> String {
+    if let Some((user, token)) = path.split_once("/tokens/")
+        && token.starts_with(TOKEN_PREFIX)
+    {
+        return format!("{user}/tokens/(hidden)");
+    }
+    if let Some(bridge) = path.strip_prefix("/api/v1/bridges/")
+        && crate::has_credentials(bridge)
+    {
+        return "/api/v1/bridges/(hidden)".into();
+    }
+    path.into()
 }
 
 impl Caller {
@@ -142,7 +147,7 @@ impl Caller {
         }
     }
 
-    /// Adds what the path does not say to the audit line. It must contain no secret.
+    /// Adds a description of the change to the audit line. It must contain no secret.
     pub(crate) fn record_change(&self, change: String) {
         self.0.change.get_or_init(|| change);
     }

@@ -11,12 +11,11 @@ const RETRIES: u32 = 40;
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) async fn check(app: &App, method: &Method, route: &str) -> Result<(), Problem> {
-    if method.is_safe()
-        || !app
-            .node
-            .accounts()
-            .is_some_and(|accounts| accounts.is_shared())
-    {
+    let has_shared_users = app
+        .node
+        .accounts()
+        .is_some_and(|accounts| accounts.is_shared());
+    if method.is_safe() || !has_shared_users {
         return Ok(());
     }
     let grants_access = match route.trim_start_matches("/api/v1/") {
@@ -25,17 +24,18 @@ pub(super) async fn check(app: &App, method: &Method, route: &str) -> Result<(),
         "queues/{name}" | "topics/{name}" | "subscriptions" | "subscriptions/{name}" => false,
         _ => return Ok(()),
     };
-    let mut retries = 0..RETRIES;
+    let mut retries = 0;
     loop {
-        match app
-            .ask(Command::Network(NetworkCommand::Users(
-                UserCommand::CheckGuest { grants_access },
-            )))
-            .await?
-        {
-            Reply::Network(_) => return Ok(()),
-            refused if retries.next().is_none() => return Err(refusal(refused)),
-            _ => tokio::time::sleep(RETRY_INTERVAL).await,
+        let command = NetworkCommand::Users(UserCommand::CheckGuest { grants_access });
+        let reply = app.ask(Command::Network(command)).await?;
+        if let Reply::Network(_) = reply {
+            return Ok(());
         }
+        if retries == RETRIES {
+            return Err(refusal(reply));
+        }
+
+        retries += 1;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }

@@ -5,7 +5,7 @@ use crate::problem::Problem;
 use axum::http::{HeaderMap, StatusCode, header};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use packhorse_access::{Attempt, Channel, Principal, Proof, Provider, Verdict};
+use packhorse_access::{Access, Attempt, Channel, Principal, Proof, Provider, Verdict};
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
@@ -43,30 +43,34 @@ pub(crate) async fn authenticate(
     if scheme.eq_ignore_ascii_case("basic") {
         let pair = decode_basic(credentials.trim()).ok_or_else(missing)?;
         let (user, password) = pair.split_once(':').ok_or_else(missing)?;
-        Ok((
-            check_password(node, channel, user, password).await?,
-            Scheme::Basic,
-        ))
+        let principal = check_password(node, channel, user, password).await?;
+        Ok((principal, Scheme::Basic))
     } else if scheme.eq_ignore_ascii_case("bearer") {
-        if let Some(principal) = access.token_owner(credentials.trim(), crate::node::wall_ms()) {
-            return Ok((principal, Scheme::Bearer));
-        }
-        if access.provider_for("", credentials.trim()) == Some(Provider::Oidc) {
-            return Ok((
-                check_password(node, channel, "", credentials.trim()).await?,
-                Scheme::Bearer,
-            ));
-        }
-        // A token cannot be guessed, but throttling also keeps failures from flooding the log.
-        check(
-            node,
-            &Arc::new(access.attempt(channel, "", Proof::Checked(false))),
-        )
-        .await?;
-        Err(refuse(channel, "unknown or expired token"))
+        let principal = check_token(node, &access, channel, credentials.trim()).await?;
+        Ok((principal, Scheme::Bearer))
     } else {
         Err(missing())
     }
+}
+
+/// Accepts a token of a local user, or one that the OpenID Connect provider has issued.
+async fn check_token(
+    node: &Node,
+    access: &Access,
+    channel: &Channel,
+    token: &str,
+) -> Result<Principal, Problem> {
+    if let Some(principal) = access.token_owner(token, crate::node::wall_ms()) {
+        return Ok(principal);
+    }
+    if access.provider_for("", token) == Some(Provider::Oidc) {
+        return check_password(node, channel, "", token).await;
+    }
+
+    // A token cannot be guessed, but throttling also keeps failures from flooding the log.
+    let failed_attempt = Arc::new(access.attempt(channel, "", Proof::Checked(false)));
+    check(node, &failed_attempt).await?;
+    Err(refuse(channel, "unknown or expired token"))
 }
 
 /// Fails if secrets must not be sent over the connection.
@@ -105,12 +109,13 @@ fn refuse(channel: &Channel, failure: &str) -> Problem {
     )
 }
 
-/// Some clients, such as Python's requests, encode credentials as Latin-1.
+/// Decodes credentials as UTF-8, or else as Latin-1, which clients such as Python's requests send.
 fn decode_basic(credentials: &str) -> Option<String> {
     let text = String::from_utf8(STANDARD.decode(credentials).ok()?);
     Some(text.unwrap_or_else(|error| error.as_bytes().iter().copied().map(char::from).collect()))
 }
 
+/// Waits for the checker's verdict on a login. Fails if the checker is overloaded.
 async fn check(node: &Node, attempt: &Arc<Attempt>) -> Result<Verdict, Problem> {
     let Some(checker) = node.checker() else {
         return Ok(Verdict::Wrong);
@@ -120,15 +125,15 @@ async fn check(node: &Node, attempt: &Arc<Attempt>) -> Result<Verdict, Problem> 
         // The client may have gone.
         let _ = sender.send(verdict);
     });
-    verdict
-        .await
-        .ok()
-        .filter(|verdict| *verdict != Verdict::Busy)
-        .ok_or_else(|| {
-            let detail = format!("{}; try again", attempt.why_unchecked());
-            match attempt.provider {
-                Some(_) => Problem::unavailable("provider-unavailable", detail),
-                None => Problem::new(StatusCode::TOO_MANY_REQUESTS, "too-many-logins", detail),
-            }
-        })
+    if let Ok(verdict) = verdict.await
+        && verdict != Verdict::Busy
+    {
+        return Ok(verdict);
+    }
+
+    let detail = format!("{}; try again", attempt.why_unchecked());
+    Err(match attempt.provider {
+        Some(_) => Problem::unavailable("provider-unavailable", detail),
+        None => Problem::new(StatusCode::TOO_MANY_REQUESTS, "too-many-logins", detail),
+    })
 }

@@ -4,7 +4,7 @@ use crate::routes::RULES;
 use axum::http::Method;
 use serde::Serialize;
 
-/// The OpenAPI document shows this as `x-access`. Administrators pass every rule.
+/// The access rule of a route, which the OpenAPI document shows as `x-access`. Administrators pass every rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Rule {
@@ -25,7 +25,7 @@ impl Rule {
         if cfg!(feature = "failpoints") && route.starts_with("/api/v1/failpoints") {
             return Some(Rule::Admin);
         }
-        // Its handler goes by the rules of the routes that do the same.
+        // RabbitMQ's handlers call the service, which then applies the rule of each route that they use.
         if crate::rabbitmq::has_route(route) {
             return Some(Rule::Login);
         }
@@ -36,12 +36,12 @@ impl Rule {
         };
         RULES
             .iter()
-            .find(|rule| (rule.0, rule.1) == (method, route))
-            .map(|rule| rule.2)
+            .find(|(rule_method, path, _)| *rule_method == method && *path == route)
+            .map(|(_, _, rule)| *rule)
     }
 
     /// Returns whether the route has a rule for any method.
     pub(super) fn exists_for(route: &str) -> bool {
-        RULES.iter().any(|rule| rule.1 == route)
+        RULES.iter().any(|(_, path, _)| *path == route)
     }
 }

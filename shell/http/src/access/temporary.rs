@@ -14,11 +14,8 @@ const NAME_BYTES: usize = KIND_BYTES + 32 + 1 + 32;
 pub(crate) fn hide_temporary_names(mut text: &str) -> String {
     let mut hidden = String::with_capacity(text.len());
     while let Some(at) = text.find(PREFIX) {
-        if text
-            .get(at..at + NAME_BYTES)
-            .and_then(Temporary::parse)
-            .is_some()
-        {
+        let candidate = text.get(at..at + NAME_BYTES);
+        if candidate.and_then(Temporary::parse).is_some() {
             hidden.extend([&text[..at + KIND_BYTES], "(hidden)"]);
             text = &text[at + NAME_BYTES..];
         } else {
@@ -36,8 +33,6 @@ pub(super) async fn hide_in(response: Response) -> Response {
         return StatusCode::INTERNAL_SERVER_ERROR.into_response();
     };
     head.headers.remove(header::CONTENT_LENGTH);
-    Response::from_parts(
-        head,
-        Body::from(hide_temporary_names(&String::from_utf8_lossy(&bytes))),
-    )
+    let text = hide_temporary_names(&String::from_utf8_lossy(&bytes));
+    Response::from_parts(head, Body::from(text))
 }

@@ -21,20 +21,19 @@ impl BlockedLinks {
             let Reply::Blocked(causes) = reply else {
                 return Err(refusal(reply));
             };
-            all.extend(causes.iter().flat_map(|cause| {
-                cause
-                    .links
-                    .iter()
-                    .map(|link| (*link, cause.address.clone()))
-            }));
+            for cause in &causes {
+                let links = cause.links.iter();
+                all.extend(links.map(|link| (*link, cause.address.clone())));
+            }
         }
         Ok(BlockedLinks(all))
     }
 
     /// Returns the state of a link, or of all links of a connection.
     pub(super) fn state(&self, id: ClientId) -> BlockedState {
+        let is_connection = id.number == 0;
         let belongs =
-            |link: ClientId| link == id || id.number == 0 && link.connection == id.connection;
+            |link: ClientId| link == id || (is_connection && link.connection == id.connection);
         let causes = self
             .0
             .range((id, None)..)

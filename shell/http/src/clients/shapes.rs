@@ -2,112 +2,57 @@
 
 use super::Found;
 use packhorse_api::clients::{Client, Connection, Link, Session};
-use packhorse_broker::{ClientReport, ConnectionReport, LinkReport};
+use packhorse_broker::ConnectionReport;
 
-fn client(
-    ConnectionReport {
-        peer,
-        user,
-        container,
-        ..
-    }: ConnectionReport,
-) -> Client {
+fn client(connection: ConnectionReport) -> Client {
     Client {
-        peer,
-        user,
-        container,
+        peer: connection.peer,
+        user: connection.user,
+        container: connection.container,
     }
 }
 
-pub(super) fn connection(
-    (
-        blocked,
-        ClientReport {
-            id,
-            connection,
-            links,
-            ..
-        },
-    ): Found,
-) -> Connection {
-    let ConnectionReport {
-        protocol,
-        encrypted,
-        age_ms,
-        sessions,
-        published_total,
-        delivered_total,
-        ..
-    } = connection;
+pub(super) fn connection(Found { report, blocked }: Found) -> Connection {
+    let connection = report.connection;
     Connection {
-        id: id.to_string(),
+        id: report.id.to_string(),
         properties: connection.properties.iter().cloned().collect(),
         vhost: Some(connection.virtual_host.clone()),
+        protocol: connection.protocol.into(),
+        encrypted: connection.encrypted,
+        age_ms: connection.age_ms,
+        sessions: connection.sessions,
+        published_total: connection.published_total,
+        delivered_total: connection.delivered_total,
         client: client(connection),
-        protocol: protocol.into(),
-        encrypted,
-        age_ms,
-        sessions,
-        published_total,
-        delivered_total,
-        links,
+        links: report.links,
         blocked,
     }
 }
 
-pub(super) fn session(
-    (
-        _,
-        ClientReport {
-            id,
-            connection,
-            links,
-            ..
-        },
-    ): Found,
-) -> Session {
+pub(super) fn session(Found { report, .. }: Found) -> Session {
     Session {
-        id: id.to_string(),
-        connection: id.connection.to_string(),
-        client: client(connection),
-        links,
+        id: report.id.to_string(),
+        connection: report.id.connection.to_string(),
+        client: client(report.connection),
+        links: report.links,
     }
 }
 
-pub(super) fn link(
-    (
-        blocked,
-        ClientReport {
-            id,
-            connection,
-            link,
-            ..
-        },
-    ): Found,
-) -> Link {
-    let LinkReport {
-        session,
-        name,
-        role,
-        address,
-        queue,
-        selector,
-        credit,
-        unsettled,
-        ..
-    } = link.unwrap_or_default();
+pub(super) fn link(Found { report, blocked }: Found) -> Link {
+    let link = report.link.unwrap_or_default();
     Link {
-        id: id.to_string(),
-        connection: id.connection.to_string(),
-        session: session.to_string(),
-        client: client(connection),
-        name,
-        role: role.into(),
-        address,
-        queue,
-        selector,
-        credit,
-        unsettled,
+        id: report.id.to_string(),
+        connection: report.id.connection.to_string(),
+        session: link.session.to_string(),
+        client: client(report.connection),
+        name: link.name,
+        role: link.role.into(),
+        address: link.address,
+        queue: link.queue,
+        selector: link.selector,
+        credit: link.credit,
+        unsettled: link.unsettled,
         blocked,
     }
 }

@@ -50,7 +50,7 @@ struct Action {
     rights: rights::Grid,
     preview: Option<definitions::Preview>,
     request: Request<Untyped>,
-    /// The inputs are added to this.
+    /// The fixed part of the request's body, to which the inputs are added.
     body: Value,
     /// The notice after success.
     done: &'static str,
@@ -66,7 +66,7 @@ struct Dialog<'a> {
     error: Option<&'a str>,
 }
 
-/// The query names the subject. `form` is empty until it is submitted.
+/// Builds the action called `name`, on the object that the query names. `form` is empty until it is submitted.
 async fn describe(visit: &Visit, name: &str, form: &Fields) -> Result<Action, Problem> {
     let query = &visit.query;
     let mut action = match name {
@@ -122,10 +122,9 @@ async fn describe(visit: &Visit, name: &str, form: &Fields) -> Result<Action, Pr
             ));
         }
     };
-    if name.ends_with("-messages")
-        && query.get("sequence").is_empty()
-        && form.find("csrf").is_none()
-    {
+    let is_bulk = name.ends_with("-messages") && query.get("sequence").is_empty();
+    let is_submitted = form.find("csrf").is_some();
+    if is_bulk && !is_submitted {
         action
             .consequence
             .insert_str(0, &messages::count(visit).await?);
@@ -143,16 +142,7 @@ pub(super) async fn ask(visit: Visit, Path(name): Path<String>) -> Response {
         )));
     }
     let action = describe(&visit, &name, &Fields::default()).await;
-    visit.respond(action.map(|action| {
-        Page::new(
-            &action.title,
-            &Dialog {
-                visit: &visit,
-                action: &action,
-                error: None,
-            },
-        )
-    }))
+    visit.respond(action.map(|action| action.dialog(&visit, None)))
 }
 
 pub(super) async fn perform(visit: Visit, Path(name): Path<String>, body: Body) -> Response {
@@ -180,27 +170,15 @@ async fn try_perform(visit: &Visit, name: &str, body: Body) -> Result<Response, 
         }
         Err(problem) => Some(problem),
     };
-    action
-        .inputs
-        .iter_mut()
-        .for_each(|input| input.value = form.get(input.name).into());
-    let (error, status) = problem
-        .as_ref()
-        .map(|problem| (&*problem.detail, problem.status))
-        .unzip();
-    let page = Page::new(
-        &action.title,
-        &Dialog {
-            visit,
-            action: &action,
-            error,
-        },
-    );
-    Ok(visit.respond(Ok(page.with_status(status.unwrap_or_default()))))
+    // Show the form again, with what the user has typed.
+    for input in &mut action.inputs {
+        input.value = form.get(input.name).into();
+    }
+    Ok(visit.respond(Ok(action.dialog(visit, problem.as_ref()))))
 }
 
 enum Outcome {
-    /// With the notice.
+    /// The action has succeeded. The next page shows this notice.
     Done(String),
     /// The page of operations shows the progress or the failure.
     Continues,
@@ -229,15 +207,30 @@ impl Action {
         self.inputs.iter().any(|input| input.advanced)
     }
 
+    /// Renders the form, with the error of its last submission.
+    fn dialog(&self, visit: &Visit, problem: Option<&Problem>) -> Page {
+        let dialog = Dialog {
+            visit,
+            action: self,
+            error: problem.map(|problem| problem.detail.as_str()),
+        };
+        let status = problem.map_or(StatusCode::OK, |problem| problem.status);
+        Page::new(&self.title, &dialog).with_status(status)
+    }
+
     async fn import(&mut self, visit: &Visit, form: &Fields) -> Result<Outcome, Problem> {
-        Ok(match definitions::submit(visit, form).await? {
-            (true, result) if result.changes.operation.is_some() => Outcome::Continues,
-            (true, result) => Outcome::Done(format!("Definitions imported: {}.", result.summary())),
-            (false, preview) => {
-                (self.button, self.preview) = ("Import", Some(preview));
-                Outcome::Previewed
-            }
-        })
+        let (is_applied, preview) = definitions::submit(visit, form).await?;
+        if !is_applied {
+            self.button = "Import";
+            self.preview = Some(preview);
+            return Ok(Outcome::Previewed);
+        }
+        if preview.changes.operation.is_some() {
+            return Ok(Outcome::Continues);
+        }
+
+        let notice = format!("Definitions imported: {}.", preview.summary());
+        Ok(Outcome::Done(notice))
     }
 
     async fn run(&self, visit: &Visit, form: &Fields) -> Result<Outcome, Problem> {
@@ -263,6 +256,7 @@ impl Action {
         })
     }
 
+    /// Describes a success, with the details that the type of its response offers.
     fn notice(&self, answer: &Value) -> String {
         if let Ok(NewToken { name, token, .. }) = NewToken::from_json(answer) {
             return format!("Copy the token {name} now, because it cannot be shown again: {token}");
@@ -276,7 +270,9 @@ impl Action {
         }) = Operation::from_json(answer)
         {
             details.push(messages.of("message"));
-            details.extend((skipped > 0).then(|| format!("{} skipped", skipped.grouped())));
+            if skipped > 0 {
+                details.push(format!("{} skipped", skipped.grouped()));
+            }
             details.extend(detail.filter(|detail| !detail.is_empty()));
         } else if let Ok(Removed { messages, .. }) = Removed::from_json(answer) {
             details.push(messages.of("message"));
@@ -285,10 +281,9 @@ impl Action {
         } else if let Ok(Reloaded {
             restart_required: names,
         }) = Reloaded::from_json(answer)
+            && !names.is_empty()
         {
-            details.extend(
-                (!names.is_empty()).then(|| format!("restart to apply {}", names.join(", "))),
-            );
+            details.push(format!("restart to apply {}", names.join(", ")));
         }
         details.extend(scope::describe(answer));
         let details = details.join("; ");

@@ -9,16 +9,16 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use packhorse_api::nodes::split_id;
 
-/// The type is always `application/octet-stream`, so that no body runs as a page.
+/// Responds with a file. Its type is always `application/octet-stream`, so that no body runs as a page.
 fn attachment(visit: &Visit, name: &str, content: Result<Bytes, Problem>) -> Response {
     let disposition = [(
         header::CONTENT_DISPOSITION,
         format!("attachment; filename=\"{name}\""),
     )];
-    content.map_or_else(
-        |problem| visit.respond(Err(problem)),
-        |content| (disposition, content).into_response(),
-    )
+    match content {
+        Ok(content) => (disposition, content).into_response(),
+        Err(problem) => visit.respond(Err(problem)),
+    }
 }
 
 pub(super) async fn definitions(visit: Visit) -> Response {
@@ -27,18 +27,11 @@ pub(super) async fn definitions(visit: Visit) -> Response {
 }
 
 pub(super) async fn body(visit: Visit) -> Response {
-    let number = String::from_iter(
-        visit
-            .query
-            .get("sequence")
-            .chars()
-            .take_while(char::is_ascii_digit),
-    );
-    attachment(
-        &visit,
-        &format!("message-{number}.bin"),
-        read_body(&visit).await,
-    )
+    let sequence = visit.query.get("sequence");
+    let number: String = sequence.chars().take_while(char::is_ascii_digit).collect();
+
+    let content = read_body(&visit).await;
+    attachment(&visit, &format!("message-{number}.bin"), content)
 }
 
 async fn read_body(visit: &Visit) -> Result<Bytes, Problem> {

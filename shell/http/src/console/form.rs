@@ -52,14 +52,12 @@ impl Fields {
 
 /// Appends the parameters that are not empty.
 pub(super) fn url(path: &str, parameters: &[(&str, &str)]) -> String {
-    parameters
-        .iter()
-        .filter(|(_, value)| !value.is_empty())
-        .fold(path.into(), |url, (name, value)| {
-            format!(
-                "{url}{}{name}={}",
-                if url.contains('?') { '&' } else { '?' },
-                encode(value)
-            )
-        })
+    let mut url = path.to_owned();
+    for (name, value) in parameters {
+        if !value.is_empty() {
+            let separator = if url.contains('?') { '&' } else { '?' };
+            url += &format!("{separator}{name}={}", encode(value));
+        }
+    }
+    url
 }

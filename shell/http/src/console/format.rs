@@ -24,10 +24,8 @@ impl Number for u64 {
     }
 
     fn as_size(&self) -> String {
-        match [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")]
-            .into_iter()
-            .find(|(bits, _)| self >> bits > 0)
-        {
+        let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
+        match units.into_iter().find(|(bits, _)| self >> bits > 0) {
             Some((bits, unit)) => format!("{:.1} {unit}", *self as f64 / f64::from(bits).exp2()),
             None => format!("{self} B"),
         }
@@ -78,14 +76,16 @@ impl Text for str {
             .split(' ')
             .next()
             .is_some_and(|word| word.contains('_'));
-        let mut chars = self.trim_end_matches('.').chars().peekable();
-        chars
-            .next_if(|_| !begins_with_key)
-            .into_iter()
-            .flat_map(char::to_uppercase)
-            .chain(chars)
-            .chain(['.'])
-            .collect()
+        let mut chars = self.trim_end_matches('.').chars();
+
+        // The name of a setting keeps its case.
+        let mut sentence = String::new();
+        if !begins_with_key && let Some(first) = chars.next() {
+            sentence.extend(first.to_uppercase());
+        }
+        sentence.extend(chars);
+        sentence.push('.');
+        sentence
     }
 
     fn pieces(&self) -> Vec<Piece<'_>> {
@@ -124,9 +124,10 @@ impl Text for str {
     }
 
     fn shortened(&self, limit: usize) -> String {
-        self.char_indices()
-            .nth(limit)
-            .map_or_else(|| self.into(), |(at, _)| format!("{}…", &self[..at]))
+        match self.char_indices().nth(limit) {
+            Some((end, _)) => format!("{}…", &self[..end]),
+            None => self.into(),
+        }
     }
 }
 
@@ -137,7 +138,9 @@ fn find_end(text: &str, end: char) -> Option<usize> {
         match c {
             '\'' if end == '`' => is_literal = !is_literal,
             _ if is_literal => {}
-            '\\' => _ = chars.next(),
+            '\\' => {
+                chars.next();
+            }
             _ if c == end => return Some(at),
             _ => {}
         }
@@ -176,7 +179,8 @@ pub(super) fn amount(value: Option<f64>) -> String {
 }
 
 pub(super) fn amounts(rates: &super::meters::Rates) -> [String; 2] {
-    <[_; 2]>::from(rates.unzip()).map(amount)
+    let (incoming, outgoing) = rates.unzip();
+    [amount(incoming), amount(outgoing)]
 }
 
 /// Shows 16 bytes per line, as `hexdump -C` does.
@@ -208,6 +212,7 @@ pub(super) fn indent_json(text: &str) -> Option<String> {
         } else {
             let closes = matches!(c, '}' | ']');
             depth -= usize::from(closes);
+            // A line ends after an opening bracket or a comma, and before a closing bracket, but not within `{}` or `[]`.
             if out.ends_with(['{', '[', ',']) != closes {
                 out.extend(["\n", &"  ".repeat(depth)]);
             } else if out.ends_with(':') {

@@ -17,7 +17,7 @@ pub(super) const RANGES: [(&str, Duration, Duration); 3] = [
 /// Minimum time between samples, however many pages are open.
 pub(super) const SPACING: Duration = Duration::from_millis(1800);
 const MAX_SERIES: usize = 300;
-/// What is sampled even if no page is open: so many queues that need attention, and as many busy ones.
+/// Even if no page is open, this many queues that need attention are sampled, and as many busy ones.
 const BACKGROUND_QUEUES: usize = 100;
 const BACKGROUND_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -57,7 +57,7 @@ impl Sample {
     }
 }
 
-/// The key `None` is the whole broker.
+/// The samples of each queue, in one series for each of the [`RANGES`]. The key `None` is the whole broker.
 #[derive(Default)]
 pub(super) struct History(Mutex<SortedMap<Option<QueueId>, [VecDeque<Sample>; RANGES.len()]>>);
 
@@ -70,10 +70,11 @@ impl History {
         for (key, sample) in samples {
             for (series, (_, length, spacing)) in all.entry(key).or_default().iter_mut().zip(RANGES)
             {
-                while series
-                    .pop_front_if(|first| first.at + length < sample.at)
-                    .is_some()
-                {}
+                while let Some(first) = series.front()
+                    && first.at + length < sample.at
+                {
+                    series.pop_front();
+                }
                 if series
                     .back()
                     .is_none_or(|last| sample.at >= last.at + spacing)
@@ -82,7 +83,9 @@ impl History {
                 }
             }
         }
-        if let Some(excess @ 1..) = all.len().checked_sub(MAX_SERIES) {
+        // Forget the queues that were sampled least recently.
+        if all.len() > MAX_SERIES {
+            let excess = all.len() - MAX_SERIES;
             let mut queues = Vec::from_iter(
                 all.iter()
                     .filter_map(|(key, series)| Some((series[0].back()?.at, (*key)?))),
@@ -117,7 +120,9 @@ impl History {
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner);
         let mut samples = all.get(&key)?[0].iter().rev();
-        Some(samples.next()?.rates_since(samples.next()?))
+        let latest = samples.next()?;
+        let previous = samples.next()?;
+        Some(latest.rates_since(previous))
     }
 
     /// Adds a sample of a queue, or of the whole broker.
@@ -136,9 +141,11 @@ pub(super) async fn sample(console: Arc<Console>) {
         console.connection_meters.expire();
         for order in [QueueOrder::Attention, QueueOrder::Enqueued] {
             let query = SurveyQuery::new(QueueFilter::Lasting, order, BACKGROUND_QUEUES);
-            let (Ok(survey), now) = (survey(&console.app, query).await, Instant::now()) else {
+            let Ok(survey) = survey(&console.app, query).await else {
                 break;
             };
+
+            let now = Instant::now();
             let all = survey
                 .queues
                 .iter()

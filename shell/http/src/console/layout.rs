@@ -89,11 +89,8 @@ impl Page {
             notice,
         };
         // Templates have no reordering characters of their own, so the whole page can be escaped.
-        (
-            self.status,
-            Html(escape_where(&layout.to_string(), reorders).into_owned()),
-        )
-            .into_response()
+        let html = escape_where(&layout.to_string(), reorders).into_owned();
+        (self.status, Html(html)).into_response()
     }
 }
 

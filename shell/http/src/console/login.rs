@@ -28,7 +28,7 @@ const FORM_BYTES: usize = 16 << 10;
 struct Login<'a> {
     user: &'a str,
     error: Option<&'a str>,
-    /// The form is also shown under other paths.
+    /// Where the form is posted. It must be explicit, because the form is also shown under other paths.
     action: String,
     /// Where single sign-on begins, if it is configured.
     sso_url: Option<String>,
@@ -85,17 +85,22 @@ pub(super) fn form_page(
             sso_url,
         },
     );
-    page.with_status(error.map_or(StatusCode::OK, |_| StatusCode::FORBIDDEN))
-        .for_anyone(console)
+    let status = if error.is_some() {
+        StatusCode::FORBIDDEN
+    } else {
+        StatusCode::OK
+    };
+    page.with_status(status).for_anyone(console)
 }
 
+/// Checks the submitted password, and returns the cookie of a new session.
 async fn check_form(console: &Console, head: &Parts, form: &Fields) -> Result<String, Problem> {
     let (node, channel) = (&console.app.node, channel(&head.extensions));
     require_privacy(node, &channel)?;
     if let Some(slot) = head.extensions.get::<Arc<Slot>>() {
         slot.begin_login();
     }
-    // Taken first, so that a session cannot outlive a change of the password during the check.
+    // The users are read before the check, so that a password change during it also ends the new session.
     let access = node.access();
     let principal = check_password(
         node,
@@ -132,7 +137,7 @@ pub(super) async fn log_out(visit: Visit, head: Parts, body: Body) -> Response {
     redirect_with_cookie(&head, "/console/login", "; Max-Age=0")
 }
 
-/// Keeps a crafted link from leading to another site after the login.
+/// Returns `next` if it is a page of the console, and otherwise `/`, so that a crafted link cannot lead to another site.
 pub(super) fn own_page(next: &str) -> &str {
     let is_page = next.starts_with("/console/") && next != "/console/logout";
     if is_page && next.bytes().all(|byte| byte.is_ascii_graphic()) {
@@ -142,7 +147,7 @@ pub(super) fn own_page(next: &str) -> &str {
     }
 }
 
-/// Browsers share cookies between ports, so brokers on one host need different names.
+/// Returns a name that includes the port, because browsers share cookies between the brokers on one host.
 fn cookie_name(headers: &HeaderMap, purpose: &str) -> String {
     let port = headers
         .get(header::HOST)

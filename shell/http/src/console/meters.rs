@@ -6,7 +6,7 @@ use std::hash::Hash;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// Older totals would give an average instead of a current rate.
+/// How long a reading is kept. An older one would give an average instead of a current rate.
 const MAX_AGE: Duration = Duration::from_secs(60);
 
 /// Messages per second that come in and go out, once they are known.
@@ -22,6 +22,7 @@ struct Reading {
 pub(super) struct Meters<K>(Mutex<HashMap<K, Reading>>);
 
 impl<K: Eq + Hash> Meters<K> {
+    /// Records an item's totals of incoming and outgoing messages, and returns its rates.
     pub(super) fn read(&self, key: K, totals: [u64; 2], at: Instant) -> Rates {
         let mut all = self
             .0

@@ -1,10 +1,11 @@
 //! What pages show of the other nodes of a cluster.
 
 use super::format::Number;
+use super::meters::Rates;
 use super::snapshot::QueueRow;
 use super::visit::Visit;
 use crate::nodes::Nodes;
-use crate::nodes::survey::of_others;
+use crate::nodes::survey::{NodeSurvey, of_others};
 use crate::problem::Problem;
 use packhorse_api::field;
 use packhorse_api::nodes::{by_node, items, parts};
@@ -15,7 +16,7 @@ use serde_json::Value;
 use std::sync::MutexGuard;
 use std::time::Instant;
 
-/// Collected while a page gets its data.
+/// What the responses for one page have said about the nodes.
 #[derive(Clone, Default)]
 pub(super) struct NodeNotes {
     pub(super) is_cluster: bool,
@@ -23,6 +24,13 @@ pub(super) struct NodeNotes {
     unknown: SortedMap<String, String>,
     /// The main statistic of each node, by the name of a queue or topic.
     shares: SortedMap<String, String>,
+}
+
+/// This node's part of a queue.
+#[derive(Clone, Copy, Default)]
+struct LocalPart {
+    depth: u64,
+    rates: Rates,
 }
 
 impl Visit {
@@ -36,12 +44,11 @@ impl Visit {
         let mut notes = self.notes();
         for node in parts(response) {
             notes.is_cluster = true;
-            notes.unknown.extend(
-                node.is_unknown()
-                    .then(|| (node.name.into(), node.error.into())),
-            );
+            if node.is_unknown() {
+                notes.unknown.insert(node.name.into(), node.error.into());
+            }
         }
-        for (list, key, figure) in [
+        for (list, key, statistic) in [
             (
                 field!(TopicPage.topics),
                 field!(Topic.name),
@@ -59,7 +66,7 @@ impl Visit {
             {
                 notes.shares.insert(
                     item[key].as_str().unwrap_or_default().into(),
-                    by_node(item, figure),
+                    by_node(item, statistic),
                 );
             }
         }
@@ -91,59 +98,33 @@ impl Visit {
         };
         let mut query = SurveyQuery::new(filter, QueueOrder::Name, usize::MAX);
         (query.skips_others, query.hides_temporary) = (is_one, !is_one && !self.is_admin);
-        let (mut survey, now) = (
-            crate::monitoring::survey(&console.app, query).await?,
-            Instant::now(),
-        );
-        match survey.queues.first() {
-            _ if !is_one => console.history.add(None, &survey.all.counters),
-            Some(queue) => console.history.add(Some(queue.id), &queue.figures.counters),
-            None => {}
+        let mut survey = crate::monitoring::survey(&console.app, query).await?;
+        let now = Instant::now();
+
+        if !is_one {
+            console.history.add(None, &survey.all.counters);
+        } else if let Some(queue) = survey.queues.first() {
+            console.history.add(Some(queue.id), &queue.figures.counters);
         }
-        let mut own = Vec::new();
-        for (id, counters) in survey
-            .queues
-            .iter()
-            .map(|queue| (queue.id, &queue.figures.counters))
-        {
-            let totals = [
-                counters.enqueued_total,
-                counters.acknowledged_total + counters.moved_total,
-            ];
-            let rates = console
-                .snapshots
-                .meters
-                .read(id.0, totals, now)
-                .or_else(|| console.history.rates(Some(id)));
-            own.push((counters.depth, rates));
-        }
+        let own = self.local_parts(&survey, now);
+
         for other in &others {
             self.notes().is_cluster = true;
             survey.dead_letters += other.dead_letters;
             match &other.queues {
                 Ok(queues) => survey.add_node(queues.clone()),
-                Err(why) => drop(self.notes().unknown.insert(other.node.clone(), why.clone())),
+                Err(why) => {
+                    self.notes().unknown.insert(other.node.clone(), why.clone());
+                }
             }
         }
         let mut rows = Vec::with_capacity(survey.queues.len());
         for (at, queue) in std::mem::take(&mut survey.queues).into_iter().enumerate() {
-            let ((here, rates), mut shares) = (own.get(at).copied().unwrap_or_default(), None);
-            for other in &others {
-                let depth = other
-                    .queues
-                    .as_ref()
-                    .map(|all| all.get(&queue.name).map_or(0, |it| it.counters.depth));
-                *shares.get_or_insert_with(|| {
-                    format!("{}={}", console.app.node.name, here.grouped())
-                }) += &format!(
-                    " {}={}",
-                    other.node,
-                    depth.map_or("unknown".into(), |depth| depth.grouped())
-                );
-            }
+            // Queues that only other nodes have come last, and have no local part.
+            let local = own.get(at).copied().unwrap_or_default();
             rows.push(QueueRow {
-                shares,
-                rates,
+                shares: self.depth_by_node(&queue.name, local.depth, &others),
+                rates: local.rates,
                 ..QueueRow::new(queue.id, queue.name, queue.figures)
             });
         }
@@ -151,5 +132,43 @@ impl Visit {
             sort_by(&mut rows, |a, b| a.name.cmp(&b.name));
         }
         Ok((rows, survey))
+    }
+
+    /// Returns the depth and rates of each queue, from a survey that has no other nodes yet.
+    fn local_parts(&self, survey: &Survey, now: Instant) -> Vec<LocalPart> {
+        let mut parts = Vec::new();
+        for queue in &survey.queues {
+            let counters = &queue.figures.counters;
+            let totals = [
+                counters.enqueued_total,
+                counters.acknowledged_total + counters.moved_total,
+            ];
+            let measured = self.console.snapshots.meters.read(queue.id.0, totals, now);
+            parts.push(LocalPart {
+                depth: counters.depth,
+                rates: measured.or_else(|| self.console.history.rates(Some(queue.id))),
+            });
+        }
+        parts
+    }
+
+    /// Returns a text such as `a=10 b=0 c=unknown`, or `None` outside a cluster.
+    fn depth_by_node(&self, name: &str, local_depth: u64, others: &[NodeSurvey]) -> Option<String> {
+        if others.is_empty() {
+            return None;
+        }
+
+        let mut text = format!("{}={}", self.console.app.node.name, local_depth.grouped());
+        for other in others {
+            let depth = match &other.queues {
+                Ok(queues) => queues
+                    .get(name)
+                    .map_or(0, |queue| queue.counters.depth)
+                    .grouped(),
+                Err(_) => "unknown".into(),
+            };
+            text += &format!(" {}={depth}", other.node);
+        }
+        Some(text)
     }
 }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use subtle::ConstantTimeEq;
 
 const LIFETIME: Duration = Duration::from_secs(12 * 3600);
-/// A further login ends the user's oldest session.
+/// Maximum sessions of one user. A further login ends the oldest.
 const MAX_PER_USER: usize = 32;
 
 struct Session {
@@ -24,12 +24,14 @@ struct Session {
 
 impl Session {
     fn is_valid(&self, access: &Access, now: Instant) -> bool {
-        now < self.expires
-            && self
-                .principal
-                .expires_ms()
-                .is_none_or(|at| crate::node::wall_ms() < at)
-            && matches!(access.effective_account(&self.principal), Ok(Some(user)) if user.password == self.password)
+        let login_is_current = self
+            .principal
+            .expires_ms()
+            .is_none_or(|at| crate::node::wall_ms() < at);
+        let account = access.effective_account(&self.principal);
+        let has_same_password = matches!(account, Ok(Some(user)) if user.password == self.password);
+
+        now < self.expires && login_is_current && has_same_password
     }
 }
 
@@ -84,13 +86,11 @@ impl Sessions {
 
     pub(super) fn user(&self, access: &Access, cookie: &str, now: Instant) -> Option<Principal> {
         let sessions = self.lock();
-        Some(
-            sessions
-                .get(&Token::digest(cookie))
-                .filter(|session| session.is_valid(access, now))?
-                .principal
-                .clone(),
-        )
+        let session = sessions.get(&Token::digest(cookie))?;
+        if !session.is_valid(access, now) {
+            return None;
+        }
+        Some(session.principal.clone())
     }
 
     pub(super) fn close(&self, cookie: &str) {

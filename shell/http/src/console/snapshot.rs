@@ -6,7 +6,7 @@
 use super::meters::{Meters, Rates};
 use super::nodes::NodeNotes;
 use super::visit::Visit;
-use crate::api::gathered;
+use crate::api::node_report;
 use crate::problem::Problem;
 use crate::routes;
 use crate::service::Reply;
@@ -16,7 +16,7 @@ use packhorse_model::{QueueId, QueueKind};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// With fewer queues, every page collects its own.
+/// The number of queues from which pages share a snapshot.
 const SHARED_FROM: usize = 500;
 const REUSE_PER_QUEUE: Duration = Duration::from_micros(1500);
 const MAX_REUSE: Duration = Duration::from_secs(30);
@@ -24,7 +24,7 @@ const MAX_SNAPSHOTS: usize = 4;
 
 /// The symptom of a durable subscription whose subscriber is away, which is what such a subscription is for.
 pub(super) const OFFLINE: &str = "offline subscriber";
-/// From the least harmful symptom to the most harmful.
+/// The symptoms of a queue, from the least severe to the most severe.
 const SYMPTOMS: [&str; 9] = [
     OFFLINE,
     "paused",
@@ -44,25 +44,28 @@ pub(super) struct QueueRow {
     pub(super) figures: QueueFigures,
     /// The depth on each node of a cluster.
     pub(super) shares: Option<String>,
-    /// On this node.
+    /// The rates on this node.
     pub(super) rates: Rates,
     pub(super) symptom: Option<&'static str>,
-    /// 0 without a symptom.
-    pub(super) harm: u64,
+    /// The rank of the symptom in [`SYMPTOMS`], counted from 1. It is 0 without a symptom.
+    pub(super) severity: u64,
 }
 
 impl QueueRow {
     pub(super) fn new(id: QueueId, name: String, figures: QueueFigures) -> QueueRow {
         let is_subscription = id.kind() == QueueKind::Subscription;
-        let symptom = figures.symptom().map(|it| {
-            if is_subscription && it == "no consumer" {
+        let symptom = figures.symptom().map(|symptom| {
+            if is_subscription && symptom == "no consumer" {
                 OFFLINE
             } else {
-                it
+                symptom
             }
         });
-        let harm = symptom.map_or(0, |it| {
-            1 + SYMPTOMS.iter().take_while(|known| **known != it).count() as u64
+        let severity = symptom.map_or(0, |symptom| {
+            1 + SYMPTOMS
+                .iter()
+                .take_while(|known| **known != symptom)
+                .count() as u64
         });
         QueueRow {
             id,
@@ -71,10 +74,11 @@ impl QueueRow {
             shares: None,
             rates: None,
             symptom,
-            harm,
+            severity,
         }
     }
 
+    /// Returns the CSS class for the queue's symptom.
     pub(super) fn tone(&self) -> &'static str {
         match self.symptom {
             None | Some(OFFLINE) => "",
@@ -86,12 +90,12 @@ impl QueueRow {
 
 pub(super) struct Snapshot {
     at: Instant,
-    /// Other nodes check the user, and a viewer sees no temporary names. So each user has a snapshot.
+    /// The user's name, and whether it is an administrator. Each user has a snapshot, because other nodes check the user, and a viewer sees no temporary names.
     user: (String, bool),
     notes: NodeNotes,
     /// In name order.
     pub(super) queues: Vec<QueueRow>,
-    /// Of this node.
+    /// The sums over the queues of this node.
     pub(super) totals: Counters,
     pub(super) dead_letters: u64,
     pub(super) status: ShardReport,
@@ -107,7 +111,8 @@ impl Snapshot {
 
     /// Returns its age in seconds, if that is more than a reader would assume.
     pub(super) fn notable_age(&self) -> Option<u64> {
-        Some(self.at.elapsed().as_secs()).filter(|seconds| *seconds > 2)
+        let seconds = self.at.elapsed().as_secs();
+        if seconds > 2 { Some(seconds) } else { None }
     }
 }
 
@@ -118,6 +123,7 @@ pub(super) struct Snapshots {
 }
 
 impl Snapshots {
+    /// Drops the outdated snapshots, and returns the rest.
     fn current(&self) -> std::sync::MutexGuard<'_, Vec<Arc<Snapshot>>> {
         let mut recent = self
             .recent
@@ -146,7 +152,7 @@ impl Snapshots {
         }
         let (queues, survey) = visit.survey(QueueFilter::Containing(String::new())).await?;
         let (totals, dead_letters) = (survey.all.counters, survey.dead_letters);
-        let status = gathered(&visit.console.app).await?;
+        let status = node_report(&visit.console.app).await?;
         let cluster = if visit.is_cluster() {
             Some(visit.call(routes::status()).await?)
         } else {

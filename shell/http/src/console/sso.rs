@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 
 pub(super) const START: &str = "/console/oidc";
 pub(super) const CALLBACK: &str = "/console/oidc/callback";
-/// The purpose of the cookie with the secret of an unfinished login, and the page to show afterwards.
+/// Names the cookie that holds the secret of an unfinished login, and the page to show afterwards.
 const COOKIE: &str = "sso";
 /// Limits the threads that wait for the provider, since anybody can begin a login.
 static THREADS: Semaphore = Semaphore::const_new(4);
@@ -37,22 +37,24 @@ pub(super) async fn start(State(console): State<Arc<Console>>, head: Parts) -> R
         "secret={secret}&next={}; Max-Age=600",
         encode(own_page(query(&head).get("next")))
     );
-    match ask(&console, &head, move |provider, callback| {
+    let login_page = ask(&console, &head, move |provider, callback| {
         provider.begin(&secret, callback)
-    })
-    .await
-    {
+    });
+    match login_page.await {
         Ok(page) => ([set_cookie(&head, COOKIE, &cookie)], Redirect::to(&page)).into_response(),
         Err(problem) => form_page(&console, &head, "", Some(&problem.detail)),
     }
 }
 
 pub(super) async fn finish(State(console): State<Arc<Console>>, head: Parts) -> Response {
-    let (query, kept) = (
+    let (query, pending_login) = (
         query(&head),
         Fields::parse(cookie_for(&head.headers, COOKIE).as_bytes()),
     );
-    let (secret, access) = (kept.get("secret").to_owned(), console.app.node.access());
+    let (secret, access) = (
+        pending_login.get("secret").to_owned(),
+        console.app.node.access(),
+    );
     let principal = ask(&console, &head, move |provider, callback| {
         if query.get("code").is_empty() {
             let reason = String::from_iter(
@@ -65,15 +67,14 @@ pub(super) async fn finish(State(console): State<Arc<Console>>, head: Parts) -> 
             return Err(ErrorKind::Denied
                 .error(format!("the identity provider refused the login: {reason}")));
         }
-        access.admit_identity(
-            Provider::Oidc,
-            &provider.finish(&secret, callback, query.get("state"), query.get("code"))?,
-        )
+        let identity = provider.finish(&secret, callback, query.get("state"), query.get("code"))?;
+        access.admit_identity(Provider::Oidc, &identity)
     });
-    match principal
+
+    let session = principal
         .await
-        .and_then(|principal| open_session(&console, &head, &console.app.node.access(), principal))
-    {
+        .and_then(|principal| open_session(&console, &head, &console.app.node.access(), principal));
+    match session {
         Ok(session) => {
             let cookies = [
                 set_cookie(&head, "session", &session),
@@ -81,7 +82,7 @@ pub(super) async fn finish(State(console): State<Arc<Console>>, head: Parts) -> 
             ];
             (
                 AppendHeaders(cookies),
-                Redirect::to(own_page(kept.get("next"))),
+                Redirect::to(own_page(pending_login.get("next"))),
             )
                 .into_response()
         }
@@ -109,7 +110,11 @@ async fn ask<T: Send + 'static>(
         if uses_tls(head) { "https" } else { "http" }
     );
     let permit = THREADS.acquire().await;
-    let task = tokio::task::spawn_blocking(move || (step(&*provider, &callback), permit).0);
+    let task = tokio::task::spawn_blocking(move || {
+        // The thread keeps the permit, even if the request is canceled.
+        let _permit = permit;
+        step(&*provider, &callback)
+    });
     task.await
         .map_err(|error| refusal(error.to_string()))?
         .map_err(|error| refusal(error.text))

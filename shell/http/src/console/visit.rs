@@ -57,10 +57,10 @@ impl Visit {
             login::cookie(&head.headers),
         );
         require_privacy(node, &channel)?;
-        let principal = match console
+        let session_user = console
             .sessions
-            .user(&node.access(), cookie, Instant::now())
-        {
+            .user(&node.access(), cookie, Instant::now());
+        let principal = match session_user {
             Some(principal) => principal,
             None => authenticate(node, &channel, &head.headers).await?.0,
         };
@@ -106,16 +106,15 @@ impl Visit {
     }
 }
 
-/// Pages show the whole broker, so they are closed to users whose rights cover only some queues.
+/// Returns the role of a user who may use the console. Pages show the whole broker, so they are closed to users whose rights cover only some queues.
 pub(super) fn console_role(access: &Access, principal: &Principal) -> Result<Role, Problem> {
-    access
-        .role(principal)
-        .filter(|role| matches!(role, Role::Admin | Role::Viewer))
-        .ok_or_else(|| {
-            let detail = format!(
-                "the console needs the role viewer or admin, which user {:?} lacks",
-                principal.name()
-            );
-            Problem::new(StatusCode::FORBIDDEN, "forbidden", detail)
-        })
+    if let Some(role @ (Role::Admin | Role::Viewer)) = access.role(principal) {
+        return Ok(role);
+    }
+
+    let detail = format!(
+        "the console needs the role viewer or admin, which user {:?} lacks",
+        principal.name()
+    );
+    Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", detail))
 }

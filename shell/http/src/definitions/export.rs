@@ -4,10 +4,13 @@ use super::{CONCURRENT, Definition, QueueState, ask, fields_of};
 use crate::api::{App, refusal};
 use crate::messages::pause;
 use crate::problem::Problem;
+use crate::request::next_cursor;
 use crate::{exchanges, forwards, network, settings_json, vhosts};
 use futures_util::future::try_join_all;
 use packhorse_api::routing::VhostArguments;
-use packhorse_broker::{Command, Reply, SettingsCommand, TopicCommand, TopicReply};
+use packhorse_broker::{
+    Command, NetworkCommand, QueueReport, Reply, SettingsCommand, TopicCommand, TopicReply,
+};
 use packhorse_model::{Address, QueueName, ShardId, SortedMap, is_system_queue, split_host};
 use serde_json::{Map, Value, json};
 
@@ -15,6 +18,34 @@ use serde_json::{Map, Value, json};
 pub(super) async fn current(app: &App) -> Result<Vec<Definition>, Problem> {
     let mut queues = queue_states(app).await?;
     let mut others = topics(app).await?;
+    others.extend(durable_subscriptions(app, &mut queues).await?);
+    others.extend(exchanges_and_bindings(app, &queues).await?);
+
+    for rule in forwards::all(app).await? {
+        others.push(Definition::Forward(rule));
+    }
+    for bridge in network::bridge_reports(app, NetworkCommand::ClusterBridges).await? {
+        if !bridge.from_config {
+            others.push(Definition::Bridge(Box::new(bridge.definition)));
+        }
+    }
+
+    let hosts = vhosts::all(app).await?.into_iter().map(Definition::Vhost);
+    let queues = queues
+        .into_iter()
+        .map(|(name, state)| Definition::Queue(name, state));
+    Ok(hosts.chain(queues).chain(others).collect())
+}
+
+/// The state of each exported queue, by name.
+type QueueStates = SortedMap<String, QueueState>;
+
+/// Returns the durable subscriptions, and removes the queues of all subscriptions from `queues`.
+async fn durable_subscriptions(
+    app: &App,
+    queues: &mut QueueStates,
+) -> Result<Vec<Definition>, Problem> {
+    let mut subscriptions = Vec::new();
     let mut after = Some(String::new());
     while after.is_some() {
         let command = TopicCommand::SubscriptionList {
@@ -22,135 +53,113 @@ pub(super) async fn current(app: &App) -> Result<Vec<Definition>, Problem> {
             after,
             limit: CONCURRENT,
         };
-        let Reply::Topics(TopicReply::Subscriptions(page, more)) =
-            ask(app, Command::Topics(command)).await?
-        else {
+        let reply = ask(app, Command::Topics(command)).await?;
+        let Reply::Topics(TopicReply::Subscriptions(page, more)) = reply else {
             return Err(Problem::unexpected_reply());
         };
-        after = page.last().filter(|_| more).map(|last| last.queue.clone());
+
+        after = next_cursor(&page, more, |report| &report.queue);
         for report in page {
             let state = queues.remove(&report.queue).unwrap_or_default();
-            others.extend(
-                report
-                    .durable
-                    .then_some(Definition::Subscription(report.definition, state)),
-            );
+            if report.durable {
+                subscriptions.push(Definition::Subscription(report.definition, state));
+            }
         }
     }
-    for exchange in exchanges::all(app).await? {
-        let bindings = exchanges::bindings_from(app, &exchange.name)
-            .await?
-            .into_iter();
-        others.push(Definition::Exchange(exchange));
-        others.extend(
-            bindings
-                .filter(|it| it.to_exchange || queues.contains_key(&it.destination))
-                .map(Definition::Binding),
-        );
-    }
-    others.extend(
-        forwards::all(app)
-            .await?
-            .into_iter()
-            .map(Definition::Forward),
-    );
-    let bridges = network::bridge_reports(app, packhorse_broker::NetworkCommand::ClusterBridges)
-        .await?
-        .into_iter()
-        .filter(|bridge| !bridge.from_config);
-    others.extend(bridges.map(|bridge| Definition::Bridge(Box::new(bridge.definition))));
-    let hosts = vhosts::all(app).await?.into_iter().map(Definition::Vhost);
-    Ok(hosts
-        .chain(
-            queues
-                .into_iter()
-                .map(|(name, state)| Definition::Queue(name, state)),
-        )
-        .chain(others)
-        .collect())
+    Ok(subscriptions)
 }
 
-async fn queue_states(app: &App) -> Result<SortedMap<String, QueueState>, Problem> {
-    let mut states = SortedMap::new();
+/// Returns each exchange, followed by its bindings to exchanges and to exported queues.
+async fn exchanges_and_bindings(
+    app: &App,
+    queues: &QueueStates,
+) -> Result<Vec<Definition>, Problem> {
+    let mut definitions = Vec::new();
+    for exchange in exchanges::all(app).await? {
+        let bindings = exchanges::bindings_from(app, &exchange.name).await?;
+        definitions.push(Definition::Exchange(exchange));
+        for binding in bindings {
+            if binding.to_exchange || queues.contains_key(&binding.destination) {
+                definitions.push(Definition::Binding(binding));
+            }
+        }
+    }
+    Ok(definitions)
+}
+
+async fn queue_states(app: &App) -> Result<QueueStates, Problem> {
+    let mut states = QueueStates::new();
     for shard in (0..app.gateway.shards()).map(ShardId) {
         let mut after = Some(String::new());
         while after.is_some() {
-            let reply = app
-                .gateway
-                .ask(
-                    shard,
-                    Command::QueueList {
-                        after,
-                        limit: CONCURRENT,
-                    },
-                )
-                .await?;
+            let command = Command::QueueList {
+                after,
+                limit: CONCURRENT,
+            };
+            let reply = app.gateway.ask(shard, command).await?;
             let Reply::Queues(mut page) = reply else {
                 return Err(refusal(reply));
             };
-            after = page
-                .queues
-                .last()
-                .filter(|_| page.more)
-                .map(|last| last.name.clone());
+
+            after = next_cursor(&page.queues, page.more, |queue| &queue.name);
             page.queues
                 .retain(|queue| !queue.id.is_transient() && !is_system_queue(&queue.name));
-            let paused =
-                pause::among(app, page.queues.iter().map(|queue| queue.id).collect()).await?;
-            let show = |name: &str| {
-                ask(
-                    app,
-                    Command::Settings(SettingsCommand::Show { name: name.into() }),
-                )
-            };
-            let shows: Vec<_> = page.queues.iter().map(|queue| show(&queue.name)).collect();
-            let declared = exchanges::declarations(
-                app,
-                page.queues.iter().map(|queue| queue.name.clone()).collect(),
-            )
-            .await?;
-            for ((reply, queue), declaration) in try_join_all(shows)
-                .await?
-                .into_iter()
-                .zip(page.queues)
-                .zip(declared)
-            {
-                let Reply::Settings(report) = reply else {
-                    return Err(Problem::unexpected_reply());
-                };
-                if let Some(own) = report
-                    .own
-                    .filter(|_| declaration.as_ref().is_none_or(|it| !it.exclusive))
-                {
-                    let mut state = QueueState {
-                        own,
-                        paused: paused.contains(&queue.id),
-                        declaration,
-                    };
-                    state.drop_implied(&queue.name);
-                    states.insert(queue.name, state);
-                }
-            }
+            add_states(app, page.queues, &mut states).await?;
         }
     }
     Ok(states)
 }
 
+/// Looks up the state of each queue, and adds it unless the queue is exclusive.
+async fn add_states(
+    app: &App,
+    queues: Vec<QueueReport>,
+    states: &mut QueueStates,
+) -> Result<(), Problem> {
+    let paused = pause::among(app, queues.iter().map(|queue| queue.id).collect()).await?;
+    let names = queues.iter().map(|queue| queue.name.clone()).collect();
+    let declarations = exchanges::declarations(app, names).await?;
+
+    let mut lookups = Vec::new();
+    for queue in &queues {
+        let name = queue.name.clone();
+        lookups.push(ask(app, Command::Settings(SettingsCommand::Show { name })));
+    }
+    let replies = try_join_all(lookups).await?;
+
+    for ((queue, reply), declaration) in queues.into_iter().zip(replies).zip(declarations) {
+        let Reply::Settings(report) = reply else {
+            return Err(Problem::unexpected_reply());
+        };
+
+        let is_exclusive = declaration
+            .as_ref()
+            .is_some_and(|declared| declared.exclusive);
+        if !is_exclusive && let Some(own) = report.own {
+            let mut state = QueueState {
+                own,
+                paused: paused.contains(&queue.id),
+                declaration,
+            };
+            state.drop_implied(&queue.name);
+            states.insert(queue.name, state);
+        }
+    }
+    Ok(())
+}
+
 async fn topics(app: &App) -> Result<Vec<Definition>, Problem> {
     let (mut topics, mut after) = (Vec::new(), Some(String::new()));
     while after.is_some() {
-        let Reply::Topics(TopicReply::Topics(mut page, more)) = ask(
-            app,
-            Command::Topics(TopicCommand::List {
-                after,
-                limit: CONCURRENT,
-            }),
-        )
-        .await?
-        else {
+        let command = TopicCommand::List {
+            after,
+            limit: CONCURRENT,
+        };
+        let reply = ask(app, Command::Topics(command)).await?;
+        let Reply::Topics(TopicReply::Topics(mut page, more)) = reply else {
             return Err(Problem::unexpected_reply());
         };
-        after = page.last().filter(|_| more).map(|last| last.name.clone());
+        after = next_cursor(&page, more, |topic| &topic.name);
         page.retain(|topic| QueueName::new(&topic.name).is_ok_and(|name| !name.is_temporary()));
         topics.extend(page.into_iter().map(|topic| Definition::Topic(topic.name)));
     }
@@ -224,19 +233,23 @@ pub(super) fn table(definition: Definition) -> Option<String> {
             network::bridge_fields(*bridge),
         ),
     };
-    let first = if kind == "binding" { "source" } else { "name" };
-    let lines = [(first.into(), name.into())]
-        .into_iter()
-        .chain(fields)
-        .filter(|(_, value)| !value.is_null())
-        .map(|(key, value)| {
-            // TOML has no integers beyond 2^63.
-            format!(
-                "{key} = {}\n",
-                toml::Value::try_from(&value).unwrap_or_else(|_| value.to_string().into())
-            )
-        });
-    Some(format!("[[{kind}]]\n{}", lines.collect::<String>()))
+    Some(format_table(kind, name, fields))
+}
+
+fn format_table(kind: &str, name: String, fields: Map<String, Value>) -> String {
+    let name_key = if kind == "binding" { "source" } else { "name" };
+    let first = (name_key.to_owned(), Value::from(name));
+
+    let mut table = format!("[[{kind}]]\n");
+    for (key, value) in std::iter::once(first).chain(fields) {
+        if value.is_null() {
+            continue;
+        }
+        // TOML has no integers beyond 2^63, so these become strings.
+        let value = toml::Value::try_from(&value).unwrap_or_else(|_| value.to_string().into());
+        table += &format!("{key} = {value}\n");
+    }
+    table
 }
 
 pub(super) fn limits_of(host: &packhorse_broker::VirtualHost) -> Map<String, Value> {
@@ -249,17 +262,19 @@ pub(super) fn limits_of(host: &packhorse_broker::VirtualHost) -> Map<String, Val
 impl QueueState {
     pub(super) fn fields(&self) -> Map<String, Value> {
         let mut fields = settings_json(&self.own);
-        // The queue overrides an address pattern with "none", and TOML has no null.
+        // Null means that the queue lifts the setting of an address pattern. TOML has no null, so it becomes an empty string.
         fields
             .values_mut()
             .filter(|value| value.is_null())
             .for_each(|value| *value = "".into());
-        fields.extend(self.paused.then(|| ("paused".into(), true.into())));
-        if let Some(it) = &self.declaration {
-            let arguments = exchanges::show_arguments(&it.arguments);
+        if self.paused {
+            fields.insert("paused".into(), true.into());
+        }
+        if let Some(declaration) = &self.declaration {
+            let arguments = exchanges::show_arguments(&declaration.arguments);
             fields.insert(
                 "declaration".into(),
-                json!({ "durable": it.durable, "auto_delete": it.auto_delete, "arguments": arguments }),
+                json!({ "durable": declaration.durable, "auto_delete": declaration.auto_delete, "arguments": arguments }),
             );
         }
         fields

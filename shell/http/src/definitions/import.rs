@@ -8,7 +8,7 @@ use crate::forwards;
 use crate::operations::Progress;
 use crate::problem::Problem;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use packhorse_access::{Access, Role, User, Users};
+use packhorse_access::{Access, Role};
 use packhorse_api::definitions::{Difference, Imported};
 use packhorse_broker::{
     Command, ForwardingRule, MessageCommand, NetworkCommand, Reply, RoutingCommand,
@@ -17,8 +17,9 @@ use packhorse_broker::{
 use packhorse_model::{PolicySetting, SortedMap, SortedSet, host_of, split_host};
 use serde_json::Map;
 
-fn differences(existing: &Definition, wanted: &Definition) -> Vec<Difference> {
-    let [old, new] = [existing, wanted].map(|definition| match definition {
+/// Returns the settings of a definition that an import can change.
+fn changeable_fields(definition: &Definition) -> Map<String, serde_json::Value> {
+    match definition {
         Definition::Queue(_, state) | Definition::Subscription(_, state) => {
             let mut fields = state.fields();
             fields.insert("paused".into(), state.paused.into());
@@ -49,51 +50,52 @@ fn differences(existing: &Definition, wanted: &Definition) -> Vec<Difference> {
             );
             fields
         }
-    });
-    let difference = |setting: &String| {
-        let [old, new] =
-            [&old, &new].map(|fields| fields.get(setting).cloned().unwrap_or_default());
-        (old != new).then(|| Difference {
-            definition: wanted.identity(),
-            setting: setting.clone(),
-            old,
-            new,
-        })
-    };
-    old.keys()
-        .chain(new.keys())
-        .collect::<SortedSet<_>>()
-        .into_iter()
-        .filter_map(difference)
-        .collect()
+    }
 }
 
+fn differences(existing: &Definition, wanted: &Definition) -> Vec<Difference> {
+    let old_fields = changeable_fields(existing);
+    let new_fields = changeable_fields(wanted);
+    let settings: SortedSet<_> = old_fields.keys().chain(new_fields.keys()).collect();
+
+    let mut differences = Vec::new();
+    for setting in settings {
+        let old = old_fields.get(setting).cloned().unwrap_or_default();
+        let new = new_fields.get(setting).cloned().unwrap_or_default();
+        if old != new {
+            differences.push(Difference {
+                definition: wanted.identity(),
+                setting: setting.clone(),
+                old,
+                new,
+            });
+        }
+    }
+    differences
+}
+
+/// A definition to create or update, with its line in the document.
 pub(super) struct Change {
     line: usize,
     definition: Definition,
     is_new: bool,
 }
 
-/// Fails if a change would lose messages or a password.
+/// Returns the changes that an import must make, and their summary. Fails if a change would lose messages or a password.
 pub(super) fn plan(
     wanted: Vec<(usize, Definition)>,
     current: Vec<Definition>,
     access: &Access,
 ) -> Result<(Vec<Change>, Imported), Problem> {
-    check_rules(&wanted, &current).and(check_references(&wanted, &current))?;
+    check_rules(&wanted, &current)?;
+    check_references(&wanted, &current)?;
+
     let current: SortedMap<_, _> = current
         .into_iter()
         .map(|definition| (definition.identity(), definition))
         .collect();
     let (mut changes, mut summary) = (Vec::new(), Imported::default());
-    let roles = wanted.iter().filter_map(|(_, it)| {
-        if let Definition::User(_, user) = it {
-            Some(user.role)
-        } else {
-            None
-        }
-    });
-    if access.is_open() && roles.map(|role| role == Role::Admin).max() == Some(false) {
+    if access.is_open() && has_users_but_no_admin(&wanted) {
         let remedy = "add one with `packhorse user add NAME --role admin --data DIR`";
         summary.warnings.push(format!(
             "the users make a login necessary, and none is an administrator; {remedy}"
@@ -102,27 +104,16 @@ pub(super) fn plan(
     for (line, mut definition) in wanted {
         let identity = definition.identity();
         let existing = current.get(&identity);
-        if let Definition::Queue(name, new) = &mut definition {
-            if let (Some(Definition::Queue(_, old)), None) = (existing, &new.declaration) {
-                new.declaration.clone_from(&old.declaration);
-            }
-            new.drop_implied(name);
-        }
-        if let (Some(Definition::Subscription(old, _)), Definition::Subscription(new, _)) =
-            (existing, &mut definition)
-        {
-            // An operator's subscription never passes to a client, and a document need not repeat a client's spelling.
-            new.is_client_defined &= old.is_client_defined;
-            new.core_filter = new.core_filter.take().or_else(|| old.core_filter.clone());
-            // Each consumer that attaches sets the mode.
-            new.shared = old.shared;
-        }
-        let is_kept =
+        inherit(&mut definition, existing);
+
+        let is_existing_user =
             matches!(&definition, Definition::User(name, _) if access.user(name).is_some());
-        summary
-            .warnings
-            .extend(is_kept.then(|| format!("line {line}: {identity} exists, and stays as it is")));
-        if is_kept || existing == Some(&definition) {
+        if is_existing_user {
+            summary.warnings.push(format!(
+                "line {line}: {identity} exists, and stays as it is"
+            ));
+        }
+        if is_existing_user || existing == Some(&definition) {
             summary.unchanged += 1;
             continue;
         }
@@ -130,38 +121,76 @@ pub(super) fn plan(
             let detail = format!("line {line}: {identity} {problem}; nothing was imported");
             return Err(Problem::conflict("definition-conflict", detail));
         }
-        summary.changes.extend(
-            existing
-                .into_iter()
-                .flat_map(|existing| differences(existing, &definition)),
-        );
+        match existing {
+            Some(existing) => {
+                summary.changes.extend(differences(existing, &definition));
+                summary.updated.push(identity);
+            }
+            None => summary.created.push(identity),
+        }
         changes.push(Change {
             line,
             definition,
             is_new: existing.is_none(),
         });
-        if existing.is_none() {
-            summary.created.push(identity)
-        } else {
-            summary.updated.push(identity)
-        }
     }
     Ok((changes, summary))
 }
 
-fn check_rules(wanted: &[(usize, Definition)], current: &[Definition]) -> Result<(), Problem> {
-    let all = current
-        .iter()
-        .map(|it| (None, it))
-        .chain(wanted.iter().map(|(line, it)| (Some(line), it)));
-    let rules = all.filter_map(|(line, it)| {
-        if let Definition::Forward(rule) = it {
-            Some((line, rule))
-        } else {
-            None
+fn has_users_but_no_admin(wanted: &[(usize, Definition)]) -> bool {
+    let mut has_users = false;
+    for (_, definition) in wanted {
+        if let Definition::User(_, user) = definition {
+            if user.role == Role::Admin {
+                return false;
+            }
+            has_users = true;
         }
-    });
-    let (lines, rules): (Vec<_>, Vec<_>) = rules.unzip();
+    }
+    has_users
+}
+
+/// Completes a definition with what a document need not repeat, so that it can be compared with the existing one.
+fn inherit(definition: &mut Definition, existing: Option<&Definition>) {
+    if let Definition::Queue(name, new) = definition {
+        if new.declaration.is_none()
+            && let Some(Definition::Queue(_, old)) = existing
+        {
+            new.declaration.clone_from(&old.declaration);
+        }
+        new.drop_implied(name);
+    }
+
+    if let Definition::Subscription(new, _) = definition
+        && let Some(Definition::Subscription(old, _)) = existing
+    {
+        // An operator's subscription never passes to a client.
+        new.is_client_defined &= old.is_client_defined;
+        if new.core_filter.is_none() {
+            new.core_filter.clone_from(&old.core_filter);
+        }
+        // Each consumer that attaches sets whether the subscription is shared.
+        new.shared = old.shared;
+    }
+}
+
+/// Checks the document's forwarding rules together with those that the broker has.
+fn check_rules(wanted: &[(usize, Definition)], current: &[Definition]) -> Result<(), Problem> {
+    let mut rules = Vec::new();
+    let mut lines = Vec::new();
+    for definition in current {
+        if let Definition::Forward(rule) = definition {
+            rules.push(rule);
+            lines.push(None);
+        }
+    }
+    for (line, definition) in wanted {
+        if let Definition::Forward(rule) = definition {
+            rules.push(rule);
+            lines.push(Some(line));
+        }
+    }
+
     match ForwardingRule::check_all(&rules) {
         Err((index, why)) if let Some(line) = lines[index] => Err(Problem::conflict(
             "definition-conflict",
@@ -176,7 +205,7 @@ fn check_references(wanted: &[(usize, Definition)], current: &[Definition]) -> R
     let known = SortedSet::from_iter(
         current
             .iter()
-            .chain(wanted.iter().map(|(_, it)| it))
+            .chain(wanted.iter().map(|(_, definition)| definition))
             .map(Definition::identity),
     );
     let host =
@@ -191,17 +220,21 @@ fn check_references(wanted: &[(usize, Definition)], current: &[Definition]) -> R
     for (line, definition) in wanted {
         let needed = match definition {
             Definition::Queue(name, _) => [host(name), None],
-            Definition::Exchange(it) => [host(&it.name), None],
-            Definition::Binding(it) if it.to_exchange => {
-                [exchange(&it.source), exchange(&it.destination)]
+            Definition::Exchange(declared) => [host(&declared.name), None],
+            Definition::Binding(binding) if binding.to_exchange => {
+                [exchange(&binding.source), exchange(&binding.destination)]
             }
-            Definition::Binding(it) => [
-                exchange(&it.source),
-                Some(format!("queue {:?}", it.destination)),
+            Definition::Binding(binding) => [
+                exchange(&binding.source),
+                Some(format!("queue {:?}", binding.destination)),
             ],
             _ => continue,
         };
-        if let Some(missing) = needed.into_iter().flatten().find(|it| !known.contains(it)) {
+        if let Some(missing) = needed
+            .into_iter()
+            .flatten()
+            .find(|identity| !known.contains(identity))
+        {
             return Err(Problem::conflict(
                 "definition-conflict",
                 format!("line {line}: there is no {missing}; nothing was imported"),
@@ -211,6 +244,7 @@ fn check_references(wanted: &[(usize, Definition)], current: &[Definition]) -> R
     Ok(())
 }
 
+/// Returns why an import cannot change `existing` into `wanted`, which differs from it.
 fn conflict(existing: &Definition, wanted: &Definition) -> Option<&'static str> {
     match (existing, wanted) {
         (Definition::Subscription(old, _), Definition::Subscription(new, _))
@@ -232,6 +266,8 @@ fn conflict(existing: &Definition, wanted: &Definition) -> Option<&'static str> 
     }
 }
 
+/// Applies the changes in phases.
+///
 /// Bridges and rules follow the queues, because they would create those with default settings. A bridge would also empty
 /// those that are to be paused. Users come last, because the first one ends the rights of an anonymous caller.
 pub(super) async fn apply(
@@ -240,37 +276,22 @@ pub(super) async fn apply(
     changes: Vec<Change>,
     progress: &Progress,
 ) -> Result<(), Problem> {
-    let (mut phases, mut users) = (<[Vec<Change>; 3]>::default(), Vec::new());
+    let mut hosts = Vec::new();
+    let mut destinations = Vec::new();
+    let mut routes = Vec::new();
+    let mut users = Vec::new();
     for change in changes {
         match change.definition {
             Definition::User(name, user) => users.push((name, *user)),
-            Definition::Vhost(_) => phases[0].push(change),
+            Definition::Vhost(_) => hosts.push(change),
             Definition::Bridge(_) | Definition::Forward(_) | Definition::Binding(_) => {
-                phases[2].push(change)
+                routes.push(change)
             }
-            _ => phases[1].push(change),
+            _ => destinations.push(change),
         }
     }
-    for changes in phases {
-        let run = |change: Change| async move {
-            if !progress.may_continue() {
-                return Ok::<_, Problem>(());
-            }
-            let line = change.line;
-            change.apply(app).await.map_err(|problem| {
-                let advice =
-                    "other definitions may have been imported, and importing again is safe";
-                Problem {
-                    detail: format!("line {line}: {}; {advice}", problem.detail),
-                    ..problem
-                }
-            })?;
-            progress.update(|operation| {
-                operation.scanned += 1;
-                operation.messages += 1;
-            });
-            Ok(())
-        };
+    for changes in [hosts, destinations, routes] {
+        let run = |change: Change| change.apply_and_count(app, progress);
         stream::iter(changes)
             .map(Ok)
             .try_for_each_concurrent(CONCURRENT, run)
@@ -279,11 +300,12 @@ pub(super) async fn apply(
     if users.is_empty() || !progress.may_continue() {
         return Ok(());
     }
-    let add = |all: &mut Users, (name, user): (String, User)| {
-        all.add(&name, user.id).map(|new| *new = user)
-    };
-    crate::users::edit(caller, move |all| {
-        users.into_iter().try_for_each(|user| add(all, user))
+    crate::users::edit(caller, move |stored| {
+        for (name, user) in users {
+            let added = stored.add(&name, user.id)?;
+            *added = user;
+        }
+        Ok(())
     })
     .await
 }
@@ -293,80 +315,90 @@ impl Change {
         matches!(self.definition, Definition::User(..))
     }
 
+    /// Applies the change unless the import is canceled. An error names the line of the document.
+    async fn apply_and_count(self, app: &App, progress: &Progress) -> Result<(), Problem> {
+        if !progress.may_continue() {
+            return Ok(());
+        }
+
+        let line = self.line;
+        if let Err(problem) = self.apply(app).await {
+            let advice = "other definitions may have been imported, and importing again is safe";
+            let detail = format!("line {line}: {}; {advice}", problem.detail);
+            return Err(Problem { detail, ..problem });
+        }
+
+        progress.update(|operation| {
+            operation.scanned += 1;
+            operation.messages += 1;
+        });
+        Ok(())
+    }
+
     async fn apply(self, app: &App) -> Result<(), Problem> {
         match self.definition {
             Definition::User(..) => unreachable!("users are added together"),
-            Definition::Vhost(host) => forwards::ask(app, RoutingCommand::HostPut(host))
-                .await
-                .map(drop),
+            Definition::Vhost(host) => {
+                forwards::ask(app, RoutingCommand::HostPut(host)).await?;
+            }
             Definition::Exchange(exchange) => {
-                forwards::ask(app, RoutingCommand::ExchangePut(exchange))
-                    .await
-                    .map(drop)
+                forwards::ask(app, RoutingCommand::ExchangePut(exchange)).await?;
             }
-            Definition::Binding(binding) => forwards::ask(app, RoutingCommand::Bind(binding))
-                .await
-                .map(drop),
-            Definition::Queue(name, state)
-                if self.is_new
-                    && let Some(declaration) = state.declaration.clone() =>
-            {
-                forwards::ask(app, RoutingCommand::QueueDeclare(name.clone(), declaration)).await?;
-                if state.paused || state.own.iter().next().is_some() {
-                    update(app, name, state).await
-                } else {
-                    Ok(())
-                }
+            Definition::Binding(binding) => {
+                forwards::ask(app, RoutingCommand::Bind(binding)).await?;
             }
-            Definition::Queue(name, state) if self.is_new => {
-                ask(
-                    app,
-                    Command::Settings(SettingsCommand::Declare {
-                        name: address("queue", &name),
-                        own: state.own,
-                    }),
-                )
-                .await?;
-                if state.paused {
-                    pause(app, name, true).await
-                } else {
-                    Ok(())
-                }
+            Definition::Queue(name, state) if self.is_new => create_queue(app, name, state).await?,
+            Definition::Queue(name, state) => update(app, name, state).await?,
+            Definition::Topic(name) => {
+                let command = TopicCommand::Put(address("topic", &name));
+                ask(app, Command::Topics(command)).await?;
             }
-            Definition::Queue(name, state) => update(app, name, state).await,
-            Definition::Topic(name) => ask(
-                app,
-                Command::Topics(TopicCommand::Put(address("topic", &name))),
-            )
-            .await
-            .map(drop),
             Definition::Subscription(mut subscription, state) => {
                 subscription.topic = address("topic", &subscription.topic);
-                match ask(
-                    app,
-                    Command::Topics(TopicCommand::SubscriptionPut(subscription)),
-                )
-                .await?
-                {
-                    _ if self.is_new && state == QueueState::default() => Ok(()),
-                    Reply::Topics(TopicReply::Subscription(report, _)) => {
-                        update(app, report.queue, state).await
-                    }
-                    _ => Err(Problem::unexpected_reply()),
+                let command = TopicCommand::SubscriptionPut(subscription);
+                let reply = ask(app, Command::Topics(command)).await?;
+                if self.is_new && state == QueueState::default() {
+                    return Ok(());
                 }
+
+                let Reply::Topics(TopicReply::Subscription(report, _)) = reply else {
+                    return Err(Problem::unexpected_reply());
+                };
+                update(app, report.queue, state).await?;
             }
-            Definition::Forward(rule) => forwards::ask(app, RoutingCommand::RulePut(rule))
-                .await
-                .map(drop),
+            Definition::Forward(rule) => {
+                forwards::ask(app, RoutingCommand::RulePut(rule)).await?;
+            }
             Definition::Bridge(bridge) => {
-                ask(app, Command::Network(NetworkCommand::BridgePut(bridge)))
-                    .await
-                    .map(drop)
+                ask(app, Command::Network(NetworkCommand::BridgePut(bridge))).await?;
             }
         }
+        Ok(())
     }
 }
 
+async fn create_queue(app: &App, name: String, state: QueueState) -> Result<(), Problem> {
+    if let Some(declaration) = state.declaration.clone() {
+        forwards::ask(app, RoutingCommand::QueueDeclare(name.clone(), declaration)).await?;
+        let has_own_settings = state.own.iter().next().is_some();
+        if state.paused || has_own_settings {
+            update(app, name, state).await?;
+        }
+        return Ok(());
+    }
+
+    let command = SettingsCommand::Declare {
+        name: address("queue", &name),
+        own: state.own,
+    };
+    ask(app, Command::Settings(command)).await?;
+    if state.paused {
+        pause(app, name, true).await?;
+    }
+    Ok(())
+}
+
+/// Replaces all settings of a queue, and pauses or resumes it.
 async fn update(app: &App, name: String, state: QueueState) -> Result<(), Problem> {
     let mut set = state.implied(&name);
     state.own.iter().for_each(|(setting, value)| {
@@ -390,13 +422,7 @@ async fn update(app: &App, name: String, state: QueueState) -> Result<(), Proble
 }
 
 async fn pause(app: &App, queue: String, paused: bool) -> Result<(), Problem> {
-    ask(
-        app,
-        Command::Messages {
-            queue,
-            command: MessageCommand::Pause(paused),
-        },
-    )
-    .await
-    .map(drop)
+    let command = MessageCommand::Pause(paused);
+    ask(app, Command::Messages { queue, command }).await?;
+    Ok(())
 }

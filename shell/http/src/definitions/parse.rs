@@ -12,7 +12,7 @@ use crate::{check_tls_files, exchanges, has_credentials, parse_bridge, vhosts};
 use packhorse_api::routing::{Binding, ExchangeArguments, ForwardArguments, VhostArguments};
 use packhorse_api::topics::SubscriptionArguments;
 use packhorse_api::users::UserArguments;
-use packhorse_broker::Selector;
+use packhorse_broker::{QueueDeclaration, Selector};
 use packhorse_model::{Address, Pattern, SettingKind};
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -66,6 +66,7 @@ pub fn check_definitions(document: &str) -> Result<(), String> {
         .map_err(|(_, why)| why)
 }
 
+/// Returns each definition with its offset in the document.
 fn tables(bytes: &[u8], warnings: &mut Vec<Mistake>) -> Result<Vec<(usize, Definition)>, Mistake> {
     const EXPECTED: &str = "expected [[queue]], [[topic]], [[subscription]], [[forward]], [[bridge]], [[vhost]], [[exchange]], [[binding]] or [[user]]";
     let text = str::from_utf8(bytes)
@@ -99,6 +100,7 @@ fn tables(bytes: &[u8], warnings: &mut Vec<Mistake>) -> Result<Vec<(usize, Defin
     Ok(definitions)
 }
 
+/// One TOML table, with its offset in the document and the keys that have not been read yet.
 struct Table {
     start: usize,
     fields: Fields,
@@ -130,19 +132,11 @@ impl Table {
 
     fn queue(mut self) -> Result<Definition, Mistake> {
         let name = self.take("name", queue_name)?;
-        let read = |value: Spanned<Value>| {
-            let given = DeclarationArguments::deserialize(value.get_ref())
-                .map_err(|error| error.to_string());
-            let declaration = given.and_then(|it| {
-                it.read()
-                    .map_err(|problem| problem.detail)?
-                    .normalized(&name)
-            });
-            declaration
-                .map(|it| it.0)
-                .map_err(|why| (value.span().start, format!("declaration: {why}")))
-        };
-        let declaration = self.fields.remove("declaration").map(read).transpose()?;
+        let mut declaration = None;
+        if let Some(value) = self.fields.remove("declaration") {
+            let locate = |why| (value.span().start, format!("declaration: {why}"));
+            declaration = Some(read_declaration(&name, value.get_ref()).map_err(locate)?);
+        }
         Ok(Definition::Queue(
             name,
             QueueState {
@@ -154,19 +148,17 @@ impl Table {
 
     /// Returns the string under `key`, and the other keys as the body of a request.
     fn split<T: Arguments>(&mut self, key: &str) -> Result<(String, T), Mistake> {
-        Ok((
-            self.take(key, |name| Ok(name.into()))?,
-            T::from_object(self.object()).map_err(|it| self.locate(it.detail))?,
-        ))
+        let name = self.take(key, |name| Ok(name.into()))?;
+        let arguments =
+            T::from_object(self.object()).map_err(|problem| self.locate(problem.detail))?;
+        Ok((name, arguments))
     }
 
     fn vhost(mut self) -> Result<Definition, Mistake> {
-        let host = self
-            .split::<VhostArguments>("name")
-            .map(|(name, given)| vhosts::definition(name, &given))?;
-        host.check()
-            .map(|()| Definition::Vhost(host))
-            .map_err(|why| self.locate(why))
+        let (name, given) = self.split::<VhostArguments>("name")?;
+        let host = vhosts::definition(name, &given);
+        host.check().map_err(|why| self.locate(why))?;
+        Ok(Definition::Vhost(host))
     }
 
     fn exchange(mut self) -> Result<Definition, Mistake> {
@@ -181,7 +173,7 @@ impl Table {
         let (source, given) = self.split::<Binding>("source")?;
         exchanges::binding_definition(source, given)
             .map(Definition::Binding)
-            .map_err(|it| self.locate(it.detail))
+            .map_err(|problem| self.locate(problem.detail))
     }
 
     fn user(mut self) -> Result<Definition, Mistake> {
@@ -189,11 +181,11 @@ impl Table {
             packhorse_auth::import_hash(text)
                 .ok_or("must be as `packhorse import` writes it".into())
         };
-        let hash = self
-            .fields
-            .contains_key("password_hash")
-            .then(|| self.take("password_hash", read))
-            .transpose()?;
+        let hash = if self.fields.contains_key("password_hash") {
+            Some(self.take("password_hash", read)?)
+        } else {
+            None
+        };
         let ((name, given), mut scratch) = (
             self.split::<UserArguments>("name")?,
             packhorse_access::Users::new([0; 32]),
@@ -265,11 +257,9 @@ impl Table {
             }
         })?;
         let bridge = parse_bridge(&name, self.object()).map_err(|problem| self.locate(problem))?;
-        bridge
-            .tls
-            .iter()
-            .try_for_each(check_tls_files)
-            .map_err(|problem| self.locate(problem))?;
+        if let Some(tls) = &bridge.tls {
+            check_tls_files(tls).map_err(|problem| self.locate(problem))?;
+        }
         Ok(Definition::Bridge(Box::new(bridge)))
     }
 
@@ -349,10 +339,14 @@ fn queue_name(text: &str) -> Result<String, String> {
     }
 }
 
+fn read_declaration(queue: &str, value: &Value) -> Result<QueueDeclaration, String> {
+    let arguments = DeclarationArguments::deserialize(value).map_err(|error| error.to_string())?;
+    let declaration = arguments.read().map_err(|problem| problem.detail)?;
+    let (normalized, _) = declaration.normalized(queue)?;
+    Ok(normalized)
+}
+
 fn topic_pattern(text: &str) -> Result<Pattern, String> {
-    Ok(Pattern::of_topic(
-        Address::parse(text)
-            .map_err(|error| error.to_string())?
-            .name(),
-    ))
+    let address = Address::parse(text).map_err(|error| error.to_string())?;
+    Ok(Pattern::of_topic(address.name()))
 }

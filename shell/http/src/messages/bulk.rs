@@ -109,40 +109,21 @@ async fn start(kind: OperationKind, app: Shared, request: ApiRequest, body: Body
     let mut probe = job.scan.clone();
     probe.limit = 0;
     let slice = queue.advance(&mut probe).await?;
-    let checked = queue
-        .remove(
-            slice.queue.id,
-            Vec::new(),
-            job.removal.clone().unwrap_or(Removal::Delete),
-        )
-        .await;
-    match (checked, &job.removal) {
-        // A retry never creates a queue, because a deleted origin must stay deleted. An empty move does.
-        (Err(problem), Some(Removal::Retry { to, .. }))
-            if problem.status == StatusCode::NOT_FOUND =>
-        {
-            queue
-                .remove(slice.queue.id, Vec::new(), Removal::Move(to.clone()))
-                .await?
-        }
-        (checked, _) => checked?,
-    };
+    job.check_removal(&queue, slice.queue.id).await?;
     job.scan.below = probe.below;
 
     let progress = Progress::begin(&queue, kind, target, slice.queue.counters.depth)?;
-    operations::run(
-        progress.clone(),
-        wait,
-        Box::pin(job.run(queue, slice.queue.id, progress)),
-    )
-    .await
+    let work = Box::pin(job.run(queue, slice.queue.id, progress.clone()));
+    operations::run(progress, wait, work).await
 }
 
+/// A move, retry or deletion of the messages that a filter selects.
 struct Job {
     scan: Scan,
     filter: Filter,
     /// `None` returns each message to its origin.
     removal: Option<Removal>,
+    /// How many more messages the request's limit allows.
     remaining: u64,
     /// Origins that have refused a message. They get no later ones, which would overtake it.
     refusals: SortedMap<String, Problem>,
@@ -182,10 +163,9 @@ impl Job {
             || sequences.is_some()
             || conditions.given().next().is_some();
         let removal = match (kind, to) {
-            (OperationKind::Move, to) => {
-                Some(Removal::Move(to.ok_or_else(|| {
-                    invalid("to is required: the queue to move to")
-                })?))
+            (OperationKind::Move, Some(to)) => Some(Removal::Move(to)),
+            (OperationKind::Move, None) => {
+                return Err(invalid("to is required: the queue to move to"));
             }
             (OperationKind::Retry, to) => to.map(|to| Removal::Retry { to, edited: None }),
             (_, Some(_)) => return Err(invalid("to is for a move or a retry, not for a deletion")),
@@ -218,6 +198,25 @@ impl Job {
         })
     }
 
+    /// Runs the removal on no messages, which checks the rights and the destination.
+    async fn check_removal(&self, queue: &QueueHandle, id: QueueId) -> Result<(), Problem> {
+        let removal = self.removal.clone().unwrap_or(Removal::Delete);
+        let Err(problem) = queue.remove(id, Vec::new(), removal).await else {
+            return Ok(());
+        };
+
+        // A retry never creates a queue, because a deleted origin must stay deleted. An empty move creates the destination that the request names.
+        if let Some(Removal::Retry { to, .. }) = &self.removal
+            && problem.status == StatusCode::NOT_FOUND
+        {
+            queue
+                .remove(id, Vec::new(), Removal::Move(to.clone()))
+                .await?;
+            return Ok(());
+        }
+        Err(problem)
+    }
+
     async fn run(
         mut self,
         queue: QueueHandle,
@@ -232,16 +231,15 @@ impl Job {
                 .retain(|message| self.filter.matches(message));
             let mut rest = &slice.messages[..];
             while self.remaining > 0 && !rest.is_empty() {
-                let batch;
-                (batch, rest) = rest.split_at(self.remaining.min(rest.len() as u64) as usize);
+                let batch_size = self.remaining.min(rest.len() as u64) as usize;
+                let batch = &rest[..batch_size];
+                rest = &rest[batch_size..];
+
                 match self.removal.clone() {
                     Some(removal) => {
                         let sequences = batch.iter().map(|message| message.sequence).collect();
-                        self.record(
-                            batch.len(),
-                            queue.remove(id, sequences, removal).await,
-                            &progress,
-                        )?;
+                        let result = queue.remove(id, sequences, removal).await;
+                        self.record(batch.len(), result, &progress)?;
                     }
                     None => self.return_to_origins(&queue, id, batch, &progress).await?,
                 }
@@ -249,9 +247,10 @@ impl Job {
             scanned += slice.scanned;
             progress.update(|operation| operation.scanned = scanned);
         }
-        self.refusals
-            .pop_first()
-            .map_or(Ok(()), |(_, problem)| Err(problem))
+        match self.refusals.pop_first() {
+            Some((_, problem)) => Err(problem),
+            None => Ok(()),
+        }
     }
 
     /// Counts the result of a command that was offered this many messages.
@@ -261,10 +260,12 @@ impl Job {
         result: Result<Changed, Problem>,
         progress: &Progress,
     ) -> Result<(), Problem> {
-        let (offered, (removed, stopped)) = (
-            offered as u64,
-            result.unwrap_or_else(|problem| (0, Some(problem))),
-        );
+        let offered = offered as u64;
+        let (removed, stopped) = match result {
+            Ok(changed) => (changed.messages, changed.stopped),
+            Err(problem) => (0, Some(problem)),
+        };
+
         self.remaining -= removed;
         progress.update(|operation| {
             operation.messages += removed;
@@ -274,10 +275,13 @@ impl Job {
             offered - removed,
             stopped.as_ref().map_or(IN_USE, |problem| &problem.detail),
         );
-        stopped.map_or(Ok(()), Err)
+        match stopped {
+            Some(problem) => Err(problem),
+            None => Ok(()),
+        }
     }
 
-    /// An origin that is full, missing or forbidden does not stop the others.
+    /// Returns each dead letter to the queue that it came from. An origin that is full, missing or forbidden does not stop the others.
     async fn return_to_origins(
         &mut self,
         queue: &QueueHandle,
@@ -285,24 +289,8 @@ impl Job {
         batch: &[MessageReport],
         progress: &Progress,
     ) -> Result<(), Problem> {
-        let mut by_origin = SortedMap::<String, Vec<Sequence>>::new();
-        for message in batch {
-            match message
-                .overlay
-                .dead_letter
-                .as_ref()
-                .map(|letter| letter.address.as_str())
-            {
-                None => progress.skip(1, NO_ORIGIN),
-                Some(origin) if let Some(problem) = self.refusals.get(origin) => {
-                    progress.skip(1, &problem.detail)
-                }
-                Some(origin) => by_origin
-                    .entry(origin.into())
-                    .or_default()
-                    .push(message.sequence),
-            }
-        }
+        let by_origin = self.group_by_origin(batch, progress);
+
         // An origin gets one command per batch, and batches do not overlap, so its messages keep their order.
         for group in Vec::from_iter(by_origin).chunks(CONCURRENT_ORIGINS) {
             let mut commands = Vec::new();
@@ -323,9 +311,35 @@ impl Job {
                     result => failure = failure.or(result.err()),
                 }
             }
-            failure.map_or(Ok(()), Err)?;
+            if let Some(problem) = failure {
+                return Err(problem);
+            }
         }
         Ok(())
+    }
+
+    /// Returns the sequence numbers for each origin. Counts the messages that cannot return as skipped.
+    fn group_by_origin(
+        &self,
+        batch: &[MessageReport],
+        progress: &Progress,
+    ) -> SortedMap<String, Vec<Sequence>> {
+        let mut by_origin = SortedMap::<String, Vec<Sequence>>::new();
+        for message in batch {
+            let Some(letter) = &message.overlay.dead_letter else {
+                progress.skip(1, NO_ORIGIN);
+                continue;
+            };
+
+            let origin = letter.address.as_str();
+            if let Some(problem) = self.refusals.get(origin) {
+                progress.skip(1, &problem.detail);
+            } else {
+                let sequences = by_origin.entry(origin.into()).or_default();
+                sequences.push(message.sequence);
+            }
+        }
+        by_origin
     }
 }
 

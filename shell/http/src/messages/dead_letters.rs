@@ -32,7 +32,7 @@ pub(crate) async fn list_dead_letter_queues(
     }))
 }
 
-/// Returns those that the user may browse.
+/// Returns the names of the dead-letter queues that the user may browse.
 pub(super) async fn queues(app: &App, user: &Principal) -> Result<Vec<String>, Problem> {
     let mut names = Vec::new();
     for reply in app

@@ -51,7 +51,7 @@ pub(crate) async fn explain_message(app: Shared, request: ApiRequest) -> Answer<
         if let Some(explanation) = among_dead_letters(&subject).await? {
             return Ok(Json(explanation));
         }
-        // A number may also be a message id.
+        // A number may also be a message id, so search once more for that.
         if subject.sequence.take().is_none() {
             return Err(subject.not_found());
         }
@@ -120,8 +120,9 @@ async fn describe_bindings(
     name: &str,
 ) -> Result<Option<Finding>, Problem> {
     const SHOWN: usize = 5;
-    let mut all = exchanges::bindings(app, RoutingCommand::BindingsTo(name.into(), false)).await?;
-    if all.is_empty() {
+    let mut bindings =
+        exchanges::bindings(app, RoutingCommand::BindingsTo(name.into(), false)).await?;
+    if bindings.is_empty() {
         let why = format!(
             "Queue {} has no binding, so it gets only what is sent to its name",
             quoted(name)
@@ -130,35 +131,33 @@ async fn describe_bindings(
             .await?
             .pop()
             .flatten();
-        return Ok(declared.map(|_| {
-            finding(
-                "bindings",
-                false,
-                why,
-                "see `packhorse exchange bind --help`",
-            )
-        }));
+        if declared.is_none() {
+            return Ok(None);
+        }
+        let remedy = "see `packhorse exchange bind --help`";
+        return Ok(Some(finding("bindings", false, why, remedy)));
     }
-    all.retain(|binding| !app.node.access().rights(user, &binding.source).is_empty());
-    let shown = all.iter().take(SHOWN).map(|it| {
-        format!(
+
+    bindings.retain(|binding| !app.node.access().rights(user, &binding.source).is_empty());
+    if bindings.is_empty() {
+        return Ok(None);
+    }
+
+    let mut shown = Vec::new();
+    for binding in bindings.iter().take(SHOWN) {
+        shown.push(format!(
             "exchange {} with the key {}",
-            quoted(&it.source),
-            quoted(&it.key)
-        )
-    });
-    let shown = Vec::from_iter(
-        shown.chain((all.len() > SHOWN).then(|| format!("and {} more", all.len() - SHOWN))),
-    );
+            quoted(&binding.source),
+            quoted(&binding.key)
+        ));
+    }
+    if bindings.len() > SHOWN {
+        shown.push(format!("and {} more", bindings.len() - SHOWN));
+    }
+
     let why = format!("Queue {} is bound to {}", quoted(name), shown.join(", "));
-    Ok((!all.is_empty()).then(|| {
-        finding(
-            "bindings",
-            false,
-            why,
-            "test a routing key with `packhorse exchange explain`",
-        )
-    }))
+    let remedy = "test a routing key with `packhorse exchange explain`";
+    Ok(Some(finding("bindings", false, why, remedy)))
 }
 
 /// Looks up the links, branches, lanes and bridges that the causes refer to.
@@ -243,6 +242,7 @@ async fn lanes_of(app: &App, queue: &str) -> Result<Vec<LaneReport>, Problem> {
     }
 }
 
+/// Returns whether a bridge sends the messages of this queue to its peer.
 fn forwards(BridgeReport { definition, .. }: &BridgeReport, queue: &str) -> bool {
     let covers = |patterns: &[String]| {
         patterns

@@ -90,11 +90,9 @@ impl Conditions {
             .iter()
             .map(|reason| (reason.as_str(), reason.as_str()))
             .collect();
-        scan.reason = self
-            .reason
-            .map(|reason| keyword("reason", &reason, &reasons))
-            .transpose()?
-            .map(Into::into);
+        if let Some(reason) = &self.reason {
+            scan.reason = Some(keyword("reason", reason, &reasons)?.into());
+        }
         scan.origin = self.origin;
         let selector = self.selector.as_deref().map(Selector::parse).transpose();
         let selector =
@@ -117,19 +115,16 @@ impl Conditions {
 
 fn keyword<T: Copy>(key: &str, text: &str, known: &[(&str, T)]) -> Result<T, Problem> {
     let word = text.trim().to_ascii_lowercase().replace(['_', ' '], "-");
-    known
-        .iter()
-        .find(|(name, _)| *name == word)
-        .map(|(_, value)| *value)
-        .ok_or_else(|| {
-            let names: Vec<_> = known.iter().map(|(name, _)| *name).collect();
-            Problem::bad(
-                "invalid-parameter",
-                format!("{key} {text:?}: must be one of {}", names.join(", ")),
-            )
-        })
+    if let Some((_, value)) = known.iter().find(|(name, _)| *name == word) {
+        return Ok(*value);
+    }
+
+    let names: Vec<_> = known.iter().map(|(name, _)| *name).collect();
+    let detail = format!("{key} {text:?}: must be one of {}", names.join(", "));
+    Err(Problem::bad("invalid-parameter", detail))
 }
 
+/// The conditions that the HTTP thread applies to the messages of a scan.
 pub(super) struct Filter {
     selector: Option<Selector>,
     /// In lowercase.
@@ -144,19 +139,24 @@ impl Filter {
 
     pub(super) fn matches(&self, message: &MessageReport) -> bool {
         // An unreadable message would match `color IS NULL`.
-        (message.content.is_some() || !self.reads_content())
-            && self
-                .sequences
-                .as_ref()
-                .is_none_or(|sequences| sequences.contains(&message.sequence))
-            && self
-                .selector
-                .as_ref()
-                .is_none_or(|selector| message.matches(selector))
-            && self.search.as_ref().is_none_or(|text| {
-                String::from_utf8_lossy(&json::body(&message.stored()))
-                    .to_lowercase()
-                    .contains(text)
-            })
+        if message.content.is_none() && self.reads_content() {
+            return false;
+        }
+        if let Some(sequences) = &self.sequences
+            && !sequences.contains(&message.sequence)
+        {
+            return false;
+        }
+        if let Some(selector) = &self.selector
+            && !message.matches(selector)
+        {
+            return false;
+        }
+
+        let Some(text) = &self.search else {
+            return true;
+        };
+        let body = json::body(&message.stored());
+        String::from_utf8_lossy(&body).to_lowercase().contains(text)
     }
 }

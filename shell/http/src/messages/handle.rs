@@ -11,7 +11,7 @@ use packhorse_model::{QueueId, Sequence};
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// The broker checks the user's rights for each command, so a revocation also stops a long operation.
+/// Sends message commands for one queue as one user. The broker checks the user's rights for each command, so a revocation also stops a long operation.
 #[derive(Clone)]
 pub(crate) struct QueueHandle {
     pub(crate) app: Arc<App>,
@@ -19,8 +19,13 @@ pub(crate) struct QueueHandle {
     pub(crate) name: String,
 }
 
-/// The number of messages that a command changed, and why it did not change the rest.
-pub(crate) type Changed = (u64, Option<Problem>);
+/// The result of a command that changes messages.
+pub(crate) struct Changed {
+    /// The number of messages that were changed.
+    pub(crate) messages: u64,
+    /// Why the command did not change the rest.
+    pub(crate) stopped: Option<Problem>,
+}
 
 impl QueueHandle {
     /// Checks the user id of a message that is imported or edited. Only an administrator may keep that of another user.
@@ -66,7 +71,10 @@ impl QueueHandle {
 
     pub(crate) async fn change(&self, command: MessageCommand) -> Result<Changed, Problem> {
         match self.ask(command).await? {
-            MessageReply::Done { messages, stopped } => Ok((messages, stopped.map(Problem::from))),
+            MessageReply::Done { messages, stopped } => Ok(Changed {
+                messages,
+                stopped: stopped.map(Problem::from),
+            }),
             _ => Err(Problem::unexpected_reply()),
         }
     }
@@ -87,11 +95,12 @@ impl QueueHandle {
 
     /// Waits until a scan that reads whole large messages may run. Other scans need no permit.
     pub(super) async fn admit(&self, scan: &Scan) -> Option<OwnedSemaphorePermit> {
-        (scan.content_bytes > super::PREFIX_BYTES)
-            .then(|| Arc::clone(&self.app.node.deep_scans))?
-            .acquire_owned()
-            .await
-            .ok()
+        if scan.content_bytes <= super::PREFIX_BYTES {
+            return None;
+        }
+
+        let permits = Arc::clone(&self.app.node.deep_scans);
+        permits.acquire_owned().await.ok()
     }
 
     /// Reads a slice and advances `scan` past it. Later slices omit what has arrived since the first.

@@ -66,10 +66,10 @@ fn join_body(view: &MessageView<'_>, plain: for<'a> fn(Value<'a>) -> Option<&'a 
 /// Returns the header, the properties and the annotations, and the body if `with_body` and it is complete.
 pub(super) fn fields(message: &StoredMessage<'_>, with_body: bool) -> Object {
     let message = &*message.as_amqp10();
-    let encoded = message
-        .encoded()
-        .filter(|_| message.head.message_format == 0)
-        .unwrap_or_default();
+    let encoded = match message.encoded() {
+        Some(encoded) if message.head.message_format == 0 => encoded,
+        _ => Default::default(),
+    };
     let total = message.is_complete().then_some(encoded.len() as u64);
     let mut object = match MessageView::parse_prefix(&encoded, total, &lenient_limits()) {
         Ok(Some(view)) if with_body && message.is_complete() => message_json(&view),
@@ -99,7 +99,11 @@ pub(super) fn export(
     sequence: Sequence,
     due_in_ms: Option<u64>,
 ) -> Option<Json> {
-    let readable = message.is_complete().then(|| message.as_amqp10())?;
+    if !message.is_complete() {
+        return None;
+    }
+
+    let readable = message.as_amqp10();
     let mut object = fields(&readable, readable.bytes <= READABLE_BYTES);
     if let Some(original) = Original::of(&message.head) {
         object.insert(
@@ -107,6 +111,7 @@ pub(super) fn export(
             BASE64_STANDARD.encode((original.export)(message)?).into(),
         );
     } else if parse(object.clone()).ok().map(|parsed| parsed.content()) != message.content {
+        // The readable fields lose something, such as a type, so the encoded message is added.
         object.insert(
             "amqp".into(),
             BASE64_STANDARD.encode(message.encoded()?).into(),
@@ -118,8 +123,11 @@ pub(super) fn export(
     let states_delay = object
         .get("annotations")
         .is_some_and(|annotations| annotations.get("x-opt-delivery-delay").is_some());
-    if let Some(delay_ms) = due_in_ms.or(states_delay.then_some(0)) {
+    if let Some(delay_ms) = due_in_ms {
         object.insert("delay_ms".into(), delay_ms.into());
+    } else if states_delay {
+        // The delay has passed, and an import must not apply it again.
+        object.insert("delay_ms".into(), 0.into());
     }
     object.insert("sequence".into(), sequence.to_string().into());
     Some(object.into())
@@ -175,8 +183,12 @@ fn head_json(view: &MessageView<'_>) -> Object {
 }
 
 fn body_json(view: &MessageView<'_>) -> Json {
-    let sections: Vec<_> = view.body().map(section_json).collect();
-    <[Json; 1]>::try_from(sections).map_or_else(Json::Array, |[only]| only)
+    let mut sections: Vec<_> = view.body().map(section_json).collect();
+    if sections.len() == 1 {
+        sections.remove(0)
+    } else {
+        Json::Array(sections)
+    }
 }
 
 fn section_json(section: BodySection<'_>) -> Json {
@@ -239,8 +251,8 @@ fn uuid_json(bytes: [u8; 16]) -> Json {
 }
 
 fn binary_json(bytes: &[u8]) -> Json {
-    str::from_utf8(bytes).map_or_else(
-        |_| json!({ "base64": BASE64_STANDARD.encode(bytes) }),
-        Json::from,
-    )
+    match str::from_utf8(bytes) {
+        Ok(text) => text.into(),
+        Err(_) => json!({ "base64": BASE64_STANDARD.encode(bytes) }),
+    }
 }

@@ -82,8 +82,10 @@ fn time_for(messages: u64, rate: f64) -> String {
 fn per_second(rate: f64) -> String {
     let decimals = if rate == 0.0 || rate >= 10.0 {
         0
+    } else if rate < 1.0 {
+        2
     } else {
-        1 + usize::from(rate < 1.0)
+        1
     };
     format!("{rate:.decimals$} messages/s")
 }

@@ -16,9 +16,11 @@ const TIMES: &[&str] = &[
 
 /// Returns the value of a message's field as a date in UTC, if that field is a time.
 pub fn message_date(field: &str, value: &Value) -> Option<String> {
-    let ms = value
-        .as_i64()
-        .filter(|ms| *ms != 0 && TIMES.contains(&field))?;
+    let ms = value.as_i64()?;
+    if ms == 0 || !TIMES.contains(&field) {
+        return None;
+    }
+
     Some(DateTime::from_timestamp_millis(ms)?.to_rfc3339_opts(SecondsFormat::Millis, true))
 }
 

@@ -43,13 +43,18 @@ impl Circumstances<'_> {
     pub(super) fn findings(&self) -> Vec<Finding> {
         let causes = &self.diagnosis.causes;
         let at_peer = self.waiting_at_peer();
-        let local = causes
-            .iter()
-            .filter(|cause| **cause != Cause::Empty || at_peer.is_none());
         let rates = self.describe_rates();
-        let others = local.filter(|cause| rates.is_none() || !self.is_explained_by_rates(cause));
-        let mut findings: Vec<_> = others.map(|cause| self.describe(cause)).collect();
-        findings.splice(..0, rates);
+        let has_rates = rates.is_some();
+
+        let mut findings = Vec::from_iter(rates);
+        for cause in causes {
+            let is_replaced_by_peer = *cause == Cause::Empty && at_peer.is_some();
+            let is_replaced_by_rates = has_rates && self.is_explained_by_rates(cause);
+            if !is_replaced_by_peer && !is_replaced_by_rates {
+                findings.push(self.describe(cause));
+            }
+        }
+
         findings.extend(at_peer);
         if self.is_paused && !causes.contains(&Cause::Paused) {
             findings.push(self.describe(&Cause::Paused));
@@ -70,9 +75,10 @@ impl Circumstances<'_> {
         let applies = causes.iter().any(|cause| {
             self.is_explained_by_rates(cause) && !(message.is_some() && is_held(cause))
         });
-        rates
-            .filter(|_| applies && !self.is_paused)
-            .map(|rates| rates::describe(queue, rates))
+        if !applies || self.is_paused {
+            return None;
+        }
+        rates.map(|rates| rates::describe(queue, rates))
     }
 
     /// Returns whether a cause is normal while consumers work steadily.
@@ -178,22 +184,7 @@ impl Circumstances<'_> {
                 );
                 finding("delivering", false, why, NO_ACTION)
             }
-            Cause::Paused => {
-                let why = if counters.ready == 0 && self.diagnosis.message.is_none() {
-                    format!("Queue {queue} is paused and has no ready messages")
-                } else {
-                    format!(
-                        "{} waiting because queue {queue} is paused",
-                        self.subject(counters.ready)
-                    )
-                };
-                finding(
-                    "paused",
-                    true,
-                    why,
-                    &format!("resume it with `packhorse queue resume {}`", quote(name)),
-                )
-            }
+            Cause::Paused => self.paused(),
             Cause::NoConsumer => self.no_consumer(),
             Cause::NoCredit { link, oldest } => self.no_credit(*link, *oldest),
             Cause::NoMatchingSelector(selectors) => {
@@ -254,53 +245,8 @@ impl Circumstances<'_> {
             Cause::ExclusiveConsumer(link) => {
                 self.reserved("exclusive-consumer", "the exclusive consumer", *link)
             }
-            Cause::Held(
-                holder @ Holder {
-                    link,
-                    sequence,
-                    held_ms,
-                    ..
-                },
-            ) => {
-                let why = format!(
-                    "Message {sequence} has been held by {} for {} without an acknowledgement",
-                    self.consumer(*link),
-                    duration(*held_ms)
-                );
-                let close = format!("`packhorse link close {link}` returns it to the queue");
-                match *held_ms {
-                    _ if self.is_prefetched(holder) => finding("held", false, why, PROGRESSING),
-                    ..STUCK_MS => finding(
-                        "held",
-                        false,
-                        why,
-                        &format!("this is normal, but if the consumer hangs, {close}"),
-                    ),
-                    _ => finding(
-                        "held",
-                        true,
-                        why,
-                        &format!("the consumer must settle it, or {close}"),
-                    ),
-                }
-            }
-            Cause::Scheduled(ms) => {
-                let which = if self.diagnosis.message.is_some() {
-                    "it"
-                } else {
-                    "the next one"
-                };
-                let why = format!(
-                    "{} scheduled for later delivery",
-                    self.subject(counters.scheduled)
-                );
-                finding(
-                    "scheduled",
-                    false,
-                    why,
-                    &format!("{which} becomes ready in {}", duration(*ms)),
-                )
-            }
+            Cause::Held(holder) => self.held(holder),
+            Cause::Scheduled(ms) => self.scheduled(*ms),
             Cause::InTransaction(txn) => self.in_transaction(*txn),
             Cause::InDoubt(txn) => self.in_doubt(*txn),
             Cause::Moving(lane) => self.moving(lane),
@@ -323,11 +269,65 @@ impl Circumstances<'_> {
                 );
                 let remedy = format!(
                     "restore the data from a backup, or drop it with `packhorse message delete {} {sequence}`",
-                    quote(name)
+                    shell_quote(name)
                 );
                 finding("damaged", true, why, &remedy)
             }
         }
+    }
+
+    fn paused(&self) -> Finding {
+        let name = &self.diagnosis.queue.name;
+        let ready = self.diagnosis.queue.counters.ready;
+        let queue = quoted(name);
+
+        let why = if ready == 0 && self.diagnosis.message.is_none() {
+            format!("Queue {queue} is paused and has no ready messages")
+        } else {
+            format!(
+                "{} waiting because queue {queue} is paused",
+                self.subject(ready)
+            )
+        };
+        let remedy = format!(
+            "resume it with `packhorse queue resume {}`",
+            shell_quote(name)
+        );
+        finding("paused", true, why, &remedy)
+    }
+
+    fn held(&self, holder: &Holder) -> Finding {
+        let Holder { link, sequence, .. } = holder;
+        let why = format!(
+            "Message {sequence} has been held by {} for {} without an acknowledgement",
+            self.consumer(*link),
+            duration(holder.held_ms)
+        );
+        if self.is_prefetched(holder) {
+            return finding("held", false, why, PROGRESSING);
+        }
+
+        let close = format!("`packhorse link close {link}` returns it to the queue");
+        let is_stuck = holder.held_ms >= STUCK_MS;
+        let remedy = if is_stuck {
+            format!("the consumer must settle it, or {close}")
+        } else {
+            format!("this is normal, but if the consumer hangs, {close}")
+        };
+        finding("held", is_stuck, why, &remedy)
+    }
+
+    fn scheduled(&self, due_in_ms: u64) -> Finding {
+        let count = self.diagnosis.queue.counters.scheduled;
+        let why = format!("{} scheduled for later delivery", self.subject(count));
+
+        let which = if self.diagnosis.message.is_some() {
+            "it"
+        } else {
+            "the next one"
+        };
+        let remedy = format!("{which} becomes ready in {}", duration(due_in_ms));
+        finding("scheduled", false, why, &remedy)
     }
 
     /// Begins a sentence about the message, or else about `count` messages of the queue.
@@ -362,113 +362,83 @@ impl Circumstances<'_> {
         }
     }
 
+    /// Describes ready messages that have no consumer on this broker.
     fn no_consumer(&self) -> Finding {
-        let (name, subject) = (
-            &self.diagnosis.queue.name,
-            self.subject(self.diagnosis.queue.counters.ready),
-        );
-        if let Some(BridgeReport {
-            definition,
-            state,
-            stall,
-            ..
-        }) = &self.bridge
-        {
-            let reason = unmarked(stall.as_ref().map_or(state.as_str(), |stall| &stall.text));
-            let why = format!(
-                "{subject} waiting for bridge {} to peer {}, which is down ({reason})",
-                quoted(&definition.name),
-                definition.peer
-            );
-            let start = format!(
-                "start it with `packhorse bridge start {}`",
-                quote(&definition.name)
-            );
-            let remedy = if *state == LinkState::Disabled {
-                &start
-            } else {
-                "forwarding resumes when it connects"
-            };
-            return finding("bridge-down", true, why, remedy);
+        let name = &self.diagnosis.queue.name;
+        let subject = self.subject(self.diagnosis.queue.counters.ready);
+
+        if let Some(bridge) = &self.bridge {
+            return bridge_down(&subject, bridge);
         }
-        let mut lanes = self.lanes.iter().filter(|lane| lane.traffic.backlog > 0);
-        if let Some(lane) = lanes.clone().find(|lane| lane.stall.is_none()) {
-            let why = format!(
-                "{subject} in line for moving to peer {}",
-                quoted(&lane.peer)
-            );
-            return finding("moving", false, why, NO_ACTION);
-        }
-        if let Some(LaneReport {
-            peer,
-            id,
-            stall: Some(stall),
-            ..
-        }) = lanes.find(|lane| lane.traffic.stalled > 0)
-        {
-            let why = format!(
-                "{subject} waiting to move to peer {peer}, but {}",
-                unmarked(&stall.text),
-                peer = quoted(peer)
-            );
-            return match stall.code {
-                "target-full" | "disk-full" => finding(
-                    "target-full",
-                    true,
-                    why,
-                    "consume messages there, or give it more capacity",
-                ),
-                _ => finding(
-                    "bridge-down",
-                    true,
-                    why,
-                    &format!("fix that, and watch `packhorse lane show {id}`"),
-                ),
-            };
+        if let Some(finding) = self.waiting_for_lane(&subject) {
+            return finding;
         }
         if let Some(message) = &self.diagnosis.message
             && let Some(letter) = &message.overlay.dead_letter
         {
             return dead_lettered(name, message.sequence, letter);
         }
-        let retry = format!(
-            "inspect these dead letters and send them back with `packhorse queue retry {}`",
-            quote(name)
-        );
-        let remedy = if self.diagnosis.is_dead_letter {
-            &retry
-        } else {
-            "start a consumer on this queue"
-        };
+
         let why = format!(
             "{subject} ready, but queue {} has no consumer",
             quoted(name)
         );
+        if self.diagnosis.is_dead_letter {
+            let remedy = format!(
+                "inspect these dead letters and send them back with `packhorse queue retry {}`",
+                shell_quote(name)
+            );
+            return finding("no-consumer", true, why, &remedy);
+        }
+
         // A peer reports only its demand, so a consumer without credit looks like no consumer at all.
         let lacks_demand = |lane: &&LaneReport| {
             lane.stall
                 .as_ref()
                 .is_some_and(|stall| stall.code == "no-demand")
         };
-        let remedy_there = format!(
-            "start a consumer, or run `packhorse queue explain {}` there",
-            quote(name)
+        if let Some(lane) = self.lanes.iter().find(lacks_demand) {
+            let peer = quoted(&lane.peer);
+            let why = format!("{why} here, and no consumer at peer {peer} has credit");
+            let remedy = format!(
+                "start a consumer, or run `packhorse queue explain {}` there",
+                shell_quote(name)
+            );
+            return finding("no-credit", true, why, &remedy);
+        }
+
+        if self.has_other_nodes {
+            let why = format!("{why} here, and no consumer on another node is asking for messages");
+            return finding("no-consumer", true, why, "start a consumer on any node");
+        }
+        finding("no-consumer", true, why, "start a consumer on this queue")
+    }
+
+    /// Describes messages in the backlog of an outgoing lane, if there are any.
+    fn waiting_for_lane(&self, subject: &str) -> Option<Finding> {
+        let mut lanes = self.lanes.iter().filter(|lane| lane.traffic.backlog > 0);
+        if let Some(lane) = lanes.clone().find(|lane| lane.stall.is_none()) {
+            let why = format!(
+                "{subject} in line for moving to peer {}",
+                quoted(&lane.peer)
+            );
+            return Some(finding("moving", false, why, NO_ACTION));
+        }
+
+        let lane = lanes.find(|lane| lane.traffic.stalled > 0)?;
+        let stall = lane.stall.as_ref()?;
+        let peer = quoted(&lane.peer);
+        let why = format!(
+            "{subject} waiting to move to peer {peer}, but {}",
+            unmarked(&stall.text)
         );
-        match self.lanes.iter().find(lacks_demand) {
-            _ if self.diagnosis.is_dead_letter => finding("no-consumer", true, why, remedy),
-            Some(LaneReport { peer, .. }) => {
-                let why = format!(
-                    "{why} here, and no consumer at peer {peer} has credit",
-                    peer = quoted(peer)
-                );
-                finding("no-credit", true, why, &remedy_there)
-            }
-            None if self.has_other_nodes => {
-                let why =
-                    format!("{why} here, and no consumer on another node is asking for messages");
-                finding("no-consumer", true, why, "start a consumer on any node")
-            }
-            None => finding("no-consumer", true, why, remedy),
+
+        if matches!(stall.code, "target-full" | "disk-full") {
+            let remedy = "consume messages there, or give it more capacity";
+            Some(finding("target-full", true, why, remedy))
+        } else {
+            let remedy = format!("fix that, and watch `packhorse lane show {}`", lane.id);
+            Some(finding("bridge-down", true, why, &remedy))
         }
     }
 
@@ -594,7 +564,7 @@ impl Circumstances<'_> {
             Some(stall) => {
                 let remedy = format!(
                     "bring the peer back, or run `packhorse cluster abandon-peer {}` if it is lost",
-                    quote(&lane.peer)
+                    shell_quote(&lane.peer)
                 );
                 finding(
                     "moving",
@@ -609,12 +579,10 @@ impl Circumstances<'_> {
     fn full(&self) -> Finding {
         let (queue, limits) = (&self.diagnosis.queue, self.diagnosis.queue.settings.limits);
         let limit = queue.full.unwrap_or(Limit::Messages);
-        let maximum = if limit == Limit::Messages {
-            limits.max_messages
-        } else {
-            limits.max_bytes
-        }
-        .unwrap_or_default();
+        let maximum = match limit {
+            Limit::Messages => limits.max_messages.unwrap_or_default(),
+            Limit::Bytes => limits.max_bytes.unwrap_or_default(),
+        };
         let effect = if limits.on_full == OnFull::Reject {
             "rejects new messages"
         } else {
@@ -629,7 +597,10 @@ impl Circumstances<'_> {
             "Queue {} is full at {maximum} {unit} and {effect}",
             quoted(&queue.name)
         );
-        let (name, flag) = (quote(&queue.name), format!("--max-{} N", limit.as_str()));
+        let (name, flag) = (
+            shell_quote(&queue.name),
+            format!("--max-{} N", limit.as_str()),
+        );
         let arguments = if queue.name.starts_with('-') {
             format!("{flag} {name}")
         } else {
@@ -654,9 +625,32 @@ pub(super) fn dead_lettered(queue: &str, sequence: Sequence, letter: &DeadLetter
     );
     let remedy = format!(
         "send it back with `packhorse message retry {} {sequence}`",
-        quote(queue)
+        shell_quote(queue)
     );
     finding("dead-lettered", true, why, &remedy)
+}
+
+fn bridge_down(subject: &str, bridge: &BridgeReport) -> Finding {
+    let definition = &bridge.definition;
+    let reason = match &bridge.stall {
+        Some(stall) => unmarked(&stall.text),
+        None => unmarked(bridge.state.as_str()),
+    };
+    let why = format!(
+        "{subject} waiting for bridge {} to peer {}, which is down ({reason})",
+        quoted(&definition.name),
+        definition.peer
+    );
+
+    let remedy = if bridge.state == LinkState::Disabled {
+        format!(
+            "start it with `packhorse bridge start {}`",
+            shell_quote(&definition.name)
+        )
+    } else {
+        "forwarding resumes when it connects".into()
+    };
+    finding("bridge-down", true, why, &remedy)
 }
 
 /// Marks text that a user or client chose. It cannot end its own quotes, so it never reads as the broker's words.
@@ -676,7 +670,7 @@ fn unmarked(text: &str) -> String {
 
 /// Quotes a name for a shell, because operators paste the suggested commands. A name that looks like a flag gets
 /// `--` before it, so no flag may follow.
-fn quote(name: &str) -> String {
+fn shell_quote(name: &str) -> String {
     let separator = if name.starts_with('-') { "-- " } else { "" };
     if name
         .chars()

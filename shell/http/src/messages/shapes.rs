@@ -27,22 +27,23 @@ pub(super) fn whole(report: &MessageReport, links: &Links) -> Message {
 fn message(report: &MessageReport, links: &Links, max_body_bytes: u64) -> Message {
     let stored = report.stored();
     let readable = stored.as_amqp10();
-    let (mut fields, mut start) = (
+    let (mut fields, mut body_prefix) = (
         json::fields(&readable, readable.bytes <= max_body_bytes),
         json::body(&readable),
     );
     fields
         .entry(field!(MessageFields.dead_letter))
         .or_insert(Value::Null);
-    let unread = report.bytes.saturating_sub(
-        report
-            .content
-            .as_ref()
-            .map_or(0, |content| content.len() as u64),
-    );
-    let binary_bytes = super::readable::is_binary(&start, readable.is_complete())
-        .then_some(start.len() as u64 + unread);
-    start.truncate(PREVIEW_CHARS * 4);
+    let read_bytes = report.content.as_ref().map_or(0, |content| content.len());
+    let unread_bytes = report.bytes.saturating_sub(read_bytes as u64);
+    let binary_bytes = if super::readable::is_binary(&body_prefix, readable.is_complete()) {
+        Some(body_prefix.len() as u64 + unread_bytes)
+    } else {
+        None
+    };
+
+    // A character has at most four bytes.
+    body_prefix.truncate(PREVIEW_CHARS * 4);
     Message {
         sequence: report.sequence.to_string(),
         state: state_name(report.state).into(),
@@ -62,7 +63,7 @@ fn message(report: &MessageReport, links: &Links, max_body_bytes: u64) -> Messag
                 held_ms: holder.held_ms,
             }
         }),
-        preview: String::from_utf8_lossy(&start)
+        preview: String::from_utf8_lossy(&body_prefix)
             .chars()
             .take(PREVIEW_CHARS)
             .collect(),

@@ -53,6 +53,7 @@ impl Subject {
         })
     }
 
+    /// Looks the message up, with up to `content_bytes` of its content if it is named by its sequence number.
     pub(super) async fn find(&self, content_bytes: u64) -> Result<Option<Found>, Problem> {
         let Some(sequence) = self.sequence else {
             return self.find_id(&self.queue, Scan::default()).await;
@@ -89,22 +90,22 @@ impl Subject {
     }
 
     async fn remove(&self, (queue, message): &Found, removal: Removal) -> Result<u64, Problem> {
-        match self
-            .queue
-            .remove(*queue, vec![message.sequence], removal)
-            .await?
-        {
-            (_, Some(problem)) => Err(problem),
-            (0, None) => {
-                let state = state_name(self.require(0).await?.1.state);
-                let detail = format!(
-                    "message {} is {state} and cannot be taken now; `packhorse message explain` says why",
-                    self.id
-                );
-                Err(Problem::conflict("message-in-use", detail))
-            }
-            (messages, None) => Ok(messages),
+        let sequences = vec![message.sequence];
+        let changed = self.queue.remove(*queue, sequences, removal).await?;
+        if let Some(problem) = changed.stopped {
+            return Err(problem);
         }
+        if changed.messages > 0 {
+            return Ok(changed.messages);
+        }
+
+        let (_, current) = self.require(0).await?;
+        let state = state_name(current.state);
+        let detail = format!(
+            "message {} is {state} and cannot be taken now; `packhorse message explain` says why",
+            self.id
+        );
+        Err(Problem::conflict("message-in-use", detail))
     }
 }
 
@@ -118,10 +119,8 @@ pub(crate) async fn get_message(app: Shared, request: ApiRequest) -> Answer<Mess
     let subject = Subject::new(app, &request)?;
     let (_, message) = subject.require(PREFIX_BYTES).await?;
     let holder = Vec::from_iter(message.holder.map(|holder| holder.link));
-    Ok(Json(super::shapes::whole(
-        &message,
-        &Links::fetch(&subject.queue.app, &subject.queue.user, holder).await?,
-    )))
+    let links = Links::fetch(&subject.queue.app, &subject.queue.user, holder).await?;
+    Ok(Json(super::shapes::whole(&message, &links)))
 }
 
 /// Download the body of a message
@@ -147,14 +146,8 @@ pub(crate) async fn get_body(app: Shared, request: ApiRequest) -> Result<Respons
         return Err(Problem::bad("message-too-large", detail));
     }
     subject.sequence = Some(sequence);
-    let permit = subject
-        .queue
-        .app
-        .node
-        .deep_scans
-        .clone()
-        .acquire_owned()
-        .await;
+    let permits = subject.queue.app.node.deep_scans.clone();
+    let permit = permits.acquire_owned().await;
     let (_, message) = subject.require(MAX_MESSAGE_BYTES).await?;
     let stored = message.stored();
     let readable = stored.as_amqp10();
@@ -222,7 +215,7 @@ pub(crate) async fn retry_message(
     let found = subject
         .require(if changes.is_empty() { 0 } else { PREFIX_BYTES })
         .await?;
-    let message = &found.1;
+    let (_, message) = &found;
     let Some(to) = message
         .overlay
         .dead_letter
@@ -246,10 +239,12 @@ pub(crate) async fn retry_message(
         "to {to}, edited: [{}]",
         Vec::from_iter(changes.keys().cloned()).join(", ")
     );
-    let edited = (!changes.is_empty())
-        .then(|| json::edit(&message.stored(), changes).map(Box::new))
-        .transpose()
-        .map_err(invalid_message)?;
+    let edited = if changes.is_empty() {
+        None
+    } else {
+        let edited = json::edit(&message.stored(), changes).map_err(invalid_message)?;
+        Some(Box::new(edited))
+    };
     if let Some(edited) = &edited {
         let advice = |error| {
             format!(
@@ -259,15 +254,11 @@ pub(crate) async fn retry_message(
         subject.queue.check_kept_user_id(edited, advice)?;
     }
     request.caller.record_change(audit);
-    let retried = subject
-        .remove(
-            &found,
-            Removal::Retry {
-                to: to.clone(),
-                edited,
-            },
-        )
-        .await;
+    let removal = Removal::Retry {
+        to: to.clone(),
+        edited,
+    };
+    let retried = subject.remove(&found, removal).await;
     let messages = retried.map_err(|problem| advise_on_missing_origin(problem, &to))?;
     Ok(Json(Enqueued { name: to, messages }))
 }

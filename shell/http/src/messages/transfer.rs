@@ -40,8 +40,11 @@ const BATCH_BYTES: u64 = 1 << 20;
 /// The number of the line and what is wrong with it.
 pub fn parse_message_line(number: u64, line: &[u8]) -> Result<Option<NewMessage>, String> {
     let line = line.strip_prefix(BOM).unwrap_or(line).trim_ascii_end();
+    if line.is_empty() {
+        return Ok(None);
+    }
+
     let parsed = match serde_json::from_slice(line) {
-        _ if line.is_empty() => return Ok(None),
         Ok(Value::Object(object)) => match object.get(field!(ExportError.export_error)) {
             Some(error) => Err(format!("the export is incomplete: {error}")),
             None => json::parse(object),
@@ -83,6 +86,7 @@ pub(crate) async fn export(app: Shared, request: ApiRequest) -> Result<Response,
         remaining,
         omitted: None,
     };
+    // The first slice is read before the response begins, so that a refusal gets its own status.
     let first = export.next_lines().await?;
     let rest = stream::unfold(export, |mut export| async move {
         if export.remaining == 0 {
@@ -102,32 +106,42 @@ struct Export {
     queue: QueueHandle,
     scan: Scan,
     filter: Filter,
-    /// 0 once the export has ended.
+    /// How many more messages to export. It is 0 once the export has ended.
     remaining: u64,
-    /// The first message that could not be exported, and the number of such messages.
-    omitted: Option<(Sequence, u64)>,
+    omitted: Option<Omitted>,
     _permit: Option<OwnedSemaphorePermit>,
+}
+
+/// The messages that could not be exported.
+struct Omitted {
+    first: Sequence,
+    count: u64,
 }
 
 impl Export {
     async fn next_lines(&mut self) -> Result<String, Problem> {
         let (slice, mut lines) = (self.queue.advance(&mut self.scan).await?, String::new());
-        for message in slice
+        let matching = slice
             .messages
             .iter()
-            .filter(|message| self.filter.matches(message))
-            .take(self.remaining as usize)
-        {
+            .filter(|message| self.filter.matches(message));
+        for message in matching.take(self.remaining as usize) {
             self.remaining -= 1;
             match json::export(&message.stored(), message.sequence, message.due_in_ms) {
                 Some(object) => lines.extend([&object.to_string(), "\n"]),
-                None => self.omitted.get_or_insert((message.sequence, 0)).1 += 1,
+                None => {
+                    let first = message.sequence;
+                    let omitted = self.omitted.get_or_insert(Omitted { first, count: 0 });
+                    omitted.count += 1;
+                }
             }
         }
         if slice.next.is_none() {
             self.remaining = 0;
         }
-        if let Some((first, count)) = self.omitted.filter(|_| self.remaining == 0) {
+        if self.remaining == 0
+            && let Some(Omitted { first, count }) = self.omitted
+        {
             let (subject, pronoun) = if count == 1 {
                 ("message was", "it is")
             } else {
@@ -217,13 +231,17 @@ async fn insert_all(
             bytes += message.length();
             batch.push(message);
         }
-        let (inserted, stopped) = queue.change(MessageCommand::Insert(batch)).await?;
+        let changed = queue.change(MessageCommand::Insert(batch)).await?;
         progress.update(|operation| {
-            operation.messages += inserted;
-            operation.scanned += inserted;
+            operation.messages += changed.messages;
+            operation.scanned += changed.messages;
         });
-        if stopped.is_some() || messages.len() == 0 || !progress.may_continue() {
-            return stopped.map_or(Ok(()), Err);
+
+        if let Some(problem) = changed.stopped {
+            return Err(problem);
+        }
+        if messages.len() == 0 || !progress.may_continue() {
+            return Ok(());
         }
     }
 }

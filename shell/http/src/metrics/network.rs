@@ -15,42 +15,42 @@ const TRAFFIC: [Statistic; 8] = [
     (
         "stalled",
         "Lanes that are refused or cannot move their backlog",
-        |t| t.stalled,
+        |traffic| traffic.stalled,
     ),
     (
         "backlog",
         "Ready messages that wait to move between brokers",
-        |t| t.backlog,
+        |traffic| traffic.backlog,
     ),
     (
         "moving",
         "Messages sent to other brokers and not yet confirmed",
-        |t| t.moving,
+        |traffic| traffic.moving,
     ),
     (
         "sent_total",
         "Messages sent to other brokers, including repeats",
-        |t| t.sent_total,
+        |traffic| traffic.sent_total,
     ),
     (
         "confirmed_total",
         "Messages confirmed by other brokers",
-        |t| t.confirmed_total,
+        |traffic| traffic.confirmed_total,
     ),
     (
         "received_total",
         "Messages received from other brokers",
-        |t| t.received_total,
+        |traffic| traffic.received_total,
     ),
     (
         "refused_total",
         "Messages refused by the destination broker",
-        |t| t.refused_total,
+        |traffic| traffic.refused_total,
     ),
     (
         "reclaimed_total",
         "Unconfirmed messages taken back into their queue",
-        |t| t.reclaimed_total,
+        |traffic| traffic.reclaimed_total,
     ),
 ];
 

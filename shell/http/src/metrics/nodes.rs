@@ -25,11 +25,19 @@ const BY_NODE: [(&str, &str, &str); 7] = [
 
 #[derive(Debug, Default)]
 pub(crate) struct NodeSeries {
-    /// The values of [`BY_NODE`].
+    /// Each node's name with its values of [`BY_NODE`], if it has answered.
     nodes: Vec<(String, Option<[u64; 7]>)>,
     dead_letters: Vec<(String, u64)>,
-    /// The queue, the node, and the first values of [`BY_NODE`].
-    queues: Vec<(String, String, [u64; 4])>,
+    queues: Vec<QueueSeries>,
+}
+
+/// One node's part of a queue.
+#[derive(Debug)]
+struct QueueSeries {
+    queue: String,
+    node: String,
+    /// The first four values of [`BY_NODE`].
+    values: [u64; 4],
 }
 
 fn of_queue(counters: &Counters) -> [u64; 4] {
@@ -68,7 +76,11 @@ impl NodeSeries {
             queues: survey
                 .queues
                 .iter()
-                .map(|it| (it.name.clone(), name.into(), of_queue(&it.figures.counters)))
+                .map(|queue| QueueSeries {
+                    queue: queue.name.clone(),
+                    node: name.into(),
+                    values: of_queue(&queue.figures.counters),
+                })
                 .collect(),
         };
         let (statuses, surveys) = tokio::join!(
@@ -80,19 +92,22 @@ impl NodeSeries {
                 series.nodes.push((node, None));
                 continue;
             };
-            let values = BY_NODE.map(|(.., place)| status.pointer(place).unwrap_or_default());
-            series.queues.extend(
-                queues
-                    .into_iter()
-                    .map(|(name, it)| (name, node.clone(), of_queue(&it.counters))),
-            );
+            // The alarms are a list, whose length is the value.
+            let values = BY_NODE.map(|(.., pointer)| {
+                let value = status.pointer(pointer).unwrap_or_default();
+                value.as_u64().unwrap_or(items(value).len() as u64)
+            });
+            for (queue, statistics) in queues {
+                series.queues.push(QueueSeries {
+                    queue,
+                    node: node.clone(),
+                    values: of_queue(&statistics.counters),
+                });
+            }
             series
                 .dead_letters
                 .push((node.clone(), survey.dead_letters));
-            series.nodes.push((
-                node,
-                Some(values.map(|value| value.as_u64().unwrap_or(items(value).len() as u64))),
-            ));
+            series.nodes.push((node, Some(values)));
         }
         series
     }
@@ -134,7 +149,12 @@ impl NodeSeries {
                 format!("{help}, by queue and cluster node"),
             );
             let mut family = out.encode_descriptor(&name, &help, None, MetricType::Gauge)?;
-            for (queue, node, values) in &self.queues {
+            for QueueSeries {
+                queue,
+                node,
+                values,
+            } in &self.queues
+            {
                 family
                     .encode_family(&[("queue", queue.as_str()), ("node", node)])?
                     .encode_gauge(&values[index])?;

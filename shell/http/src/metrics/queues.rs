@@ -12,61 +12,73 @@ use std::fmt;
 type Statistic<Source, Value> = (&'static str, &'static str, fn(&Source) -> Value);
 
 const GAUGES: &[Statistic<QueueFigures, u64>] = &[
-    ("depth", "Queued messages in any state except staged", |q| {
-        q.counters.depth
+    (
+        "depth",
+        "Queued messages in any state except staged",
+        |queue| queue.counters.depth,
+    ),
+    ("ready", "Messages ready for delivery", |queue| {
+        queue.counters.ready
     }),
-    ("ready", "Messages ready for delivery", |q| q.counters.ready),
     (
         "scheduled",
         "Messages waiting for their delivery time",
-        |q| q.counters.scheduled,
+        |queue| queue.counters.scheduled,
     ),
     (
         "acquired",
         "Messages delivered to consumers and not yet settled",
-        |q| q.counters.acquired,
+        |queue| queue.counters.acquired,
     ),
-    ("moving", "Messages being moved to another queue", |q| {
-        q.counters.moving
+    ("moving", "Messages being moved to another queue", |queue| {
+        queue.counters.moving
     }),
     (
         "damaged",
         "Messages set aside because they cannot be read",
-        |q| q.counters.damaged,
+        |queue| queue.counters.damaged,
     ),
-    ("bytes", "Size of queued messages in bytes", |q| {
-        q.counters.bytes
+    ("bytes", "Size of queued messages in bytes", |queue| {
+        queue.counters.bytes
     }),
-    ("consumers", "Attached consumers", |q| q.counters.consumers),
-    ("credit", "Unused link credit of consumers", |q| {
-        q.counters.credit
+    ("consumers", "Attached consumers", |queue| {
+        queue.counters.consumers
     }),
-    ("full", "1 while the queue is at a limit", |q| q.full.into()),
-    ("paused", "1 while deliveries are paused", |q| {
-        q.paused.into()
+    ("credit", "Unused link credit of consumers", |queue| {
+        queue.counters.credit
+    }),
+    ("full", "1 while the queue is at a limit", |queue| {
+        queue.full.into()
+    }),
+    ("paused", "1 while deliveries are paused", |queue| {
+        queue.paused.into()
     }),
 ];
 
 const COUNTERS: &[Statistic<QueueFigures, u64>] = &[
-    ("enqueued", "Messages enqueued", |q| {
-        q.counters.enqueued_total
+    ("enqueued", "Messages enqueued", |queue| {
+        queue.counters.enqueued_total
     }),
-    ("acknowledged", "Messages acknowledged by consumers", |q| {
-        q.counters.acknowledged_total
+    (
+        "acknowledged",
+        "Messages acknowledged by consumers",
+        |queue| queue.counters.acknowledged_total,
+    ),
+    ("redelivered", "Repeated deliveries of messages", |queue| {
+        queue.counters.redelivered_total
     }),
-    ("redelivered", "Repeated deliveries of messages", |q| {
-        q.counters.redelivered_total
+    ("expired", "Messages expired", |queue| {
+        queue.counters.expired_total
     }),
-    ("expired", "Messages expired", |q| q.counters.expired_total),
     (
         "dead_lettered",
         "Messages moved to a dead-letter queue",
-        |q| q.counters.dead_lettered_total,
+        |queue| queue.counters.dead_lettered_total,
     ),
     (
         "moved",
         "Messages moved by an operator or to another broker",
-        |q| q.counters.moved_total,
+        |queue| queue.counters.moved_total,
     ),
 ];
 
@@ -74,12 +86,12 @@ const AGES: &[Statistic<QueueFigures, u64>] = &[
     (
         "oldest_age_seconds",
         "Age of the oldest message in seconds",
-        |q| q.oldest_age_ms,
+        |queue| queue.oldest_age_ms,
     ),
     (
         "oldest_unacknowledged_age_seconds",
         "Seconds since the oldest unacknowledged delivery",
-        |q| q.oldest_unacknowledged_ms,
+        |queue| queue.oldest_unacknowledged_ms,
     ),
 ];
 
@@ -87,12 +99,12 @@ const HISTOGRAMS: &[Statistic<Latency, Histogram>] = &[
     (
         "delivery_latency_seconds",
         "Seconds from a message's arrival to its first delivery",
-        |l| l.delivery,
+        |latency| latency.delivery,
     ),
     (
         "acknowledgement_latency_seconds",
         "Seconds from a message's arrival to its acknowledgement",
-        |l| l.acknowledgement,
+        |latency| latency.acknowledgement,
     ),
 ];
 
@@ -142,8 +154,8 @@ pub(super) fn encode(out: &mut DescriptorEncoder<'_>, survey: &Survey) -> fmt::R
             &format!("{help}, over all queues"),
             seconds(ms(&survey.all)),
         )?;
-        by_queue(survey, out, name, help, MetricType::Gauge, |out, q| {
-            out.encode_gauge(&seconds(ms(&q.figures)))
+        by_queue(survey, out, name, help, MetricType::Gauge, |out, queue| {
+            out.encode_gauge(&seconds(ms(&queue.figures)))
         })?;
     }
     for (name, help, value) in GAUGES {
@@ -187,17 +199,16 @@ fn by_queue(
 ) -> fmt::Result {
     let (name, help) = (format!("queue_detail_{name}"), format!("{help}, by queue"));
     let mut family = out.encode_descriptor(&name, &help, None, kind)?;
-    survey.queues.iter().try_for_each(|queue| {
+    for queue in &survey.queues {
         let role = if queue.figures.dead_letters {
             "dead-letter"
         } else {
             "work"
         };
-        encode(
-            &mut family.encode_family(&[("queue", queue.name.as_str()), ("role", role)])?,
-            queue,
-        )
-    })
+        let labels = [("queue", queue.name.as_str()), ("role", role)];
+        encode(&mut family.encode_family(&labels)?, queue)?;
+    }
+    Ok(())
 }
 
 fn seconds(ms: u64) -> f64 {

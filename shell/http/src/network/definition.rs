@@ -128,7 +128,8 @@ pub fn check_tls_files(tls: &DialTls) -> Result<(), String> {
         return Ok(());
     }
     let mut client = packhorse_tls::ClientOptions::default();
-    [client.ca_file, client.cert_file, client.key_file] =
-        [&tls.ca_file, &tls.cert_file, &tls.key_file].map(|file| file.as_ref().map(Into::into));
+    client.ca_file = tls.ca_file.as_ref().map(Into::into);
+    client.cert_file = tls.cert_file.as_ref().map(Into::into);
+    client.key_file = tls.key_file.as_ref().map(Into::into);
     client.load().map(drop).map_err(|error| error.to_string())
 }

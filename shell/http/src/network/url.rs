@@ -80,11 +80,8 @@ fn host_and_port(text: &str) -> Result<(String, Option<u16>), &'static str> {
     }
     let authority: Authority = text.parse().map_err(|_| HOST)?;
     let host = authority.host().trim_matches(['[', ']']);
-    if host.is_empty()
-        || !host
-            .bytes()
-            .all(|b| b.is_ascii_alphanumeric() || b".-_:%".contains(&b))
-    {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:%".contains(&byte);
+    if host.is_empty() || !host.bytes().all(is_allowed) {
         return Err(HOST);
     }
     let port = authority.port_u16().filter(|port| *port > 0);

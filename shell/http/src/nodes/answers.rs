@@ -7,6 +7,7 @@ use axum::response::{IntoResponse, Response};
 use packhorse_api::nodes::{CLUSTER, NODE, NODES};
 use serde_json::{Map, Value, json};
 
+/// The fields of the status that are listed for each node.
 const STATUS: &[&str] = &[
     "version",
     "broker_id",
@@ -60,15 +61,26 @@ impl NodeAnswer {
         NodeAnswer::refusal(node, Problem::unavailable("node-unavailable", detail))
     }
 
+    /// Returns a successful answer that stands for all nodes.
+    pub(super) fn combined(body: Value) -> NodeAnswer {
+        NodeAnswer {
+            node: String::new(),
+            status: 200,
+            body,
+        }
+    }
+
     pub(super) fn is_ok(&self) -> bool {
         (200..300).contains(&self.status)
     }
 
+    /// Returns whether the answer leaves open what the node has: it is neither a success nor "not found".
     pub(super) fn is_unknown(&self) -> bool {
         !self.is_ok() && (self.status != 404 || self.body["code"] == "unknown-path")
     }
 
-    pub(super) fn is_missing(&self) -> bool {
+    /// Returns whether the node gave no answer of its own.
+    pub(super) fn is_unavailable(&self) -> bool {
         self.body["code"] == "node-unavailable"
     }
 
@@ -78,7 +90,7 @@ impl NodeAnswer {
 
     /// Describes a failure, with the name of the node.
     pub(super) fn error(&self) -> String {
-        if self.is_missing() {
+        if self.is_unavailable() {
             self.detail().into()
         } else {
             format!("node {}: {}", self.node, self.detail())
@@ -106,13 +118,13 @@ impl NodeAnswer {
         self
     }
 
-    /// Returns this node's entry in `cluster.nodes`, given what it has of the subject.
+    /// Returns this node's entry in `cluster.nodes`. `subject` is its copy of the requested object, if it has one.
     pub(super) fn entry(&self, subject: Option<&Value>, fields: &[&str]) -> Value {
         let Some(subject) = subject else {
-            return match self.is_unknown() {
-                true => json!({ NODE: self.node, "outcome": "unknown", "error": self.error() }),
-                false => json!({ NODE: self.node, "outcome": "absent" }),
-            };
+            if self.is_unknown() {
+                return json!({ NODE: self.node, "outcome": "unknown", "error": self.error() });
+            }
+            return json!({ NODE: self.node, "outcome": "absent" });
         };
         let mut entry = json!({ NODE: self.node, "outcome": "ok" });
         fields
@@ -121,8 +133,9 @@ impl NodeAnswer {
         entry
     }
 
+    /// Returns the body of a successful answer.
     pub(super) fn found(&self) -> Option<&Value> {
-        self.is_ok().then_some(&self.body)
+        if self.is_ok() { Some(&self.body) } else { None }
     }
 }
 
@@ -144,14 +157,19 @@ pub(super) fn label(item: &mut Value, node: &str) {
     }
 }
 
+/// Appends `@NODE` to every id within `json` that is valid only on that node.
 fn qualify(json: &mut Value, node: &str) {
-    // No request takes the id of a queue or a transaction, and that of a lane is unique.
+    // These fields mark a queue, a transaction and a lane. No request takes the id of the first two, and that of a lane is unique in the cluster.
     let keeps_id = ["shard", "xid", "epoch"]
         .iter()
         .any(|field| json.get(field).is_some());
     match json {
         Value::String(id) => *id = format!("{id}@{node}"),
-        Value::Array(items) => items.iter_mut().for_each(|item| qualify(item, node)),
+        Value::Array(items) => {
+            for item in items {
+                qualify(item, node);
+            }
+        }
         Value::Object(fields) if !keeps_id => {
             for (field, value) in fields {
                 if let "id" | "sequence" | "connection" | "session" | "link" | "holder"
@@ -179,25 +197,21 @@ pub(super) fn cluster(answers: &[NodeAnswer], fields: &[&str]) -> Value {
 /// Returns the refusal if this node refuses, or if no node has the subject.
 pub(super) fn failure(answers: &[NodeAnswer]) -> Option<NodeAnswer> {
     let here = &answers[0];
-    if !here.is_unknown() && answers.iter().any(NodeAnswer::is_ok) {
+    if here.is_unknown() {
+        return Some(here.clone());
+    }
+    if answers.iter().any(NodeAnswer::is_ok) {
         return None;
     }
-    Some(
-        match answers
-            .iter()
-            .find(|answer| answer.is_unknown())
-            .filter(|_| !here.is_unknown())
-        {
-            Some(other) => {
-                let detail = format!(
-                    "cannot tell whether it exists: the nodes that answered lack it, but {}",
-                    other.error()
-                );
-                NodeAnswer::unavailable(&here.node, detail)
-            }
-            None => here.clone(),
-        },
-    )
+
+    let Some(other) = answers.iter().find(|answer| answer.is_unknown()) else {
+        return Some(here.clone());
+    };
+    let detail = format!(
+        "cannot tell whether it exists: the nodes that answered lack it, but {}",
+        other.error()
+    );
+    Some(NodeAnswer::unavailable(&here.node, detail))
 }
 
 /// Returns the answer of the node that has the subject, even if that is a conflict.
@@ -205,32 +219,30 @@ pub(super) fn locate(mut answers: Vec<NodeAnswer>) -> NodeAnswer {
     let owner = answers
         .iter()
         .position(NodeAnswer::is_ok)
-        .or_else(|| answers.iter().position(|it| it.status == 409));
+        .or_else(|| answers.iter().position(|answer| answer.status == 409));
     match owner {
         Some(owner) => answers.swap_remove(owner).labeled(),
         None => failure(&answers).expect("no node has it"),
     }
 }
 
-pub(super) fn sum(answers: Vec<NodeAnswer>, figures: &[&str]) -> NodeAnswer {
-    failure(&answers).unwrap_or_else(|| {
-        let copies = answers
-            .iter()
-            .map(|answer| answer.found().cloned())
-            .collect();
-        NodeAnswer {
-            node: String::new(),
-            status: 200,
-            body: sum_copies(&answers, copies, figures),
-        }
-    })
+pub(super) fn sum(answers: Vec<NodeAnswer>, statistics: &[&str]) -> NodeAnswer {
+    if let Some(refusal) = failure(&answers) {
+        return refusal;
+    }
+
+    let copies = answers
+        .iter()
+        .map(|answer| answer.found().cloned())
+        .collect();
+    NodeAnswer::combined(sum_copies(&answers, copies, statistics))
 }
 
-/// Returns this node's copy of something with the field `cluster`. `copies` has an object or nothing for each node.
+/// Returns this node's copy of an object, with the sums over all nodes in its field `cluster`. `copies` has one entry for each answer.
 pub(super) fn sum_copies(
     answers: &[NodeAnswer],
     copies: Vec<Option<Value>>,
-    figures: &[&str],
+    statistics: &[&str],
 ) -> Value {
     let mut sums = Map::new();
     copies
@@ -240,16 +252,21 @@ pub(super) fn sum_copies(
     let entries = answers
         .iter()
         .zip(&copies)
-        .map(|(answer, copy)| answer.entry(copy.as_ref(), figures))
+        .map(|(answer, copy)| answer.entry(copy.as_ref(), statistics))
         .collect();
     let is_absent = copies[0].is_none();
     let mut item = copies.into_iter().flatten().next().unwrap_or_default();
-    for (field, sum) in sums.iter().filter(|_| is_absent) {
-        item[field] = match sum {
-            _ if field.ends_with("age_ms") => Value::Null,
-            Value::Bool(_) => false.into(),
-            _ => 0.into(),
-        };
+    if is_absent {
+        // The copy is another node's, so its statistics must not appear as this node's.
+        for (field, sum) in &sums {
+            item[field] = if field.ends_with("age_ms") {
+                Value::Null
+            } else if sum.is_boolean() {
+                false.into()
+            } else {
+                0.into()
+            };
+        }
     }
     sums.insert(
         "complete".into(),
@@ -264,15 +281,14 @@ pub(super) fn sum_copies(
 fn add(sums: &mut Map<String, Value>, object: &Value) {
     for (field, value) in object.as_object().into_iter().flatten() {
         let before = sums.get(field).unwrap_or_default();
-        let sum = match (field.as_str(), value.as_u64(), before.as_u64().unwrap_or(0)) {
-            ("paused" | "full" | "partial", ..) => (*value == true || *before == true).into(),
-            ("shard" | "shards" | "uptime_ms", ..) | (_, None, _) => continue,
-            (
-                "queues" | "subscriptions" | "oldest_age_ms" | "in_doubt_age_ms",
-                Some(part),
-                most,
-            ) => most.max(part).into(),
-            (_, Some(part), sum) => sum.saturating_add(part).into(),
+        let total = before.as_u64().unwrap_or(0);
+        let sum = match (field.as_str(), value.as_u64()) {
+            ("paused" | "full" | "partial", _) => (*value == true || *before == true).into(),
+            ("shard" | "shards" | "uptime_ms", _) | (_, None) => continue,
+            ("queues" | "subscriptions" | "oldest_age_ms" | "in_doubt_age_ms", Some(part)) => {
+                total.max(part).into()
+            }
+            (_, Some(part)) => total.saturating_add(part).into(),
         };
         sums.insert(field.clone(), sum);
     }

@@ -17,9 +17,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 const READ_TIMEOUT_MS: u64 = 2_000;
-/// For requests that read messages.
+/// The timeout for requests that read messages.
 const SCAN_TIMEOUT_MS: u64 = 8_000;
-/// Above the longest wait for an operation, and below the time limit of a request.
+/// The timeout for changes: above the longest wait for an operation, and below the time limit of a request.
 const CHANGE_TIMEOUT_MS: u64 = 25_000;
 /// How long a read waits for a sign of life from a node that did not answer the last one.
 const SILENT_TIMEOUT: Duration = Duration::from_millis(250);
@@ -35,6 +35,26 @@ pub(super) struct Call {
     pub(super) body: String,
 }
 
+impl Call {
+    pub(super) fn get(uri: &str) -> Call {
+        Call {
+            method: Method::GET,
+            uri: uri.into(),
+            ..Call::default()
+        }
+    }
+
+    fn timeout_ms(&self) -> u64 {
+        if !self.method.is_safe() || super::parameter(&self.uri, "wait").is_some() {
+            CHANGE_TIMEOUT_MS
+        } else if self.uri.contains("/messages") || self.uri.contains("/dead-letters") {
+            SCAN_TIMEOUT_MS
+        } else {
+            READ_TIMEOUT_MS
+        }
+    }
+}
+
 /// The nodes that did not answer their last read.
 #[derive(Default)]
 pub(crate) struct SilentNodes(Mutex<SortedSet<String>>);
@@ -45,7 +65,7 @@ impl SilentNodes {
     }
 }
 
-/// The other nodes, as one user asks them.
+/// The other nodes of the cluster, and the user in whose name they are asked.
 pub(crate) struct Nodes {
     pub(super) app: Arc<App>,
     pub(super) principal: Principal,
@@ -54,29 +74,7 @@ pub(crate) struct Nodes {
 
 impl Nodes {
     pub(crate) async fn list(app: &Arc<App>, principal: &Principal) -> Result<Nodes, Problem> {
-        // A gateway that is embedded without the runtime gets no commands for clusters.
-        let others = if app.node.monitoring.get().is_none() || ready(app).is_err() {
-            Vec::new()
-        } else {
-            match app
-                .ask(Command::Network(NetworkCommand::Management(
-                    ManagementCommand::Nodes,
-                )))
-                .await?
-            {
-                Reply::Network(NetworkReply::Management(ManagementReply::Nodes {
-                    names,
-                    is_joining,
-                })) => {
-                    if is_joining {
-                        vec![UNNAMED.into()]
-                    } else {
-                        names
-                    }
-                }
-                other => return Err(crate::api::refusal(other)),
-            }
-        };
+        let others = other_node_names(app).await?;
         Ok(Nodes {
             app: Arc::clone(app),
             principal: principal.clone(),
@@ -92,11 +90,14 @@ impl Nodes {
         node == self.app.node.name || self.others.iter().any(|other| other == node)
     }
 
+    /// Lists the valid values of the parameter `node`, for an error message.
     pub(super) fn choices(&self) -> String {
-        self.others.iter().fold(
-            format!("one of the nodes {}", self.app.node.name),
-            |all, node| all + ", " + node,
-        )
+        let mut text = format!("one of the nodes {}", self.app.node.name);
+        for node in &self.others {
+            text += ", ";
+            text += node;
+        }
+        text
     }
 
     /// Returns the answer of this node, and then those of the others.
@@ -105,12 +106,11 @@ impl Nodes {
         local: BoxFuture<'_, NodeAnswer>,
         call: &Call,
     ) -> Vec<NodeAnswer> {
-        join_all(Vec::from_iter(
-            [local]
-                .into_iter()
-                .chain(self.others.iter().map(|node| self.ask(node, call))),
-        ))
-        .await
+        let mut answers = vec![local];
+        for node in &self.others {
+            answers.push(self.ask(node, call));
+        }
+        join_all(answers).await
     }
 
     /// Asks the other nodes whose names follow `after`.
@@ -130,46 +130,62 @@ impl Nodes {
             "node": app.node.name, "user": self.principal.for_other_node(),
             "account": account_digest(&app.node.access(), &self.principal),
         });
-        let timeout_ms = match () {
-            () if !is_read || super::parameter(&call.uri, "wait").is_some() => CHANGE_TIMEOUT_MS,
-            () if call.uri.contains("/messages") || call.uri.contains("/dead-letters") => {
-                SCAN_TIMEOUT_MS
-            }
-            () => READ_TIMEOUT_MS,
-        };
+        let timeout_ms = call.timeout_ms();
         let is_silent = is_read && app.node.silent.lock().contains(&node);
+
         Box::pin(async move {
-            let result = match is_silent && !probe(&app, &node).await {
-                true => Err(NoResponse::Unanswered),
-                false => exchange(app, node.clone(), timeout_ms, request.to_string().into()).await,
+            let result = if is_silent && !probe(&app, &node).await {
+                Err(NoResponse::Unanswered)
+            } else {
+                exchange(app, node.clone(), timeout_ms, request.to_string().into()).await
             };
-            let why = match result {
-                Ok(payload) => match decode(&payload) {
-                    Some((status, body)) => {
-                        return NodeAnswer { node, status, body }.with_qualified_ids();
-                    }
-                    None => "sent a response that cannot be read",
-                },
-                Err(_) if node == UNNAMED => {
-                    "cannot be asked before this node has joined its cluster"
-                }
-                Err(NoResponse::Unreachable) => "is unreachable",
-                Err(NoResponse::Legacy) => "runs an older version and must be asked directly",
-                Err(NoResponse::Busy) => "has too many requests of other nodes",
-                Err(NoResponse::TooLarge) => {
-                    &format!("takes at most {MAX_MANAGEMENT_BYTES} bytes from another node")
-                }
-                Err(NoResponse::Unanswered) if is_read => "did not answer in time",
-                Err(NoResponse::Unanswered) => {
-                    "did not answer in time, and may still carry out the request"
-                }
-            };
-            NodeAnswer::unavailable(&node, format!("node {node} {why}"))
+            read_answer(node, result, is_read)
         })
     }
 }
 
-/// Returns whether a node promptly refuses an empty request. The task outlives the wait, so a distant node recovers too.
+async fn other_node_names(app: &App) -> Result<Vec<String>, Problem> {
+    // A gateway that is embedded without the runtime gets no commands for clusters.
+    if app.node.monitoring.get().is_none() || ready(app).is_err() {
+        return Ok(Vec::new());
+    }
+
+    let command = NetworkCommand::Management(ManagementCommand::Nodes);
+    match app.ask(Command::Network(command)).await? {
+        Reply::Network(NetworkReply::Management(ManagementReply::Nodes { names, is_joining })) => {
+            Ok(if is_joining {
+                vec![UNNAMED.into()]
+            } else {
+                names
+            })
+        }
+        other => Err(crate::api::refusal(other)),
+    }
+}
+
+/// Decodes the response of a node, or explains why there is none.
+fn read_answer(node: String, result: Result<Bytes, NoResponse>, is_read: bool) -> NodeAnswer {
+    let why = match result {
+        Ok(payload) => match decode(&payload) {
+            Some((status, body)) => return NodeAnswer { node, status, body }.with_qualified_ids(),
+            None => "sent a response that cannot be read",
+        },
+        Err(_) if node == UNNAMED => "cannot be asked before this node has joined its cluster",
+        Err(NoResponse::Unreachable) => "is unreachable",
+        Err(NoResponse::Legacy) => "runs an older version and must be asked directly",
+        Err(NoResponse::Busy) => "has too many requests of other nodes",
+        Err(NoResponse::TooLarge) => {
+            &format!("takes at most {MAX_MANAGEMENT_BYTES} bytes from another node")
+        }
+        Err(NoResponse::Unanswered) if is_read => "did not answer in time",
+        Err(NoResponse::Unanswered) => {
+            "did not answer in time, and may still carry out the request"
+        }
+    };
+    NodeAnswer::unavailable(&node, format!("node {node} {why}"))
+}
+
+/// Returns whether a node promptly answers an empty request. The request continues after the wait, so that a slow node also stops counting as silent.
 async fn probe(app: &Arc<App>, node: &str) -> bool {
     let task = tokio::spawn(exchange(
         Arc::clone(app),
@@ -180,6 +196,7 @@ async fn probe(app: &Arc<App>, node: &str) -> bool {
     tokio::time::timeout(SILENT_TIMEOUT, task).await.is_ok()
 }
 
+/// Sends one request to a node, and records whether that node is silent.
 async fn exchange(
     app: Arc<App>,
     node: String,
@@ -208,15 +225,8 @@ pub(super) async fn command(
     command: ManagementCommand,
     timeout: Duration,
 ) -> Option<ManagementReply> {
-    match app
-        .gateway
-        .begin(
-            ShardId(0),
-            Command::Network(NetworkCommand::Management(command)),
-        )
-        .finish(timeout)
-        .await
-    {
+    let command = Command::Network(NetworkCommand::Management(command));
+    match app.gateway.begin(ShardId(0), command).finish(timeout).await {
         Ok(Reply::Network(NetworkReply::Management(reply))) => Some(reply),
         _ => None,
     }
@@ -243,8 +253,6 @@ pub(super) fn account_digest(access: &Access, principal: &Principal) -> Option<S
         .as_ref()
         .map_or("", |password| &password.argon2id);
     let tokens = String::from_iter(user.tokens.values().map(|token| hex(&token.digest)));
-    Some(hex(&Token::digest(&format!(
-        "{} {password} {tokens}",
-        user.role
-    ))))
+    let account = format!("{} {password} {tokens}", user.role);
+    Some(hex(&Token::digest(&account)))
 }

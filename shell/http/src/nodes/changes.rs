@@ -10,15 +10,12 @@ use packhorse_api::nodes::{CLUSTER, NODE, NODES};
 use packhorse_model::Address;
 use serde_json::{Value, json};
 
-pub(super) fn on_this_node(answer: NodeAnswer) -> Response {
-    let note = "other nodes are asked only with --cluster or --node";
+/// Returns the response for a change that only this node was asked to make.
+pub(super) fn on_this_node(mut answer: NodeAnswer) -> Response {
     if answer.status == 404 {
-        answer.with_note(note)
-    } else {
-        answer
+        answer = answer.with_note("other nodes are asked only with --cluster or --node");
     }
-    .labeled()
-    .into_response()
+    answer.labeled().into_response()
 }
 
 /// Refuses a selection that would take other messages on each node, and makes a long purge answer in time.
@@ -48,18 +45,7 @@ pub(super) fn combine(mut answers: Vec<NodeAnswer>, call: &Call) -> NodeAnswer {
     let (mut entries, mut errors, mut done, mut messages) =
         (Vec::new(), Vec::new(), Vec::new(), 0_u64);
     for answer in &answers {
-        let outcome = match answer.status {
-            _ if answer.is_missing() => "unknown",
-            202 => "running",
-            200 if answer.body["state"]
-                .as_str()
-                .is_none_or(|state| state == "done") =>
-            {
-                "ok"
-            }
-            404 if lacks_subject(answer, call) => "absent",
-            _ => "failed",
-        };
+        let outcome = outcome(answer, call);
         let mut entry = json!({ NODE: answer.node, "outcome": outcome, "result": answer.found() });
         if matches!(outcome, "unknown" | "failed") {
             entry["error"] = answer.error().into();
@@ -71,26 +57,12 @@ pub(super) fn combine(mut answers: Vec<NodeAnswer>, call: &Call) -> NodeAnswer {
         entries.push(entry);
     }
     let mut combined = if errors.is_empty() {
-        let index = answers.iter().position(NodeAnswer::is_ok).unwrap_or(0);
-        let index = answers
-            .iter()
-            .position(|answer| answer.status == 202)
-            .unwrap_or(index);
+        let running = answers.iter().position(|answer| answer.status == 202);
+        let succeeded = answers.iter().position(NodeAnswer::is_ok);
+        let index = running.or(succeeded).unwrap_or(0);
         answers[index].clone().labeled()
     } else {
-        let is_retryable = answers.iter().any(|answer| answer.status >= 500);
-        let status = if is_retryable {
-            StatusCode::SERVICE_UNAVAILABLE
-        } else {
-            StatusCode::CONFLICT
-        };
-        let done = if done.is_empty() {
-            "no node".into()
-        } else {
-            format!("{} only", done.join(", "))
-        };
-        let detail = format!("carried out on {done}; {}", errors.join("; "));
-        NodeAnswer::refusal("", Problem::new(status, "cluster-incomplete", detail))
+        NodeAnswer::refusal("", incomplete(&answers, &done, &errors))
     };
     combined.body[CLUSTER] = json!({ "complete": errors.is_empty(), NODES: entries });
     if answers
@@ -102,7 +74,40 @@ pub(super) fn combine(mut answers: Vec<NodeAnswer>, call: &Call) -> NodeAnswer {
     combined
 }
 
-/// A move or a retry also gets 404 if its destination is missing, and has then left messages behind.
+/// Returns the `outcome` in a node's entry.
+fn outcome(answer: &NodeAnswer, call: &Call) -> &'static str {
+    if answer.is_unavailable() {
+        return "unknown";
+    }
+
+    let state = answer.body["state"].as_str();
+    match answer.status {
+        202 => "running",
+        200 if state.is_none_or(|state| state == "done") => "ok",
+        404 if lacks_subject(answer, call) => "absent",
+        _ => "failed",
+    }
+}
+
+/// Describes a change that only the nodes in `done` have made.
+fn incomplete(answers: &[NodeAnswer], done: &[&str], errors: &[String]) -> Problem {
+    let is_retryable = answers.iter().any(|answer| answer.status >= 500);
+    let status = if is_retryable {
+        StatusCode::SERVICE_UNAVAILABLE
+    } else {
+        StatusCode::CONFLICT
+    };
+
+    let done = if done.is_empty() {
+        "no node".into()
+    } else {
+        format!("{} only", done.join(", "))
+    };
+    let detail = format!("carried out on {done}; {}", errors.join("; "));
+    Problem::new(status, "cluster-incomplete", detail)
+}
+
+/// Returns whether a 404 means that the node has nothing to change. A move or a retry also gets 404 if its destination is missing, and has then left messages behind.
 fn lacks_subject(answer: &NodeAnswer, call: &Call) -> bool {
     let (_, address) = segment("/api/v1/queues/{name}", &call.uri, "{name}").unwrap_or_default();
     let name = if let Ok(Address::Queue(name)) = Address::parse(&address) {

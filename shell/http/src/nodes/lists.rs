@@ -11,11 +11,11 @@ use packhorse_api::nodes::{CLUSTER, items};
 use packhorse_model::{SortedMap, SortedSet};
 use serde_json::{Value, json};
 
-/// Merges by key. The result ends where the first page ends, because that node may have more from there on.
+/// Merges the nodes' pages by key. The result ends at the lowest of their cursors, because that node may have more items from there on.
 pub(super) fn merge(
     mut answers: Vec<NodeAnswer>,
     list: List,
-    figures: &[&str],
+    statistics: &[&str],
     limit: usize,
 ) -> NodeAnswer {
     if let Some(refusal) = failure(&answers) {
@@ -32,9 +32,8 @@ pub(super) fn merge(
     );
     for (index, answer) in answers.iter_mut().enumerate() {
         for item in answer.body[list.field].as_array_mut().into_iter().flatten() {
-            if let Some(key) = item[list.key]
-                .as_str()
-                .filter(|key| next.as_deref().is_none_or(|next| *key <= next))
+            if let Some(key) = item[list.key].as_str()
+                && next.as_deref().is_none_or(|next| key <= next)
             {
                 let of_key = copies
                     .entry(key.into())
@@ -50,27 +49,25 @@ pub(super) fn merge(
     body[list.field] = copies
         .into_values()
         .take(limit)
-        .map(|copies| sum_copies(&answers, copies, figures))
+        .map(|copies| sum_copies(&answers, copies, statistics))
         .collect();
-    NodeAnswer {
-        node: String::new(),
-        status: 200,
-        body,
-    }
+    NodeAnswer::combined(body)
 }
 
 /// Unites the names of the dead-letter queues.
 pub(super) fn unite(mut answers: Vec<NodeAnswer>) -> NodeAnswer {
-    failure(&answers).unwrap_or_else(|| {
-        let names = answers
-            .iter()
-            .flat_map(|answer| items(&answer.body["queues"]))
-            .filter_map(Value::as_str);
-        let mut cluster = cluster(&answers, &["queues"]);
-        cluster["queues"] = SortedSet::from_iter(names).iter().copied().collect();
-        answers[0].body[CLUSTER] = cluster;
-        answers.swap_remove(0)
-    })
+    if let Some(refusal) = failure(&answers) {
+        return refusal;
+    }
+
+    let names = answers
+        .iter()
+        .flat_map(|answer| items(&answer.body["queues"]))
+        .filter_map(Value::as_str);
+    let mut cluster = cluster(&answers, &["queues"]);
+    cluster["queues"] = SortedSet::from_iter(names).iter().copied().collect();
+    answers[0].body[CLUSTER] = cluster;
+    answers.swap_remove(0)
 }
 
 /// Lists this node's items, and then those of the others by name. The cursor `AFTER@NODE` continues on another node.
@@ -81,7 +78,7 @@ pub(super) async fn chain(
     list: List,
     query: &Parameters,
 ) -> Result<NodeAnswer, Problem> {
-    let from = |after| Call {
+    let page_after = |after| Call {
         uri: with_parameter(&call.uri, "after", after),
         ..call.clone()
     };
@@ -90,7 +87,7 @@ pub(super) async fn chain(
         .and_then(|after| after.split_once('@'))
         .filter(|(_, node)| nodes.contains(node));
     let first = match cursor {
-        Some((after, node)) => nodes.ask(node, &from(Some(after))).await,
+        Some((after, node)) => nodes.ask(node, &page_after(Some(after))).await,
         None => local.await,
     };
     if first.is_unknown() && (cursor.is_none() || first.status == 400) {
@@ -104,13 +101,12 @@ pub(super) async fn chain(
     let needs_others = query.given("after").is_none() || first.body["next"].is_null();
     let mut answers = vec![first];
     if needs_others {
-        answers.extend(
-            nodes
-                .ask_others(cursor.map_or("", |(_, node)| node), &from(None))
-                .await,
-        );
+        let current_node = cursor.map_or("", |(_, node)| node);
+        answers.extend(nodes.ask_others(current_node, &page_after(None)).await);
     }
-    if let Some(refusal) = failure(&answers).filter(|_| cursor.is_none()) {
+    if cursor.is_none()
+        && let Some(refusal) = failure(&answers)
+    {
         return Ok(refusal);
     }
     let limit = if list.key.is_empty() {
@@ -118,27 +114,29 @@ pub(super) async fn chain(
     } else {
         query.limit()?
     };
-    let mut wide = cluster(&answers, &[]);
-    let (page, next, has_more) = concatenate(answers, &nodes.app.node.name, list, limit);
-    (wide[list.field], wide["next"]) = (page.into(), next.into());
+    let mut cluster_view = cluster(&answers, &[]);
+    let page = concatenate(answers, &nodes.app.node.name, list, limit);
+    cluster_view[list.field] = page.items.into();
+    cluster_view["next"] = page.next.into();
     if list.field == "transactions" {
-        (wide["more"], body["more"]) = (has_more.into(), (body["more"] == true).into());
+        let has_more_here = body["more"] == true;
+        body["more"] = has_more_here.into();
+        cluster_view["more"] = page.has_more.into();
     }
-    body[CLUSTER] = wide;
-    Ok(NodeAnswer {
-        node: String::new(),
-        status: 200,
-        body,
-    })
+    body[CLUSTER] = cluster_view;
+    Ok(NodeAnswer::combined(body))
 }
 
-/// Returns a page, its cursor, and whether more items exist. Local transactions have no key, and so no cursor.
-fn concatenate(
-    answers: Vec<NodeAnswer>,
-    here: &str,
-    list: List,
-    limit: usize,
-) -> (Vec<Value>, Option<String>, bool) {
+/// One page with the items of several nodes.
+struct ChainedPage {
+    items: Vec<Value>,
+    next: Option<String>,
+    /// Can be true without `next`, because local transactions have no key.
+    has_more: bool,
+}
+
+/// Joins the nodes' pages, up to `limit` items or up to the first node that has a further page.
+fn concatenate(answers: Vec<NodeAnswer>, here: &str, list: List, limit: usize) -> ChainedPage {
     let cursor = |after: &Value, node: &str| {
         let (after, suffix) = (after.as_str()?, format!("@{node}"));
         Some(if node == here || after.ends_with(&suffix) {
@@ -151,15 +149,27 @@ fn concatenate(
     for NodeAnswer { node, mut body, .. } in answers {
         for item in body[list.field].as_array_mut().into_iter().flatten() {
             if page.len() == limit {
-                return (page, last, true);
+                return ChainedPage {
+                    items: page,
+                    next: last,
+                    has_more: true,
+                };
             }
             last = cursor(&item[list.key], &node);
             label(item, &node);
             page.push(item.take());
         }
         if body["next"].is_string() || body["more"] == true {
-            return (page, cursor(&body["next"], &node), true);
+            return ChainedPage {
+                items: page,
+                next: cursor(&body["next"], &node),
+                has_more: true,
+            };
         }
     }
-    (page, None, false)
+    ChainedPage {
+        items: page,
+        next: None,
+        has_more: false,
+    }
 }

@@ -30,11 +30,14 @@ pub(super) async fn find(nodes: &Nodes, method: &Method, route: &str, uri: &str)
     };
 
     let is_shared = report.id.kind() == QueueKind::Queue && !report.id.is_transient();
-    is_shared.then(|| packhorse_api::to_json(&render::queue(false, *report)))
+    if !is_shared {
+        return None;
+    }
+    Some(packhorse_api::to_json(&render::queue(false, *report)))
 }
 
 impl Deletion {
-    /// `queue` is the result of [`find`].
+    /// Deletes a queue on all nodes, unless one of them would refuse. `queue` is the result of [`find`].
     pub(super) async fn delete_queue(
         self,
         nodes: &Nodes,
@@ -43,24 +46,14 @@ impl Deletion {
         call: &Call,
     ) -> NodeAnswer {
         if self.obstacle(&nodes.app.node.name, queue, call).is_some() {
-            // The handler knows best why it refuses.
+            // This node's handler will refuse, and gives the most precise reason.
             return local.await.labeled();
         }
 
         let path = call.uri.split('?').next().unwrap_or_default();
-        for answer in nodes
-            .ask_others(
-                "",
-                &Call {
-                    uri: path.into(),
-                    ..Call::default()
-                },
-            )
-            .await
-        {
-            if let Some(problem) = answer
-                .found()
-                .and_then(|queue| self.obstacle(&answer.node, queue, call))
+        for answer in nodes.ask_others("", &Call::get(path)).await {
+            if let Some(queue) = answer.found()
+                && let Some(problem) = self.obstacle(&answer.node, queue, call)
             {
                 return NodeAnswer::refusal(&answer.node, problem);
             }

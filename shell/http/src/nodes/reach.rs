@@ -7,23 +7,24 @@ use axum::http::Method;
 pub(crate) enum Reach {
     Status,
     Explanation,
-    /// Something that all nodes have, with the statistics that a list shows for each node.
-    Sum(Figures),
-    /// A list of such things, in the order of their keys.
-    Merged(List, Figures),
+    /// An object that all nodes have, such as a queue. Its statistics are summed.
+    Sum(Statistics),
+    /// A list of objects that all nodes have, merged by key.
+    Merged(List, Statistics),
     /// The union of lists of names.
     Names,
-    /// A list of things that each belong to one node, node after node.
+    /// A list of objects that each belong to one node, listed node after node.
     Chained(List),
-    /// Something on one node, whose name is the same everywhere.
+    /// An object on one node, which any node can look up by the same name.
     Anywhere,
-    /// Something whose id only its own node knows.
+    /// An object whose id is valid only on its own node.
     One,
     /// Acts on one node, or on all if the request says so.
     Change,
 }
 
-type Figures = &'static [&'static str];
+/// The names of the fields that are shown for each node.
+type Statistics = &'static [&'static str];
 
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) struct List {
@@ -33,7 +34,7 @@ pub(crate) struct List {
     pub(super) key: &'static str,
 }
 
-const QUEUE: Figures = &[
+const QUEUE: Statistics = &[
     "depth",
     "ready",
     "acquired",
@@ -43,14 +44,14 @@ const QUEUE: Figures = &[
     "consumers",
     "paused",
 ];
-const TOPIC: Figures = &[
+const TOPIC: Statistics = &[
     "subscriptions",
     "published_total",
     "unrouted_total",
     "pending",
     "forwarding",
 ];
-const SUBSCRIPTION: Figures = &["messages", "bytes", "consumers"];
+const SUBSCRIPTION: Statistics = &["messages", "bytes", "consumers"];
 
 impl Reach {
     pub(crate) fn of(method: &Method, route: &str) -> Option<Reach> {

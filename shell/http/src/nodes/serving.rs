@@ -38,20 +38,8 @@ async fn respond(app: Arc<App>, service: Service, number: u64, payload: Bytes) {
         if response.len() <= MAX_MANAGEMENT_BYTES {
             break response;
         }
-        // A shorter page still says where the next one begins.
-        let default = if uri
-            .split('?')
-            .next()
-            .is_some_and(|path| path.ends_with("/messages"))
-        {
-            100
-        } else {
-            1
-        };
-        let limit = parameter(&uri, "limit")
-            .and_then(|limit| limit.parse().ok())
-            .unwrap_or(default)
-            .min(1000_usize);
+        // Retry with a shorter page, whose cursor lets the client fetch the rest.
+        let limit = page_size(&uri);
         if limit <= 1 || request["method"] != "GET" {
             let detail = format!(
                 "the response has {} bytes, and the limit between nodes is {MAX_MANAGEMENT_BYTES}; ask node {} directly",
@@ -62,23 +50,26 @@ async fn respond(app: Arc<App>, service: Service, number: u64, payload: Bytes) {
         }
         uri = with_parameter(&uri, "limit", Some(&(limit / 8).max(1).to_string()));
     };
-    command(
-        &app,
-        ManagementCommand::Respond(number, response.into()),
-        Duration::ZERO,
-    )
-    .await;
+    let respond = ManagementCommand::Respond(number, response.into());
+    command(&app, respond, Duration::ZERO).await;
 }
 
+/// Returns the number of items that a request asks for, or 1 if its response cannot be shortened.
+fn page_size(uri: &str) -> usize {
+    let path = uri.split('?').next().unwrap_or_default();
+    let default = if path.ends_with("/messages") { 100 } else { 1 };
+
+    let limit = parameter(uri, "limit").and_then(|limit| limit.parse().ok());
+    limit.unwrap_or(default).min(crate::request::PAGE_MAX)
+}
+
+/// Returns the status in two bytes, followed by the body.
 async fn encode(response: Response) -> Vec<u8> {
     let status = response.status().as_u16().to_be_bytes();
-    [
-        &status[..],
-        &axum::body::to_bytes(response.into_body(), usize::MAX)
-            .await
-            .unwrap_or_default(),
-    ]
-    .concat()
+    let body = axum::body::to_bytes(response.into_body(), usize::MAX)
+        .await
+        .unwrap_or_default();
+    [&status[..], &body].concat()
 }
 
 async fn run(
@@ -105,7 +96,7 @@ async fn run(
         .await)
 }
 
-/// Accepts only a caller who could log in here in the same way.
+/// Returns the user of a forwarded request, who must have the same role and credentials on this node.
 fn identify(access: &Access, request: &Value) -> Result<Principal, Problem> {
     let is_same =
         |user: &Principal| account_digest(access, user).as_deref() == request["account"].as_str();

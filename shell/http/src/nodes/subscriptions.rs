@@ -11,13 +11,14 @@ use packhorse_api::nodes::{CLUSTER, NODES};
 const SUBSCRIPTION: &str = "/api/v1/subscriptions/{name}";
 const TOPIC: &str = "/api/v1/topics/{name}";
 
-pub(super) fn ends_some(method: &Method, route: &str) -> bool {
+pub(super) fn deletes_subscriptions(method: &Method, route: &str) -> bool {
     method == Method::DELETE && [SUBSCRIPTION, TOPIC].contains(&route)
 }
 
+/// The options for deleting a queue, a topic or a subscription in a cluster.
 pub(super) struct Deletion {
     pub(super) is_forced: bool,
-    /// An unknown node fails the request. Otherwise that node restores what was deleted if it has messages.
+    /// Whether an unavailable node fails the request. If not, that node later restores what was deleted if it has messages for it.
     pub(super) needs_all: bool,
 }
 
@@ -32,23 +33,15 @@ impl Deletion {
         let mut spans_nodes = self.is_forced;
         if route == SUBSCRIPTION {
             let path = call.uri.split('?').next().unwrap_or_default();
-            let others = nodes
-                .ask_others(
-                    "",
-                    &Call {
-                        uri: path.into(),
-                        ..Call::default()
-                    },
-                )
-                .await;
+            let others = nodes.ask_others("", &Call::get(path)).await;
             // The queue of a non-durable subscription can have the name of an unrelated one on another node.
             let mut durable = others
                 .iter()
                 .filter(|answer| answer.is_ok() && answer.body["durable"] == true);
             spans_nodes &=
-                durable.clone().next().is_some() || others.iter().any(NodeAnswer::is_missing);
-            if let Some(holder) =
-                durable.find(|answer| !self.is_forced && answer.body["messages"] != 0)
+                durable.clone().next().is_some() || others.iter().any(NodeAnswer::is_unavailable);
+            if !self.is_forced
+                && let Some(holder) = durable.find(|answer| answer.body["messages"] != 0)
             {
                 return in_use(holder);
             }
@@ -68,7 +61,7 @@ impl Deletion {
         let mut answers = nodes.ask_all(local, call).await;
         let tolerates_missing = !self.needs_all && answers.iter().any(NodeAnswer::is_ok);
         let missing = Vec::from_iter(
-            answers.extract_if(.., |answer| tolerates_missing && answer.is_missing()),
+            answers.extract_if(.., |answer| tolerates_missing && answer.is_unavailable()),
         );
         let mut combined = changes::combine(answers, call);
         if !missing.is_empty()

@@ -14,7 +14,7 @@ use packhorse_broker::{QueueFigures, QueueFilter, QueueOrder, SurveyQuery};
 use packhorse_model::SortedMap;
 use serde_json::{Value, json};
 
-/// Only nodes can ask for it.
+/// The path of a survey. It is not a route of the API, so only other nodes can request it.
 pub(super) const PATH: &str = "/survey";
 
 /// What a node has reported.
@@ -38,15 +38,7 @@ pub(crate) async fn of_others(
         (_, QueueFilter::Containing(text)) => with_parameter(PATH, "search", Some(text)),
         _ => PATH.into(),
     };
-    let answers = nodes
-        .ask_others(
-            "",
-            &Call {
-                uri,
-                ..Call::default()
-            },
-        )
-        .await;
+    let answers = nodes.ask_others("", &Call::get(&uri)).await;
     Vec::from_iter(answers.into_iter().map(|answer| {
         NodeSurvey {
             queues: answer
@@ -59,6 +51,7 @@ pub(crate) async fn of_others(
     }))
 }
 
+/// Answers another node's request for a survey.
 pub(super) async fn answer(
     app: &App,
     principal: &Principal,
@@ -84,73 +77,78 @@ pub(super) async fn answer(
     };
     query.hides_temporary = role == Role::Viewer;
     let omits_idle = matches!(query.filter, QueueFilter::Containing(_));
-    let (survey, mut rows) = (survey(app, query).await?, Vec::new());
+    let survey = survey(app, query).await?;
+
+    let mut rows = Vec::new();
     for mut queue in survey.queues {
-        let QueueFigures {
-            full,
-            paused,
-            dead_letters,
-            ..
-        } = queue.figures;
-        let flags = u64::from(full) | u64::from(paused) << 1 | u64::from(dead_letters) << 2;
-        let numbers = Vec::from_iter(
-            [flags]
-                .into_iter()
-                .chain(columns(&mut queue.figures).map(|number| *number)),
-        );
-        if !omits_idle || queue.id.is_transient() || numbers.iter().any(|number| *number > 0) {
-            rows.push(Value::from_iter(
-                [Value::from(queue.name)]
-                    .into_iter()
-                    .chain(numbers.into_iter().map(Value::from)),
-            ));
+        let numbers = encode(&mut queue.figures);
+        let is_idle = !queue.id.is_transient() && numbers.iter().all(|number| *number == 0);
+        if omits_idle && is_idle {
+            continue;
         }
+
+        let mut row = vec![Value::from(queue.name)];
+        row.extend(numbers.into_iter().map(Value::from));
+        rows.push(Value::Array(row));
     }
+
     let mut body = json!({ "dead_letters": survey.dead_letters });
     body["queues"] = rows.into();
     Ok(Json(body).into_response())
 }
 
-fn columns(figures: &mut QueueFigures) -> [&mut u64; 17] {
+/// Returns what follows the name in a queue's row: its flags, and then its [`columns`].
+fn encode(statistics: &mut QueueFigures) -> Vec<u64> {
+    let flags = u64::from(statistics.full)
+        | u64::from(statistics.paused) << 1
+        | u64::from(statistics.dead_letters) << 2;
+
+    let mut numbers = vec![flags];
+    numbers.extend(columns(statistics).map(|number| *number));
+    numbers
+}
+
+/// Returns the statistics of a row in their order on the wire, for both encoding and decoding.
+fn columns(statistics: &mut QueueFigures) -> [&mut u64; 17] {
     let QueueFigures {
-        counters: c,
+        counters,
         oldest_age_ms,
         oldest_unacknowledged_ms,
         ..
-    } = figures;
+    } = statistics;
     [
-        &mut c.depth,
-        &mut c.ready,
-        &mut c.scheduled,
-        &mut c.acquired,
-        &mut c.removing,
-        &mut c.moving,
-        &mut c.damaged,
-        &mut c.prepared_in,
-        &mut c.prepared_out,
-        &mut c.bytes,
-        &mut c.consumers,
-        &mut c.blocked_producers,
-        &mut c.enqueued_total,
-        &mut c.acknowledged_total,
-        &mut c.redelivered_total,
+        &mut counters.depth,
+        &mut counters.ready,
+        &mut counters.scheduled,
+        &mut counters.acquired,
+        &mut counters.removing,
+        &mut counters.moving,
+        &mut counters.damaged,
+        &mut counters.prepared_in,
+        &mut counters.prepared_out,
+        &mut counters.bytes,
+        &mut counters.consumers,
+        &mut counters.blocked_producers,
+        &mut counters.enqueued_total,
+        &mut counters.acknowledged_total,
+        &mut counters.redelivered_total,
         oldest_age_ms,
         oldest_unacknowledged_ms,
     ]
 }
 
-/// The cap keeps sums from overflowing.
+/// Reads another node's number, capped so that sums cannot overflow.
 fn number(value: &Value) -> u64 {
     value.as_u64().unwrap_or(0).min(1 << 53)
 }
 
 fn decode(row: &Value) -> (String, QueueFigures) {
-    let (mut figures, flags) = (QueueFigures::default(), number(&row[1]));
-    (figures.full, figures.paused, figures.dead_letters) =
+    let (mut statistics, flags) = (QueueFigures::default(), number(&row[1]));
+    (statistics.full, statistics.paused, statistics.dead_letters) =
         (flags & 1 != 0, flags & 2 != 0, flags & 4 != 0);
-    columns(&mut figures)
+    columns(&mut statistics)
         .into_iter()
         .zip(2_usize..)
         .for_each(|(column, index)| *column = number(&row[index]));
-    (row[0].as_str().unwrap_or_default().into(), figures)
+    (row[0].as_str().unwrap_or_default().into(), statistics)
 }

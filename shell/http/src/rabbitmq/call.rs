@@ -1,4 +1,4 @@
-//! One request, and what it asks of the management API as its user.
+//! One request to RabbitMQ's API, and the calls to the management service that it makes as its user.
 
 use super::Server;
 use crate::access::Caller;
@@ -32,10 +32,8 @@ impl Call {
         let peer = head.extensions.remove().expect("the guard has run");
         let client = server.service.client(peer, caller.principal().clone());
 
-        let body = match crate::upload::read_limited(body, BODY_BYTES)
-            .await?
-            .trim_ascii()
-        {
+        let bytes = crate::upload::read_limited(body, BODY_BYTES).await?;
+        let body = match bytes.trim_ascii() {
             [] => Map::new(),
             text => serde_json::from_slice(text).map_err(|error| {
                 Problem::bad(
@@ -70,10 +68,11 @@ impl Call {
     /// Reads a field of the body, which RabbitMQ also accepts in quotes.
     pub(super) fn flag(&self, field: &str, default: bool) -> Result<bool, Problem> {
         let value = &self.body[field];
-        let given = value
-            .as_bool()
-            .or_else(|| value.as_str()?.parse().ok())
-            .or(value.is_null().then_some(default));
+        if value.is_null() {
+            return Ok(default);
+        }
+
+        let given = value.as_bool().or_else(|| value.as_str()?.parse().ok());
         given.ok_or_else(|| {
             Problem::bad(
                 "invalid-argument",
@@ -96,12 +95,7 @@ impl Call {
             .node
             .access()
             .authorize_host(self.caller.principal(), &prefix)?;
-        if split_host(&full).0 != prefix
-            || crate::vhosts::all(self.app())
-                .await?
-                .iter()
-                .all(|it| it.name != host)
-        {
+        if split_host(&full).0 != prefix || !self.has_vhost(host).await? {
             return Err(Problem::not_found(
                 "vhost-not-found",
                 format!("there is no virtual host {host:?} with the name {name:?}"),
@@ -110,13 +104,17 @@ impl Call {
         Ok(full)
     }
 
+    async fn has_vhost(&self, name: &str) -> Result<bool, Problem> {
+        let hosts = crate::vhosts::all(self.app()).await?;
+        Ok(hosts.iter().any(|host| host.name == name))
+    }
+
     /// Returns the prefix of the virtual host that a list is limited to.
     pub(super) async fn scope(&self, host: Option<&str>) -> Result<Option<String>, Problem> {
-        Ok(if let Some(host) = host {
-            Some(self.qualify(host, "").await?)
-        } else {
-            None
-        })
+        match host {
+            Some(host) => Ok(Some(self.qualify(host, "").await?)),
+            None => Ok(None),
+        }
     }
 
     /// Runs a request. In a cluster, the statistics of the result cover all nodes.
@@ -134,7 +132,9 @@ impl Call {
         prefix: &str,
     ) -> Result<Vec<P::Item>, Problem> {
         let (mut items, mut next) = (Vec::new(), Some(prefix.to_owned()));
-        while let Some(after) = next.filter(|after| after.starts_with(prefix)) {
+        while let Some(after) = next
+            && after.starts_with(prefix)
+        {
             let request = request.clone().largest_pages().query("after", &after);
             let page = self.get(request).await?;
             next = page.next().map(String::from);

@@ -26,13 +26,19 @@ fn show(exchange: &Exchange) -> Value {
         internal,
         alternate,
     } = exchange;
-    let alternate = alternate
-        .iter()
-        .map(|name| ("alternate-exchange", split_host(name).1));
+
+    let mut arguments = serde_json::Map::new();
+    if let Some(alternate) = alternate {
+        arguments.insert("alternate-exchange".into(), split_host(alternate).1.into());
+    }
+    if *delayed {
+        arguments.insert("x-delayed-type".into(), kind.as_str().into());
+    }
+
     json!({
         "name": split_host(name).1, "vhost": host_of(name), "type": if *delayed { "x-delayed-message" } else { kind },
         "durable": durable, "auto_delete": auto_delete, "internal": internal,
-        "arguments": Value::from_iter(alternate.chain(delayed.then_some(("x-delayed-type", &**kind)))),
+        "arguments": arguments,
     })
 }
 
@@ -45,18 +51,24 @@ async fn fetch(call: &Call, prefix: Option<&str>) -> Result<Vec<Exchange>, Probl
 }
 
 pub(super) async fn list(call: &Call, host: Option<&str>) -> Result<Vec<Value>, Problem> {
-    let all = fetch(call, call.scope(host).await?.as_deref()).await?;
-    let hosts = crate::vhosts::all(call.app())
-        .await?
-        .into_iter()
-        .filter(|it| host.is_none_or(|host| it.name == host));
-    let defaults = hosts.map(|it| Exchange {
-        name: host_prefix(&it.name),
-        kind: "direct".into(),
-        durable: true,
-        ..Exchange::default()
-    });
-    Ok(defaults.chain(all).map(|it| show(&it)).collect())
+    let prefix = call.scope(host).await?;
+    let declared = fetch(call, prefix.as_deref()).await?;
+
+    // Each virtual host also has a default exchange, whose name is empty.
+    let mut shown = Vec::new();
+    for vhost in crate::vhosts::all(call.app()).await? {
+        if host.is_none_or(|host| vhost.name == host) {
+            shown.push(show(&Exchange {
+                name: host_prefix(&vhost.name),
+                kind: "direct".into(),
+                durable: true,
+                ..Exchange::default()
+            }));
+        }
+    }
+
+    shown.extend(declared.iter().map(show));
+    Ok(shown)
 }
 
 pub(super) async fn declare(call: &Call, name: &str) -> Result<StatusCode, Problem> {
@@ -71,18 +83,12 @@ pub(super) async fn declare(call: &Call, name: &str) -> Result<StatusCode, Probl
         alternate,
         ..
     } = new.map_err(|why| Problem::bad("invalid-exchange", why))?;
-    let [durable, auto_delete, internal] = [
-        call.flag("durable", true)?,
-        call.flag("auto_delete", false)?,
-        call.flag("internal", false)?,
-    ]
-    .map(Some);
     let body = ExchangeArguments {
         kind: Some(kind),
         delayed: Some(delayed),
-        durable,
-        auto_delete,
-        internal,
+        durable: Some(call.flag("durable", true)?),
+        auto_delete: Some(call.flag("auto_delete", false)?),
+        internal: Some(call.flag("internal", false)?),
         alternate,
     };
     call.client
@@ -100,7 +106,7 @@ pub(super) async fn delete(call: &Call, name: &str) -> Result<StatusCode, Proble
     call.client.execute(routes::delete_exchange(name)).await
 }
 
-/// Tells the bindings between two ends apart.
+/// Returns the key that distinguishes bindings with the same source and destination.
 fn properties_key(BindingDefinition { key, arguments, .. }: &BindingDefinition) -> String {
     if arguments.is_empty() {
         return if key.is_empty() {
@@ -113,11 +119,11 @@ fn properties_key(BindingDefinition { key, arguments, .. }: &BindingDefinition) 
     format!("{}~{:x}", encode(key), u128::from_be_bytes(digest.0) >> 64)
 }
 
-pub(super) fn show_binding(it: &BindingDefinition) -> Value {
+pub(super) fn show_binding(binding: &BindingDefinition) -> Value {
     json!({
-        "source": split_host(&it.source).1, "vhost": host_of(&it.destination), "destination": split_host(&it.destination).1,
-        "destination_type": if it.to_exchange { "exchange" } else { "queue" }, "routing_key": it.key,
-        "arguments": show_arguments(&it.arguments), "properties_key": properties_key(it),
+        "source": split_host(&binding.source).1, "vhost": host_of(&binding.destination), "destination": split_host(&binding.destination).1,
+        "destination_type": if binding.to_exchange { "exchange" } else { "queue" }, "routing_key": binding.key,
+        "arguments": show_arguments(&binding.arguments), "properties_key": properties_key(binding),
     })
 }
 
@@ -154,13 +160,8 @@ pub(super) async fn all_bindings(call: &Call, host: Option<&str>) -> Result<Vec<
 }
 
 pub(super) async fn bindings_from(call: &Call, name: String) -> Result<Vec<Value>, Problem> {
-    Ok(
-        query(call, RoutingCommand::BindingList(name, 0..usize::MAX))
-            .await?
-            .iter()
-            .map(show_binding)
-            .collect(),
-    )
+    let bindings = query(call, RoutingCommand::BindingList(name, 0..usize::MAX)).await?;
+    Ok(bindings.iter().map(show_binding).collect())
 }
 
 pub(super) async fn bindings_to(
@@ -209,12 +210,11 @@ pub(super) async fn bind(
     Ok(StatusCode::CREATED)
 }
 
-/// Some clients give the routing key without the escapes of `properties_key`.
+/// Removes the binding with this [`properties_key`]. Some clients give the unescaped routing key instead.
 pub(super) async fn unbind(call: &Call, ends: Ends<'_>, key: &str) -> Result<StatusCode, Problem> {
-    let found = between(call, ends)
-        .await?
-        .into_iter()
-        .find(|it| properties_key(it) == key || it.key == key && it.arguments.is_empty());
+    let found = between(call, ends).await?.into_iter().find(|binding| {
+        properties_key(binding) == key || (binding.key == key && binding.arguments.is_empty())
+    });
     let binding = found.ok_or_else(|| {
         Problem::not_found("binding-not-found", format!("there is no binding {key:?}"))
     })?;

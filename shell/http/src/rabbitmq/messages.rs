@@ -13,7 +13,7 @@ use packhorse_model::split_host;
 use serde_json::{Map, Value, json};
 
 const MAX_COUNT: u64 = 100;
-/// The management API returns no more of a body.
+/// The management API returns at most this much of a body.
 const MAX_BODY_BYTES: u64 = 1 << 20;
 /// Properties, and the fields of the management API that have the same values.
 const FIELDS: [(&str, &str); 9] = [
@@ -45,6 +45,7 @@ fn text<'a>(body: &'a Value, field: &str) -> Result<&'a str, Problem> {
         .ok_or_else(|| invalid(field, &body[field], "must be a string"))
 }
 
+/// Converts the body of a `publish` request to a message of the management API.
 fn compose(body: &Value, exchange: &str, key: &str) -> Result<Value, Problem> {
     const UNSUPPORTED: &str = "not supported over HTTP; use an AMQP client";
     let payload = match text(body, "payload_encoding")? {
@@ -73,7 +74,7 @@ fn compose(body: &Value, exchange: &str, key: &str) -> Result<Value, Problem> {
                 field!(MessageFields.creation_time),
                 json!(seconds.saturating_mul(1000)),
             ),
-            (name, _) if let Some((_, field)) = FIELDS.iter().find(|it| it.0 == name) => {
+            (name, _) if let Some((_, field)) = FIELDS.iter().find(|(known, _)| *known == name) => {
                 (*field, value.clone())
             }
             _ => return Err(invalid(name, value, UNSUPPORTED)),
@@ -90,7 +91,7 @@ fn compose(body: &Value, exchange: &str, key: &str) -> Result<Value, Problem> {
     }
 }
 
-/// Stores the copies one by one, so an error may follow some of them.
+/// Routes a message, and stores its copies one by one. After an error, some queues may have it.
 pub(super) async fn publish(call: &Call, host: &str, exchange: &str) -> Result<Value, Problem> {
     let (exchange, key) = (
         if exchange == "amq.default" {
@@ -120,13 +121,15 @@ pub(super) async fn publish(call: &Call, host: &str, exchange: &str) -> Result<V
 
     let queues = if exchange.is_empty() {
         vec![name]
-    } else if exchanges::all(call.app())
-        .await?
-        .iter()
-        .any(|it| it.name == name && it.internal)
-    {
-        return Err(invalid("exchange", &exchange.into(), "is internal"));
     } else {
+        let known = exchanges::all(call.app()).await?;
+        let is_internal = known
+            .iter()
+            .any(|known| known.name == name && known.internal);
+        if is_internal {
+            return Err(invalid("exchange", &exchange.into(), "is internal"));
+        }
+
         let headers = message[field!(MessageFields.properties)]
             .as_object()
             .cloned()
@@ -151,6 +154,7 @@ pub(super) async fn publish(call: &Call, host: &str, exchange: &str) -> Result<V
     Ok(json!({ "routed": routed }))
 }
 
+/// Converts a message of the management API to an item in the response to `get`.
 fn show(request: &Value, queue: &str, message: Message) -> Result<Value, Problem> {
     let limit = number(&request["truncate"]).unwrap_or(u64::MAX);
     let payload = message
@@ -176,36 +180,7 @@ fn show(request: &Value, queue: &str, message: Message) -> Result<Value, Problem
         _ => ("base64", BASE64_STANDARD.encode(&payload)),
     };
     let fields = Value::from(message.fields);
-    let derived = [
-        (
-            "delivery_mode",
-            json!(1 + u8::from(fields[field!(MessageFields.durable)] == true)),
-        ),
-        (
-            "expiration",
-            json!(
-                fields[field!(MessageFields.ttl_ms)]
-                    .as_u64()
-                    .map(|ms| ms.to_string())
-            ),
-        ),
-        (
-            "timestamp",
-            json!(
-                fields[field!(MessageFields.creation_time)]
-                    .as_u64()
-                    .map(|ms| ms / 1000)
-            ),
-        ),
-    ];
-    let all = FIELDS
-        .into_iter()
-        .map(|(name, field)| (name, fields[field].clone()))
-        .chain(derived);
-    let properties: Map<_, _> = all
-        .filter(|it| !it.1.is_null())
-        .map(|(name, value)| (name.into(), value))
-        .collect();
+    let properties = show_properties(&fields);
     let annotation = |name: &str| fields[field!(MessageFields.annotations)][name].as_str();
     let is_redelivered = fields[field!(MessageFields.delivery_count)] != 0;
     Ok(json!({
@@ -213,6 +188,26 @@ fn show(request: &Value, queue: &str, message: Message) -> Result<Value, Problem
         "exchange": annotation("x-exchange").unwrap_or_default(), "redelivered": is_redelivered,
         "routing_key": annotation("x-routing-key").unwrap_or(split_host(queue).1),
     }))
+}
+
+fn show_properties(fields: &Value) -> Map<String, Value> {
+    let mut properties = Map::new();
+    for (name, field) in FIELDS {
+        if !fields[field].is_null() {
+            properties.insert(name.into(), fields[field].clone());
+        }
+    }
+
+    let is_durable = fields[field!(MessageFields.durable)] == true;
+    let delivery_mode = if is_durable { 2 } else { 1 };
+    properties.insert("delivery_mode".into(), delivery_mode.into());
+    if let Some(ms) = fields[field!(MessageFields.ttl_ms)].as_u64() {
+        properties.insert("expiration".into(), ms.to_string().into());
+    }
+    if let Some(ms) = fields[field!(MessageFields.creation_time)].as_u64() {
+        properties.insert("timestamp".into(), (ms / 1000).into());
+    }
+    properties
 }
 
 /// Reads all messages before it removes one, and returns every message that it may have removed.
@@ -236,39 +231,49 @@ pub(super) async fn get(call: &Call, queue: &str) -> Result<Value, Problem> {
             &format!("must be 1 to {MAX_COUNT}"),
         )
     })?;
+    let mut messages = Vec::new();
+    for (message, sequence) in read_ready(call, queue, count).await? {
+        if removes {
+            let request = routes::delete_message(queue, &sequence);
+            match call.client.execute(request).await {
+                Err(problem) if problem.status == StatusCode::FORBIDDEN && messages.is_empty() => {
+                    return Err(problem);
+                }
+                // This request has not removed the message. A consumer may have taken it.
+                Err(problem) if problem.status.is_client_error() => continue,
+                // After any other error the message may be gone, so the caller must get it.
+                _ => {}
+            }
+        }
+        messages.push(message);
+    }
+    Ok(messages.into())
+}
+
+/// Returns up to `count` ready messages in RabbitMQ's format, each with its sequence number.
+async fn read_ready(call: &Call, queue: &str, count: u64) -> Result<Vec<(Value, String)>, Problem> {
     let mut found = Vec::new();
     let mut after = Some(String::new());
-    while let (Some(cursor), limit @ 1..) = (after, count.saturating_sub(found.len() as u64)) {
+    while let Some(cursor) = after {
+        let limit = count.saturating_sub(found.len() as u64);
+        if limit == 0 {
+            break;
+        }
+
         let request = routes::browse(queue)
             .query("state", "ready")
             .query("limit", &limit.to_string())
             .optional("after", &cursor);
         let page = call.get(request).await?;
         after = page.next;
+
         for listed in page.messages {
             match call.get(routes::get_message(queue, &listed.sequence)).await {
+                Ok(message) => found.push((show(&call.body, queue, message)?, listed.sequence)),
                 Err(problem) if problem.status == StatusCode::NOT_FOUND => {}
-                message => found.push((show(&call.body, queue, message?)?, listed.sequence)),
+                Err(problem) => return Err(problem),
             }
         }
     }
-    let mut messages = Vec::new();
-    for (message, sequence) in found {
-        let failure = if removes {
-            call.client
-                .execute(routes::delete_message(queue, &sequence))
-                .await
-                .err()
-        } else {
-            None
-        };
-        match failure {
-            Some(problem) if problem.status == StatusCode::FORBIDDEN && messages.is_empty() => {
-                return Err(problem);
-            }
-            Some(problem) if problem.status.is_client_error() => {}
-            _ => messages.push(message),
-        }
-    }
-    Ok(messages.into())
+    Ok(found)
 }

@@ -19,16 +19,17 @@ pub(super) async fn overview(call: &Call) -> Result<Value, Problem> {
     }
     let exchanges = crate::exchanges::all(call.app()).await?.len()
         + crate::vhosts::all(call.app()).await?.len();
-    Ok(json!({
-        "product_name": "Packhorse", "product_version": status.version, "rabbitmq_version": RABBITMQ_VERSION,
+    let exchange_types = ["direct", "fanout", "topic", "headers", "x-delayed-message"]
+        .map(|name| json!({ "name": name, "enabled": true }));
+
+    let overview = json!({ "product_name": "Packhorse", "product_version": status.version, "rabbitmq_version": RABBITMQ_VERSION,
         "management_version": RABBITMQ_VERSION, "node": status.name, "cluster_name": status.name, "rates_mode": "basic",
-        "exchange_types": (["direct", "fanout", "topic", "headers", "x-delayed-message"].map(|name| json!({ "name": name, "enabled": true }))),
+        "exchange_types": exchange_types,
         "message_stats": call.server.rates.show("", &status.totals), "queue_totals": queues::depths(&status.totals),
         "object_totals": {
             "connections": status.connections, "channels": status.sessions, "consumers": status.totals.consumers,
-            "queues": status.queues, "exchanges": exchanges,
-        },
-    }))
+            "queues": status.queues, "exchanges": exchanges } });
+    Ok(overview)
 }
 
 pub(super) fn user(call: &Call) -> Value {
@@ -48,6 +49,7 @@ pub(super) async fn hosts(call: &Call) -> Result<Vec<Value>, Problem> {
         .collect())
 }
 
+/// Creates a virtual host. An existing one keeps its limits, which the service would otherwise lift.
 pub(super) async fn put_host(call: &Call, name: &str) -> Result<StatusCode, Problem> {
     let old = crate::vhosts::all(call.app())
         .await?
@@ -69,33 +71,24 @@ pub(super) async fn delete_host(call: &Call, name: &str) -> Result<StatusCode, P
 }
 
 pub(super) async fn connections(call: &Call) -> Result<Vec<Value>, Problem> {
-    let show = |Connection {
-                    id,
-                    client,
-                    protocol,
-                    vhost,
-                    properties,
-                    encrypted,
-                    age_ms,
-                    sessions,
-                    blocked,
-                    ..
-                }| {
-        let (host, port) = client.peer.rsplit_once(':').unwrap_or_default();
-        json!({
-            "name": format!("{} -> {id}", client.peer), "id": id, "node": id.split_once('@').map_or(&*call.app().node.name, |it| it.1),
-            "vhost": vhost.as_deref().unwrap_or("/"), "user": client.user, "peer_host": host, "peer_port": port.parse::<u16>().ok(),
-            "protocol": if protocol == "amqp-0-9-1" { "AMQP 0-9-1" } else { &protocol }, "ssl": encrypted, "type": "network", "channels": sessions,
-            "state": if blocked.blocked { "blocked" } else { "running" }, "connected_at": crate::node::wall_ms().saturating_sub_unsigned(age_ms),
-            "user_provided_name": client.container, "client_properties": properties,
-        })
+    let connections = call.list(routes::list_connections(), "").await?;
+    let show = |connection| show_connection(call, connection);
+    Ok(connections.iter().map(show).collect())
+}
+
+fn show_connection(call: &Call, connection: &Connection) -> Value {
+    let Connection { id, client, .. } = connection;
+    let (host, port) = client.peer.rsplit_once(':').unwrap_or_default();
+    let node = match id.split_once('@') {
+        Some((_, node)) => node,
+        None => &call.app().node.name,
     };
-    Ok(call
-        .list(routes::list_connections(), "")
-        .await?
-        .into_iter()
-        .map(show)
-        .collect())
+    let protocol = match connection.protocol.as_str() {
+        "amqp-0-9-1" => "AMQP 0-9-1",
+        other => other,
+    };
+
+    json!({ "name": format!("{} -> {id}", client.peer), "id": id, "node": node, "vhost": connection.vhost.as_deref().unwrap_or("/"), "user": client.user, "peer_host": host, "peer_port": port.parse::<u16>().ok(), "protocol": protocol, "ssl": connection.encrypted, "type": "network", "channels": connection.sessions, "state": if connection.blocked.blocked { "blocked" } else { "running" }, "connected_at": crate::node::wall_ms().saturating_sub_unsigned(connection.age_ms), "user_provided_name": client.container, "client_properties": connection.properties })
 }
 
 pub(super) async fn close_connection(call: &Call, name: &str) -> Result<StatusCode, Problem> {

@@ -12,10 +12,11 @@ use packhorse_broker::{QueueDeclaration, RoutingCommand};
 use packhorse_model::{host_of, is_system_queue, split_host};
 use serde_json::{Map, Value, json};
 
-/// Delayed messages do not count, because RabbitMQ keeps them outside the queue.
-pub(super) fn depths(it: &Counts) -> Value {
-    let (ready, held) = (it.ready + it.moving, it.acquired + it.removing);
-    json!({ "messages": ready + held, "messages_ready": ready, "messages_unacknowledged": held })
+/// Returns RabbitMQ's message counts. They omit delayed messages, which RabbitMQ keeps outside the queue.
+pub(super) fn depths(counts: &Counts) -> Value {
+    let ready = counts.ready + counts.moving;
+    let unacknowledged = counts.acquired + counts.removing;
+    json!({ "messages": ready + unacknowledged, "messages_ready": ready, "messages_unacknowledged": unacknowledged })
 }
 
 pub(super) async fn fetch_one(call: &Call, name: &str) -> Result<Queue, Problem> {
@@ -36,7 +37,7 @@ pub(super) async fn fetch(call: &Call, prefix: Option<&str>) -> Result<Vec<Queue
 
 fn show(call: &Call, queue: &Queue, declared: Option<&QueueDeclaration>) -> Value {
     let all = declared
-        .map(|it| show_arguments(&it.arguments))
+        .map(|declaration| show_arguments(&declaration.arguments))
         .unwrap_or_default();
     let kind = all
         .get("x-queue-type")
@@ -48,8 +49,8 @@ fn show(call: &Call, queue: &Queue, declared: Option<&QueueDeclaration>) -> Valu
         .partition(|(name, _)| name.starts_with("x-"));
     let mut shown = json!({
         "name": split_host(&queue.name).1, "vhost": host_of(&queue.name), "node": call.app().node.name, "type": kind,
-        "durable": declared.is_none_or(|it| it.durable), "auto_delete": declared.is_some_and(|it| it.auto_delete),
-        "exclusive": declared.is_some_and(|it| it.exclusive), "arguments": arguments, "effective_policy_definition": policy,
+        "durable": declared.is_none_or(|declaration| declaration.durable), "auto_delete": declared.is_some_and(|declaration| declaration.auto_delete),
+        "exclusive": declared.is_some_and(|declaration| declaration.exclusive), "arguments": arguments, "effective_policy_definition": policy,
         "state": if queue.counts.blocked_producers > 0 { "flow" } else { "running" }, "consumers": queue.counts.consumers,
         "message_bytes": queue.counts.bytes, "message_stats": call.server.rates.show(&queue.name, &queue.counts),
     });
@@ -77,11 +78,8 @@ async fn show_all(call: &Call, queues: &[Queue]) -> Result<Vec<Value>, Problem> 
 pub(super) async fn list(call: &Call, host: Option<&str>) -> Result<Vec<Value>, Problem> {
     let prefix = call.scope(host).await?;
     let mut all = fetch(call, prefix.as_deref()).await?;
-    if call
-        .server
-        .rates
-        .begin(all.iter().map(|queue| (&*queue.name, &queue.counts)))
-    {
+    let counts = all.iter().map(|queue| (&*queue.name, &queue.counts));
+    if call.server.rates.begin(counts) {
         tokio::time::sleep(MIN_INTERVAL).await;
         all = fetch(call, prefix.as_deref()).await?;
     }
@@ -131,34 +129,26 @@ pub(super) async fn declare(call: &Call, name: String) -> Result<StatusCode, Pro
     let status = fetch_one(call, &name)
         .await
         .map_or(StatusCode::CREATED, |_| StatusCode::OK);
-    ask_as(
-        call.app(),
-        &call.caller,
-        RoutingCommand::QueueDeclare(name, given.read()?),
-    )
-    .await
-    .and(Ok(status))
+    let command = RoutingCommand::QueueDeclare(name, given.read()?);
+    ask_as(call.app(), &call.caller, command).await?;
+    Ok(status)
 }
 
 pub(super) async fn delete(call: &Call, name: String) -> Result<StatusCode, Problem> {
     let (if_unused, if_empty) = (call.query.flag("if-unused")?, call.query.flag("if-empty")?);
     fetch_one(call, &name).await?;
-    ask_as(
-        call.app(),
-        &call.caller,
-        RoutingCommand::QueueDelete {
-            name,
-            if_unused,
-            if_empty,
-        },
-    )
-    .await
-    .and(Ok(StatusCode::OK))
+
+    let command = RoutingCommand::QueueDelete {
+        name,
+        if_unused,
+        if_empty,
+    };
+    ask_as(call.app(), &call.caller, command).await?;
+    Ok(StatusCode::OK)
 }
 
 pub(super) async fn purge(call: &Call, name: String) -> Result<StatusCode, Problem> {
     fetch_one(call, &name).await?;
-    ask_as(call.app(), &call.caller, RoutingCommand::QueuePurge(name))
-        .await
-        .and(Ok(StatusCode::OK))
+    ask_as(call.app(), &call.caller, RoutingCommand::QueuePurge(name)).await?;
+    Ok(StatusCode::OK)
 }

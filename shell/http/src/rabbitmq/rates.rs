@@ -17,17 +17,18 @@ struct Sample {
     rates: [f64; 4],
 }
 
-fn totals(it: &Counts) -> [u64; 4] {
-    let delivered = it.acknowledged_total + it.acquired + it.redelivered_total;
+/// Returns the counters in the order of [`NAMES`].
+fn totals(counts: &Counts) -> [u64; 4] {
+    let delivered = counts.acknowledged_total + counts.acquired + counts.redelivered_total;
     [
-        it.enqueued_total,
+        counts.enqueued_total,
         delivered,
-        it.acknowledged_total,
-        it.redelivered_total,
+        counts.acknowledged_total,
+        counts.redelivered_total,
     ]
 }
 
-/// By the name of the queue. The empty name stands for the broker.
+/// The latest sample of each queue, by name. The empty name stands for the whole broker.
 #[derive(Default)]
 pub(super) struct Rates(Mutex<BTreeMap<String, Sample>>);
 
@@ -62,9 +63,8 @@ impl Rates {
     /// Returns `message_stats`.
     pub(super) fn show(&self, name: &str, counts: &Counts) -> Map<String, Value> {
         let (mut samples, at, totals) = (self.samples(), Instant::now(), totals(counts));
-        if let Some(old) = samples
-            .get_mut(name)
-            .filter(|old| at - old.at >= MIN_INTERVAL)
+        if let Some(old) = samples.get_mut(name)
+            && at - old.at >= MIN_INTERVAL
         {
             let rate = |index: usize| {
                 totals[index].saturating_sub(old.totals[index]) as f64 / (at - old.at).as_secs_f64()
@@ -75,17 +75,12 @@ impl Rates {
                 rates: std::array::from_fn(|index| (rate(index) * 10.0).round() / 10.0),
             };
         }
-        let figures = NAMES
-            .into_iter()
-            .zip(totals)
-            .zip(samples.get(name).map_or([0.0; 4], |sample| sample.rates));
-        figures
-            .flat_map(|((name, total), rate)| {
-                [
-                    (name.into(), total.into()),
-                    (format!("{name}_details"), json!({ "rate": rate })),
-                ]
-            })
-            .collect()
+        let rates = samples.get(name).map_or([0.0; 4], |sample| sample.rates);
+        let mut statistics = Map::new();
+        for (index, name) in NAMES.into_iter().enumerate() {
+            statistics.insert(name.into(), totals[index].into());
+            statistics.insert(format!("{name}_details"), json!({ "rate": rates[index] }));
+        }
+        statistics
     }
 }

@@ -40,11 +40,11 @@ impl TraceCollector {
             "https" => (true, 443),
             _ => return Err(URL_RULE.into()),
         };
-        let uri: Uri = format!("http://{rest}")
-            .parse()
-            .ok()
-            .filter(|_| !rest.contains(['@', '?']))
-            .ok_or(URL_RULE)?;
+        if rest.contains(['@', '?']) {
+            return Err(URL_RULE.into());
+        }
+
+        let uri: Uri = format!("http://{rest}").parse().map_err(|_| URL_RULE)?;
         let authority = uri
             .authority()
             .filter(|authority| !authority.host().is_empty())
@@ -73,11 +73,11 @@ impl TraceCollector {
                     HeaderValue::from_static("application/json"),
                 ),
             ]),
-            tls: encrypted
-                .then(|| tls.load())
-                .transpose()
-                .map_err(|error| error.to_string())?
-                .map(Into::into),
+            tls: if encrypted {
+                Some(tls.load().map_err(|error| error.to_string())?.into())
+            } else {
+                None
+            },
         })
     }
 
@@ -115,7 +115,8 @@ impl TraceCollector {
                 .await
                 .map(|response| response.status())
         };
-        Ok(tokio::join!(status, connection).0?)
+        let (status, _) = tokio::join!(status, connection);
+        Ok(status?)
     }
 }
 

@@ -76,14 +76,12 @@ pub(crate) async fn include_other_nodes(
     request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
-    let Some(holder) = app
-        .node
-        .holder
-        .get()
-        .filter(|_| asked.query.get("kind").is_none_or(|kind| kind != "local"))
-    else {
+    let Some(holder) = app.node.holder.get() else {
         return Ok(next.run(request).await);
     };
+    if asked.query.get("kind").is_some_and(|kind| kind == "local") {
+        return Ok(next.run(request).await);
+    }
     let (head, body) = request.into_parts();
     let too_large = |_| {
         Problem::new(
@@ -109,19 +107,24 @@ pub(crate) async fn include_other_nodes(
             .map_err(unavailable)
     };
     match (xid(&asked).ok(), local.status()) {
-        (Some(xid), StatusCode::NOT_FOUND) => match ask(Some(xid)).await?.pop() {
-            Some((node, answer)) => Answer::parse(answer).map(Answer::into_response).ok_or_else(|| {
-                unavailable(format!(
+        (Some(xid), StatusCode::NOT_FOUND) => {
+            let Some((node, answer)) = ask(Some(xid)).await?.pop() else {
+                return Ok(local);
+            };
+            match Answer::parse(answer) {
+                Some(answer) => Ok(answer.into_response()),
+                None => Err(unavailable(format!(
                     "node {node:?} has the branch and does not answer; try again when it is back or adopted"
-                ))
-            }),
-            None => Ok(local),
-        },
+                ))),
+            }
+        }
         (None, StatusCode::OK) => {
             let mut page = Answer::read(local).await.body;
             match unless_unavailable(&app.node, ask(None)).await {
                 Ok(others) => page = merge(page, others, asked.query.limit()?),
-                Err(problem) => page[field!(TransactionPage.other_nodes_error)] = json!(problem.detail),
+                Err(problem) => {
+                    page[field!(TransactionPage.other_nodes_error)] = json!(problem.detail)
+                }
             }
             Ok(Json(page).into_response())
         }
@@ -129,7 +132,7 @@ pub(crate) async fn include_other_nodes(
     }
 }
 
-/// Merges pages. The result ends where the first of them ends, because that node may have more branches from there on.
+/// Merges the nodes' pages by XID. The result ends at the lowest of their cursors, because that node may have more branches from there on.
 fn merge(local: Value, others: Vec<(String, Option<String>)>, limit: usize) -> Value {
     let (mut pages, mut unavailable) = (vec![local], Vec::new());
     for (node, answer) in others {
@@ -138,11 +141,11 @@ fn merge(local: Value, others: Vec<(String, Option<String>)>, limit: usize) -> V
                 status: 200,
                 mut body,
             }) => {
-                body[field!(TransactionPage.transactions)]
-                    .as_array_mut()
-                    .into_iter()
-                    .flatten()
-                    .for_each(|branch| branch[field!(Transaction.node)] = json!(node));
+                if let Some(branches) = body[field!(TransactionPage.transactions)].as_array_mut() {
+                    for branch in branches {
+                        branch[field!(Transaction.node)] = json!(node);
+                    }
+                }
                 pages.push(body);
             }
             _ => unavailable.push(node),
@@ -166,7 +169,11 @@ fn merge(local: Value, others: Vec<(String, Option<String>)>, limit: usize) -> V
             .last()
             .and_then(|last| parse(&last[field!(Transaction.xid)]));
     }
-    let unavailable_nodes = Some(unavailable).filter(|nodes| !nodes.is_empty());
+    let unavailable_nodes = if unavailable.is_empty() {
+        None
+    } else {
+        Some(unavailable)
+    };
     let mut page = packhorse_api::to_json(&TransactionPage {
         unavailable_nodes,
         ..shapes::page(Vec::new(), next)
@@ -194,9 +201,10 @@ pub async fn answer_forwarded(
         .uri(uri)
         .header(header::CONTENT_TYPE, "application/json");
     let (mut head, body) = request.body(Body::from(body)).ok()?.into_parts();
-    let principal = user.map_or(Some(Principal::Guest(None)), |name| {
-        node.access().principal_from_node(&name)
-    })?;
+    let principal = match user {
+        Some(name) => node.access().principal_from_node(&name)?,
+        None => Principal::Guest(None),
+    };
     let channel = Channel {
         peer: format!("node {origin}").into(),
         ..Channel::default()

@@ -26,8 +26,9 @@ fn decision(audit: &Audit) -> Decision {
 pub(super) fn transaction(report: TxReport) -> Transaction {
     let view = &report.view;
     let xid = view.xid.as_ref();
-    let sum = |figure: fn(&packhorse_broker::Part) -> u64| {
-        report.parts.iter().map(|p| figure(&p.part)).sum()
+    let (user, client) = split_client(&view.client);
+    let sum = |statistic: fn(&packhorse_broker::Part) -> u64| {
+        report.parts.iter().map(|work| statistic(&work.part)).sum()
     };
     Transaction {
         id: view.txn.to_string(),
@@ -44,8 +45,8 @@ pub(super) fn transaction(report: TxReport) -> Transaction {
         in_doubt: xid.is_some() && IN_DOUBT.contains(&view.state),
         age_ms: view.age_ms,
         since_unix_ms: view.wall_ms,
-        client: split_client(&view.client).1.into(),
-        user: split_client(&view.client).0.map(Into::into),
+        client: client.into(),
+        user: user.map(Into::into),
         connections: view
             .connections
             .iter()
@@ -59,12 +60,12 @@ pub(super) fn transaction(report: TxReport) -> Transaction {
         queues: report
             .parts
             .iter()
-            .map(|p| Part {
-                queue: p.name.clone(),
-                queue_id: p.queue.to_string(),
-                adds: p.part.adds,
-                removes: p.part.removes,
-                bytes: p.part.bytes,
+            .map(|work| Part {
+                queue: work.name.clone(),
+                queue_id: work.queue.to_string(),
+                adds: work.part.adds,
+                removes: work.part.removes,
+                bytes: work.part.bytes,
             })
             .collect(),
         lost: report

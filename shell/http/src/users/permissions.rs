@@ -11,19 +11,19 @@ use packhorse_api::users::{
 };
 
 fn by_user(page: UserPage) -> PermissionPage {
-    let of_user = |User {
-                       name, permissions, ..
-                   }| {
-        permissions
-            .into_iter()
-            .map(move |Permission { pattern, rights }| UserPermission {
-                user: name.clone(),
+    let mut permissions = Vec::new();
+    for user in page.users {
+        for Permission { pattern, rights } in user.permissions {
+            permissions.push(UserPermission {
+                user: user.name.clone(),
                 pattern,
                 rights,
-            })
-    };
+            });
+        }
+    }
+
     PermissionPage {
-        permissions: page.users.into_iter().flat_map(of_user).collect(),
+        permissions,
         next: page.next,
     }
 }
@@ -75,9 +75,10 @@ pub(crate) async fn grant(request: ApiRequest, body: Body) -> Answer<User> {
     let rights: Rights = GrantArguments::parse(body)?.rights.join(",").parse()?;
     request.caller.record_change(format!("grant {rights}"));
     edit_user(request.caller, name, move |user| {
-        shapes::patterns(&pattern)?
-            .into_iter()
-            .try_for_each(|pattern| user.grant(pattern, rights))
+        for pattern in shapes::patterns(&pattern)? {
+            user.grant(pattern, rights)?;
+        }
+        Ok(())
     })
     .await
 }
@@ -103,9 +104,10 @@ pub(crate) async fn revoke(request: ApiRequest) -> Answer<User> {
         .parse()?;
     request.caller.record_change(format!("revoke {rights}"));
     edit_user(request.caller, name, move |user| {
-        shapes::patterns(&pattern)?
-            .iter()
-            .try_for_each(|pattern| user.revoke(pattern, rights))
+        for pattern in shapes::patterns(&pattern)? {
+            user.revoke(&pattern, rights)?;
+        }
+        Ok(())
     })
     .await
 }

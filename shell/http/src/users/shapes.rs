@@ -70,14 +70,16 @@ pub(crate) fn apply(
     arguments: UserArguments,
     user: &mut packhorse_access::User,
 ) -> Result<(), Error> {
-    user.role = arguments.role.map_or(Ok(user.role), |role| role.parse())?;
+    if let Some(role) = arguments.role {
+        user.role = role.parse()?;
+    }
     if let Some(permissions) = arguments.permissions {
         user.permissions = Some(BTreeMap::new());
         for permission in permissions {
             let rights = permission.rights.join(",").parse()?;
-            patterns(&permission.pattern)?
-                .into_iter()
-                .try_for_each(|pattern| user.grant(pattern, rights))?;
+            for pattern in patterns(&permission.pattern)? {
+                user.grant(pattern, rights)?;
+            }
         }
     }
     user.limits.connections = arguments.max_connections.unwrap_or(user.limits.connections);

@@ -51,11 +51,9 @@ pub(crate) async fn create_token(request: ApiRequest, body: Body) -> StatusAnswe
         ));
     }
     let (token, now_ms) = (packhorse_auth::new_token(), wall_ms());
-    let (digest @ [a, b, c, d, ..], expires_ms) = (
-        StoredToken::digest(&token),
-        ttl_ms.map(|ttl| now_ms.saturating_add_unsigned(ttl)),
-    );
-    let name = name.unwrap_or_else(|| format!("token-{:08x}", u32::from_be_bytes([a, b, c, d])));
+    let digest = StoredToken::digest(&token);
+    let expires_ms = ttl_ms.map(|ttl| now_ms.saturating_add_unsigned(ttl));
+    let name = name.unwrap_or_else(|| default_name(digest));
     request
         .caller
         .record_change(format!("create token {name:.255}"));
@@ -74,6 +72,12 @@ pub(crate) async fn create_token(request: ApiRequest, body: Body) -> StatusAnswe
         ))
     })
     .await
+}
+
+/// Names a token after the first four bytes of its digest.
+fn default_name(digest: [u8; 32]) -> String {
+    let [a, b, c, d, ..] = digest;
+    format!("token-{:08x}", u32::from_be_bytes([a, b, c, d]))
 }
 
 /// Revoke a token

@@ -16,11 +16,13 @@ pub fn name_caution(text: &str) -> Option<String> {
     let trimmed = text.trim_matches(|c: char| {
         c.is_whitespace() || matches!(c, '\u{200b}' | '\u{2060}' | '\u{feff}')
     });
-    (trimmed != text).then(|| {
-        format!(
-            "{text:?} is used with its leading or trailing whitespace, and differs from {trimmed:?}"
-        )
-    })
+    if trimmed == text {
+        return None;
+    }
+
+    Some(format!(
+        "{text:?} is used with its leading or trailing whitespace, and differs from {trimmed:?}"
+    ))
 }
 
 /// Says how a doubtful value of an address setting is understood. `key` is the name as it was written.

@@ -1,4 +1,4 @@
-//! The API over real sockets with shards that are played by a function.
+//! Tests the API over real sockets, with a function in place of the shards.
 
 mod network;
 mod operations;
@@ -51,7 +51,7 @@ fn play(shard: ShardId, command: Command) -> Reply {
         Command::QueueList { after, limit } => {
             let mine = (0..10).filter(|n| n % 2 == u64::from(shard.0)).map(report);
             let mut rest: Vec<_> = mine
-                .filter(|q| after.as_ref().is_none_or(|a| q.name > *a))
+                .filter(|queue| after.as_ref().is_none_or(|after| queue.name > *after))
                 .collect();
             let more = rest.len() > limit;
             rest.truncate(limit);
@@ -80,7 +80,7 @@ fn play(shard: ShardId, command: Command) -> Reply {
         Command::QueueDelete {
             name, force: true, ..
         } if name == "q1" => Reply::Deleted { messages: 7 },
-        // Its deletion needs a reason.
+        // Deleting this queue needs a reason.
         Command::QueueDelete {
             by: Some(By { who, reason }),
             ..
@@ -131,7 +131,7 @@ fn start(limits: HttpLimits) -> Broker {
 }
 
 impl Broker {
-    /// Sends bytes, reads to the end.
+    /// Sends bytes, and reads until the server closes the connection.
     fn raw(&self, bytes: &[u8]) -> String {
         let mut stream = TcpStream::connect(self.address).unwrap();
         stream
@@ -139,7 +139,7 @@ impl Broker {
             .unwrap();
         stream.write_all(bytes).unwrap();
         let mut answer = Vec::new();
-        // A reset after the answer is as good an end as any.
+        // A reset after the response also counts as its end.
         let _ = stream.read_to_end(&mut answer);
         String::from_utf8(answer).unwrap()
     }
@@ -169,7 +169,7 @@ impl Broker {
         (status, body)
     }
 
-    /// An answer that is no JSON, with its head.
+    /// Returns a response as text, including its head.
     fn text(&self, method: &str, path: &str) -> String {
         self.raw(
             format!("{method} {path} HTTP/1.1\r\nhost: 127.0.0.1\r\nconnection: close\r\n\r\n")
@@ -180,7 +180,9 @@ impl Broker {
     fn refused(&self, method: &str, path: &str, body: &str) -> (u16, String) {
         let (status, body) = self.ask(method, path, body);
         assert!(
-            body["detail"].as_str().is_some_and(|d| d.len() > 10),
+            body["detail"]
+                .as_str()
+                .is_some_and(|detail| detail.len() > 10),
             "{body}"
         );
         (status, body["code"].as_str().unwrap().to_string())
@@ -204,7 +206,7 @@ fn pages_are_merged_over_shards_in_the_order_of_names() {
                 .as_array()
                 .unwrap()
                 .iter()
-                .map(|q| q["name"].as_str().unwrap().to_string()),
+                .map(|queue| queue["name"].as_str().unwrap().to_string()),
         );
         pages += 1;
         match page["next"].as_str() {
@@ -262,7 +264,7 @@ fn queues_are_created_shown_and_deleted() {
         201,
         "no body = defaults"
     );
-    // What a queue reports can be given back.
+    // The settings that a queue reports are valid in a request.
     assert_eq!(
         broker
             .ask("PUT", "/api/v1/queues/new", &queue["settings"].to_string())
@@ -580,7 +582,7 @@ fn connections_above_the_cap_are_sent_away_until_there_is_room() {
     let idle: Vec<_> = (0..4)
         .map(|_| TcpStream::connect(broker.address).unwrap())
         .collect();
-    // Accepted after the four, and told before it says anything.
+    // The fifth connection is refused before it sends a request.
     assert!(broker.raw(b"").starts_with("HTTP/1.1 503 "));
     drop(idle);
     let ask =
@@ -616,7 +618,7 @@ fn properties(document: &Value, schema: &Value) -> BTreeSet<String> {
     }
     let mut names: BTreeSet<String> = schema["properties"]
         .as_object()
-        .map(|p| p.keys().cloned().collect())
+        .map(|properties| properties.keys().cloned().collect())
         .unwrap_or_default();
     for part in schema["allOf"].as_array().into_iter().flatten() {
         names.extend(properties(document, part));

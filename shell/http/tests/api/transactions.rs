@@ -1,4 +1,4 @@
-//! Transactions over HTTP, with shards that are played by a function.
+//! Tests the transaction routes, with a function in place of the shards.
 
 use super::{problem, start};
 use packhorse_broker::{
@@ -9,7 +9,7 @@ use packhorse_http::HttpLimits;
 use packhorse_model::{QueueId, ShardId, TxnId, Xid};
 use serde_json::{Value, json};
 
-/// The branch that everything can be asked of.
+/// The XID of a branch that supports every request.
 pub(crate) const XID: &str = "7:aa00:01";
 
 fn xid(n: u8) -> Xid {
@@ -112,7 +112,11 @@ pub(crate) fn play(shard: ShardId, command: Command) -> Reply {
                 .collect();
             let more = wanted.len() > limit;
             wanted.truncate(limit);
-            let next = wanted.last().filter(|_| more).map(|n| xid(*n));
+            let next = if more {
+                wanted.last().map(|n| xid(*n))
+            } else {
+                None
+            };
             Reply::Transactions(TxPage {
                 transactions: wanted.iter().map(|n| report(*n, state(*n))).collect(),
                 next,
@@ -246,7 +250,7 @@ fn branches_are_listed_in_pages_and_by_state() {
 
     let (_, page) = broker.ask("GET", "/api/v1/transactions?state=heuristic,prepared", "");
     assert_eq!(xids(&page).len(), 10);
-    // Any notation says where the page begins.
+    // The cursor may be an XID in any notation.
     let after = "X%27aa08%27,X%2701%27,7";
     let (_, page) = broker.ask("GET", &format!("/api/v1/transactions?after={after}"), "");
     assert_eq!(xids(&page), [xid(9).to_string()]);
@@ -313,7 +317,7 @@ fn what_a_branch_holds_is_shown_by_queue_in_pages() {
         (shown["contents"].as_array().unwrap().len(), &shown["next"]),
         (1, &Value::Null)
     );
-    // Of what is decided the figures are left.
+    // A decided branch has only its statistics left.
     let (_, shown) = broker.ask("GET", "/api/v1/transactions/7:aa01:01", "");
     assert_eq!(
         (&shown["contents"], &shown["adds"]),
@@ -325,7 +329,7 @@ fn what_a_branch_holds_is_shown_by_queue_in_pages() {
 #[test]
 fn a_decision_says_who_and_why() {
     let broker = start(HttpLimits::default());
-    // In each notation.
+    // The path accepts each notation of an XID.
     let notations = [
         XID.to_string(),
         xid(0).base64().replace('=', "%3D"),
@@ -394,7 +398,7 @@ fn a_decision_says_who_and_why() {
         );
     }
     let reason = r#"{"reason": "r"}"#;
-    // As a form, or a script of a foreign page, sends it: without asking first.
+    // A form or a foreign page can send this content type without a CORS preflight.
     for kind in [
         "text/plain",
         "application/x-www-form-urlencoded",

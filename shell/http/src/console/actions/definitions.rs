@@ -15,7 +15,7 @@ pub(super) const LINES: usize = 200;
 
 pub(super) struct Preview {
     pub(super) changes: Imported,
-    /// Of the document. The next form sends it back.
+    /// The digest of the document, which the next form sends back.
     pub(super) digest: String,
 }
 
@@ -35,7 +35,7 @@ pub(super) fn import() -> Action {
     }
 }
 
-/// Returns what the document has changed or, with `false`, what it would change.
+/// Applies a document that was previewed, and previews any other. Returns whether it was applied, and its changes.
 pub(super) async fn submit(visit: &Visit, form: &Fields) -> Result<(bool, Preview), Problem> {
     let document = form.get("document").replace("\r\n", "\n");
     let digest = format!(
@@ -54,14 +54,9 @@ pub(super) async fn submit(visit: &Visit, form: &Fields) -> Result<(bool, Previe
 
 impl Preview {
     pub(super) fn summary(&self) -> String {
-        let Imported {
-            created,
-            updated,
-            unchanged,
-            ..
-        } = &self.changes;
-        let [created, updated, unchanged] =
-            [created.len() as u64, updated.len() as u64, *unchanged].map(|n| n.grouped());
+        let created = (self.changes.created.len() as u64).grouped();
+        let updated = (self.changes.updated.len() as u64).grouped();
+        let unchanged = self.changes.unchanged.grouped();
         format!("{created} new, {updated} changed, {unchanged} unchanged")
     }
 }

@@ -8,22 +8,23 @@ const DIFF_TIME: Duration = Duration::from_millis(500);
 
 /// Splits a text into the characters that a text area shows, and the original spelling of each.
 fn characters(mut text: &str) -> (Vec<char>, Vec<&str>) {
-    let next = || {
-        let first = text.chars().next()?;
-        let (spelling, rest) = text.split_at(if text.starts_with("\r\n") {
+    let mut shown = Vec::new();
+    let mut spellings = Vec::new();
+    while let Some(first) = text.chars().next() {
+        let length = if text.starts_with("\r\n") {
             2
         } else {
             first.len_utf8()
-        });
-        text = rest;
-        let shown = match first {
+        };
+        spellings.push(&text[..length]);
+        shown.push(match first {
             '\r' => '\n',
             '\0' => char::REPLACEMENT_CHARACTER,
             other => other,
-        };
-        Some((shown, spelling))
-    };
-    std::iter::from_fn(next).unzip()
+        });
+        text = &text[length..];
+    }
+    (shown, spellings)
 }
 
 /// Returns `typed` with the bytes of `original` wherever it was not edited. New lines get the most frequent ending.
@@ -40,12 +41,8 @@ pub(super) fn restore(original: &str, typed: &str) -> String {
         .max_by_key(frequency)
         .unwrap_or("\n");
     let mut restored = String::with_capacity(typed.len());
-    for operation in capture_diff_slices_deadline(
-        Algorithm::Myers,
-        &old,
-        &new,
-        Some(Instant::now() + DIFF_TIME),
-    ) {
+    let deadline = Instant::now() + DIFF_TIME;
+    for operation in capture_diff_slices_deadline(Algorithm::Myers, &old, &new, Some(deadline)) {
         match operation.as_tag_tuple() {
             (DiffTag::Equal, kept, _) => restored.extend(spellings[kept].iter().copied()),
             (_, _, added) => restored += &String::from_iter(&new[added]).replace('\n', ending),

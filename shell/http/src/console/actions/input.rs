@@ -41,7 +41,7 @@ pub(super) struct Input {
     pub(super) kind: Kind,
     pub(super) hint: &'static str,
     pub(super) required: bool,
-    /// It is among the options that the form folds away.
+    /// Whether the input is among the options that the form folds away.
     pub(super) advanced: bool,
     pub(super) value: String,
 }
@@ -91,8 +91,11 @@ impl Input {
             return Ok(None);
         }
         let word = text.trim();
+        if self.required && word.is_empty() {
+            return Err("not be empty".into());
+        }
+
         Ok(Some(match self.kind {
-            _ if self.required && word.is_empty() => return Err("not be empty".into()),
             Kind::Parameter | Kind::Document => return Ok(None),
             Kind::Text | Kind::Choice(_) | Kind::Count | Kind::Size | Kind::Duration
                 if word.is_empty() =>
@@ -132,16 +135,14 @@ impl Input {
 }
 
 fn assignments(text: &str) -> Result<Map<String, Value>, String> {
-    let pairs = text
-        .lines()
-        .filter(|line| !line.trim().is_empty())
-        .map(|line| {
-            let (name, value) = line
-                .split_once('=')
-                .ok_or_else(|| format!("have name=value on each line, got {line:?}"))?;
-            Ok((name.trim().into(), value.trim().into()))
-        });
-    pairs.collect()
+    let mut properties = Map::new();
+    for line in text.lines().filter(|line| !line.trim().is_empty()) {
+        let Some((name, value)) = line.split_once('=') else {
+            return Err(format!("have name=value on each line, got {line:?}"));
+        };
+        properties.insert(name.trim().into(), value.trim().into());
+    }
+    Ok(properties)
 }
 
 #[cfg(test)]

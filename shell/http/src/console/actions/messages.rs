@@ -191,24 +191,21 @@ fn bulk(query: &Fields, verb: &'static str, route: fn(&str) -> Request<Operation
             .map(|(name, value)| format!(" with {name} “{value}”")),
     )
     .join(" and");
-    let (number, node) = packhorse_api::nodes::split_id(query.get("sequence"))
-        .unwrap_or((query.get("sequence"), ""));
-    let (subject, body) = match (query.get("sequence"), query.get("name")) {
-        ("", queue) => (
-            format!("all messages in {queue}{conditions}"),
-            Value::from_iter(filters),
-        ),
-        (sequence, queue) => {
-            let sequences = Some(vec![SequenceNumber::Text(number.into())]);
-            (
-                format!("message {sequence} in {queue}"),
-                to_json(&BulkArguments {
-                    sequences,
-                    ..BulkArguments::default()
-                }),
-            )
-        }
+    let queue = query.get("name");
+    let sequence = query.get("sequence");
+    let (number, node) = packhorse_api::nodes::split_id(sequence).unwrap_or((sequence, ""));
+    let (subject, body) = if sequence.is_empty() {
+        let subject = format!("all messages in {queue}{conditions}");
+        (subject, Value::from_iter(filters))
+    } else {
+        let subject = format!("message {sequence} in {queue}");
+        let arguments = BulkArguments {
+            sequences: Some(vec![SequenceNumber::Text(number.into())]),
+            ..BulkArguments::default()
+        };
+        (subject, to_json(&arguments))
     };
+
     let request = |queue: &str| {
         route(queue)
             .query("wait", &WAIT_MS.to_string())

@@ -20,7 +20,7 @@ impl Grid {
     pub(super) fn new(permissions: Vec<Permission>) -> Grid {
         let row = |Permission { pattern, rights }| Row {
             pattern,
-            granted: RIGHTS.map(|it| rights.contains(&it.into())),
+            granted: RIGHTS.map(|right| rights.contains(&right.into())),
         };
         Grid(
             permissions
@@ -35,7 +35,7 @@ impl Grid {
     pub(super) fn of_new_user() -> Grid {
         Grid::new(vec![Permission {
             pattern: "#".into(),
-            rights: RIGHTS[..4].iter().map(|it| (*it).into()).collect(),
+            rights: RIGHTS[..4].iter().map(|right| (*right).into()).collect(),
         }])
     }
 
@@ -48,7 +48,12 @@ impl Grid {
                 granted,
             })
         };
-        Some(Grid((1..).map_while(row).collect())).filter(|grid| !grid.0.is_empty())
+        let rows: Vec<_> = (1..).map_while(row).collect();
+        if rows.is_empty() {
+            None
+        } else {
+            Some(Grid(rows))
+        }
     }
 
     /// A row without a pattern or without a right grants nothing.
@@ -65,7 +70,7 @@ impl Grid {
         self.0
             .iter()
             .map(permission)
-            .filter(|it| !it.pattern.is_empty() && !it.rights.is_empty())
+            .filter(|permission| !permission.pattern.is_empty() && !permission.rights.is_empty())
             .collect()
     }
 }

@@ -9,7 +9,8 @@ use packhorse_api::nodes::{CLUSTER, NODE, parts};
 use serde_json::Value;
 
 pub(super) const FIELD: &str = "scope";
-const CHOICES: &[&str] = &["this node only", "all nodes"];
+const CHOICES: &[&str] = &["this node only", ALL_NODES];
+const ALL_NODES: &str = "all nodes";
 
 /// Adds the choice to an action that has one, and applies it to the request.
 pub(super) async fn offer(
@@ -22,27 +23,32 @@ pub(super) async fn offer(
         name.split_once('-'),
         Some(("pause" | "resume" | "purge", "queue") | (_, "messages"))
     ) && visit.query.get("sequence").is_empty();
-    if has_choice
-        && !Nodes::list(&visit.console.app, &visit.principal)
-            .await?
-            .is_alone()
-    {
-        action.consequence += &format!(" This is node {}.", visit.console.app.node.name);
-        let hint = "Figures cover the whole cluster. On one node, the action affects only that node's part.";
-        action
-            .inputs
-            .push(Input::new(FIELD, "Act on", Kind::Choice(CHOICES)).hint(hint));
-        if form.get(FIELD) == CHOICES[1] {
-            action.request = action.request.clone().query(CLUSTER, "true");
-        }
+    if !has_choice {
+        return Ok(());
+    }
+    let nodes = Nodes::list(&visit.console.app, &visit.principal).await?;
+    if nodes.is_alone() {
+        return Ok(());
+    }
+
+    action.consequence += &format!(" This is node {}.", visit.console.app.node.name);
+    let hint =
+        "Figures cover the whole cluster. On one node, the action affects only that node's part.";
+    action
+        .inputs
+        .push(Input::new(FIELD, "Act on", Kind::Choice(CHOICES)).hint(hint));
+
+    if form.get(FIELD) == ALL_NODES {
+        action.request = action.request.clone().query(CLUSTER, "true");
     }
     Ok(())
 }
 
 /// Says which nodes have acted.
 pub(super) fn describe(answer: &Value) -> Option<String> {
-    match Vec::from_iter(parts(answer).iter().map(|node| node.name)) {
-        names if names.is_empty() => answer[NODE].as_str().map(|node| format!("on node {node}")),
-        names => Some(format!("on nodes {}", names.join(", "))),
+    let names: Vec<_> = parts(answer).iter().map(|node| node.name).collect();
+    if names.is_empty() {
+        return answer[NODE].as_str().map(|node| format!("on node {node}"));
     }
+    Some(format!("on nodes {}", names.join(", ")))
 }

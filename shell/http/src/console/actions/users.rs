@@ -44,7 +44,7 @@ fn with_access(mut action: Action, user: Option<User>, form: &Fields) -> Action 
             .map(|user| Grid::new(user.permissions)),
         Grid::read(form),
     );
-    // Default permissions stay the default, which a later grant replaces, unless the grid changes them.
+    // An unchanged grid is not sent. A new user then keeps the default permissions, which a later grant replaces.
     let is_default = is_new && typed == Some(Grid::of_new_user());
     if form.get(field!(UserArguments.role)) == "user" && typed != stored && !is_default {
         action.body = to_json(&UserArguments {

@@ -36,24 +36,24 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let mut all = visit
         .list_all(routes::list_connections().largest_pages())
         .await?;
-    all.retain(|one| {
+    all.retain(|connection| {
         table.matches(&[
-            &one.client.container,
-            &one.client.peer,
-            &one.client.user,
-            &one.protocol,
+            &connection.client.container,
+            &connection.client.peer,
+            &connection.client.user,
+            &connection.protocol,
         ])
     });
     if table.sort == "name" {
         sort_by(&mut all, |a, b| a.client.container.cmp(&b.client.container));
     }
-    let rates = Vec::from_iter(all.iter().map(|one| rates(visit, one)));
+    let rates = Vec::from_iter(all.iter().map(|connection| rates(visit, connection)));
     let connections = table.sorted_page(
         all.into_iter().zip(rates).collect(),
-        |(one, rates), column| match column {
-            "" => one.blocked.blocked.into(),
-            "links" => one.links,
-            "age" => one.age_ms,
+        |(connection, rates), column| match column {
+            "" => connection.blocked.blocked.into(),
+            "links" => connection.links,
+            "age" => connection.age_ms,
             _ => meters::rank(*rates, column),
         },
     );
@@ -67,10 +67,10 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     ))
 }
 
-fn rates(visit: &Visit, of: &Connection) -> Rates {
+fn rates(visit: &Visit, connection: &Connection) -> Rates {
     visit.console.connection_meters.read(
-        of.id.clone(),
-        [of.published_total, of.delivered_total],
+        connection.id.clone(),
+        [connection.published_total, connection.delivered_total],
         Instant::now(),
     )
 }

@@ -68,7 +68,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     ))
 }
 
-/// Each page of the API counts a part of the queue, so a group can occur several times.
+/// Groups dead letters by reason, and sums them by origin. Each page of the API counts a part of the queue, so a group can occur several times.
 fn by_reason(queue: &str, groups: Vec<Group>) -> impl Iterator<Item = Reason> {
     let mut reasons: SortedMap<String, SortedMap<String, Group>> = SortedMap::new();
     for group in groups {

@@ -101,10 +101,11 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
 
     let (raw, text) = (body.raw(), body.text());
     let json = text.as_deref().and_then(indent_json);
-    let (view, content) = match (visit.query.get("view"), json, text) {
-        ("json", json, _) | ("", json @ Some(_), _) => ("json", json),
-        ("text" | "", _, text @ Some(_)) => ("text", text),
-        ("text", ..) => ("text", Some(String::from_utf8_lossy(&raw).into())),
+    let (view, content) = match visit.query.get("view") {
+        "json" => ("json", json),
+        "" if json.is_some() => ("json", json),
+        "text" | "" if text.is_some() => ("text", text),
+        "text" => ("text", Some(String::from_utf8_lossy(&raw).into())),
         _ => ("hex", Some(hex_dump(&raw[..raw.len().min(HEX_BYTES)]))),
     };
     let is_partial = message.truncated || (view == "hex" && raw.len() > HEX_BYTES);

@@ -40,7 +40,7 @@ impl Badge for Progress {
     }
 }
 
-/// Adds a lane whose state is no worse.
+/// Adds a lane's statistics to a sum. The sum keeps its state, because lanes that are not up come first.
 fn add(sum: &mut Progress, lane: &Progress) {
     sum.lanes += lane.lanes;
     sum.backlog += lane.backlog;
@@ -148,10 +148,8 @@ fn neighbors<'a>(
     // Bridges that other brokers define are known only through their lanes.
     let mut foreign: SortedMap<(&str, &str), Progress> = SortedMap::new();
     for lane in lanes {
-        if let Some(name) = lane
-            .bridge
-            .as_deref()
-            .filter(|name| bridges.iter().all(|own| own.name != *name))
+        if let Some(name) = lane.bridge.as_deref()
+            && bridges.iter().all(|own| own.name != name)
         {
             foreign
                 .entry((&lane.peer, name))

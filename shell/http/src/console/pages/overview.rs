@@ -85,7 +85,7 @@ struct Overview<'a> {
     store: Store,
     /// Whether the store is a database, and then whether that is available.
     database: Option<bool>,
-    /// With the replication mode.
+    /// The replication mode, and the standbys and replicas.
     redundancy: Option<(String, Redundancy)>,
     rates: [String; 2],
     /// What is full, with the number of its blocked producers.
@@ -105,33 +105,39 @@ impl Overview<'_> {
         self.blocked.iter().map(|(_, producers)| producers).sum()
     }
 
-    /// Returns a tone and one line.
+    /// Returns a CSS class and a one-line summary of the broker's health.
     fn verdict(&self) -> (&'static str, String) {
-        let stuck = self
+        let blocked = self.blocked_producers();
+        let alarms: u64 = self.alarms.iter().map(|alarms| alarms.count).sum();
+        let unknown = self.unknown_nodes() as u64;
+        let stuck: u64 = self
             .findings
             .iter()
-            .filter(|(it, _)| it.worst.symptom != Some(OFFLINE))
-            .map(|(it, _)| it.queues);
-        let counts = [
-            (self.blocked_producers(), "producer", " blocked", "bad"),
-            (
-                self.alarms.iter().map(|alarms| alarms.count).sum(),
-                "alarm",
-                "",
-                "bad",
-            ),
-            (self.unknown_nodes() as u64, "node", " unknown", "bad"),
-            (stuck.sum(), "queue", " stuck", "warn"),
-        ];
-        let concerns = counts.iter().filter(|(count, ..)| *count > 0);
-        match concerns.clone().next() {
-            Some((.., tone)) => (
-                tone,
-                Vec::from_iter(concerns.map(|(count, noun, how, _)| count.of(noun) + how))
-                    .join(", "),
-            ),
-            None => ("good", "No alarm is active and no queue is stuck".into()),
+            .filter(|(finding, _)| finding.worst.symptom != Some(OFFLINE))
+            .map(|(finding, _)| finding.queues)
+            .sum();
+
+        let mut concerns = Vec::new();
+        if blocked > 0 {
+            concerns.push(blocked.of("producer") + " blocked");
         }
+        if alarms > 0 {
+            concerns.push(alarms.of("alarm"));
+        }
+        if unknown > 0 {
+            concerns.push(unknown.of("node") + " unknown");
+        }
+
+        // Stuck queues alone are only a warning.
+        let tone = if concerns.is_empty() { "warn" } else { "bad" };
+        if stuck > 0 {
+            concerns.push(stuck.of("queue") + " stuck");
+        }
+
+        if concerns.is_empty() {
+            return ("good", "No alarm is active and no queue is stuck".into());
+        }
+        (tone, concerns.join(", "))
     }
 }
 
@@ -151,11 +157,12 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let explanations = join_all(findings.iter().map(|finding| explain(visit, finding.worst))).await;
     let (mut blocked, mut alarms) = (blocked(snapshot, &nodes), alarms(snapshot, &nodes));
     if !visit.is_admin {
-        let texts = alarms
-            .iter_mut()
-            .map(|alarms| &mut alarms.text)
-            .chain(blocked.iter_mut().map(|(full, _)| full));
-        texts.for_each(|text| *text = hide_temporary_names(text));
+        for alarm in &mut alarms {
+            alarm.text = hide_temporary_names(&alarm.text);
+        }
+        for (destination, _) in &mut blocked {
+            *destination = hide_temporary_names(destination);
+        }
     }
     let budget = items(&config[field!(Config.settings)])
         .iter()
@@ -181,20 +188,22 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
 }
 
 fn findings(snapshot: &Snapshot) -> Vec<Finding<'_>> {
-    let mut by_harm = SortedMap::new();
-    for queue in snapshot.queues.iter().filter(|queue| queue.harm > 0) {
-        let finding = by_harm.entry(Reverse(queue.harm)).or_insert(Finding {
-            worst: queue,
-            queues: 0,
-            messages: 0,
-        });
+    let mut by_severity = SortedMap::new();
+    for queue in snapshot.queues.iter().filter(|queue| queue.severity > 0) {
+        let finding = by_severity
+            .entry(Reverse(queue.severity))
+            .or_insert(Finding {
+                worst: queue,
+                queues: 0,
+                messages: 0,
+            });
         finding.queues += 1;
         finding.messages += queue.figures.counters.depth;
         if queue.figures.oldest_age_ms > finding.worst.figures.oldest_age_ms {
             finding.worst = queue;
         }
     }
-    by_harm.into_values().collect()
+    by_severity.into_values().collect()
 }
 
 fn blocked(snapshot: &Snapshot, nodes: &[NodePart<'_>]) -> Vec<(String, u64)> {

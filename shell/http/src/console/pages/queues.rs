@@ -25,10 +25,11 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
         (symptom.is_empty() || queue.symptom == Some(symptom)) && table.matches(&[&queue.name])
     };
     let listed = snapshot.queues.iter().filter(is_listed).collect();
-    // Chosen once, because there may be very many rows.
-    let figure: fn(&QueueRow) -> u64 = match table.sort {
+    // The column is matched once and not for each row, because there may be very many rows.
+    let sort_key: fn(&QueueRow) -> u64 = match table.sort {
         "" => |queue| queue.figures.counters.blocked_producers.min(1),
-        "state" => |queue| queue.harm << 48 | queue.figures.oldest_age_ms,
+        // By severity, and then by age.
+        "state" => |queue| queue.severity << 48 | queue.figures.oldest_age_ms,
         "depth" => |queue| queue.figures.counters.depth,
         "ready" => |queue| queue.figures.counters.ready,
         "unacknowledged" => |queue| queue.figures.counters.acquired,
@@ -39,7 +40,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
         "out" => |queue| meters::rank(queue.rates, "out"),
         _ => |_| 0,
     };
-    let queues = table.sorted_page(listed, |queue, _| figure(queue));
+    let queues = table.sorted_page(listed, |queue, _| sort_key(queue));
     Ok(Page::new(
         "Queues",
         &Queues {

@@ -44,13 +44,13 @@ impl Table<'_> {
         rows.into_iter().skip(self.skip).take(ROWS).collect()
     }
 
-    /// Returns this page of rows that are in name order. `figure` gives the value of a row in a column.
+    /// Sorts rows that are in name order, and returns this page. `value` gives a row's value in a column.
     pub(super) fn sorted_page<T>(
         &mut self,
         rows: Vec<T>,
-        figure: impl Fn(&T, &str) -> u64,
+        value: impl Fn(&T, &str) -> u64,
     ) -> Vec<T> {
-        let positions = self.positions(rows.iter().map(|row| figure(row, self.sort)).collect());
+        let positions = self.positions(rows.iter().map(|row| value(row, self.sort)).collect());
         let mut rows = Vec::from_iter(rows.into_iter().map(Some));
         positions
             .into_iter()
@@ -58,15 +58,16 @@ impl Table<'_> {
             .collect()
     }
 
-    /// Sorts only as many rows as lead up to this page.
-    fn positions(&mut self, figures: Vec<u64>) -> Vec<usize> {
-        self.total = figures.len() as u64;
+    /// Returns the indexes of this page's rows. Sorts only as many rows as lead up to this page.
+    fn positions(&mut self, values: Vec<u64>) -> Vec<usize> {
+        self.total = values.len() as u64;
+        // Inverting all bits of the values and indexes reverses their order.
         let flip = if self.reverse { u64::MAX } else { 0 };
         let mut keys = Vec::from_iter(
-            figures
+            values
                 .into_iter()
                 .zip(0..)
-                .map(|(figure, at)| (Reverse(figure ^ flip), at ^ flip)),
+                .map(|(value, at)| (Reverse(value ^ flip), at ^ flip)),
         );
         if keys.len() > self.skip + ROWS {
             keys.select_nth_unstable(self.skip + ROWS);
@@ -81,9 +82,12 @@ impl Table<'_> {
 
     /// Returns the `after` value of the next page.
     pub(super) fn next(&self) -> Option<String> {
-        Some(self.skip + ROWS)
-            .filter(|next| (*next as u64) < self.total)
-            .map(|next| next.to_string())
+        let next = self.skip + ROWS;
+        if (next as u64) < self.total {
+            Some(next.to_string())
+        } else {
+            None
+        }
     }
 
     pub(super) fn sort_url(&self, column: &str) -> String {
@@ -103,10 +107,15 @@ impl Table<'_> {
 
     /// Returns the column's `aria-sort`.
     pub(super) fn direction(&self, column: &str) -> Option<&'static str> {
-        (self.sort == column).then_some(if (column == "name") == self.reverse {
-            "descending"
+        if self.sort != column {
+            return None;
+        }
+
+        let ascends_by_default = column == "name";
+        if ascends_by_default == self.reverse {
+            Some("descending")
         } else {
-            "ascending"
-        })
+            Some("ascending")
+        }
     }
 }

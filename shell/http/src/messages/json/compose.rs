@@ -65,7 +65,9 @@ pub(crate) fn parse(object: Object) -> Result<NewMessage, String> {
     };
     let (amqp, mut originals) = (base64("amqp")?, Vec::new());
     for original in Original::ALL {
-        originals.extend(base64(original.field)?.map(|bytes| (original, bytes)));
+        if let Some(bytes) = base64(original.field)? {
+            originals.push((original, bytes));
+        }
     }
     let message_format = fields
         .number("message_format", None, u32::MAX)?
@@ -73,18 +75,19 @@ pub(crate) fn parse(object: Object) -> Result<NewMessage, String> {
     let deliveries = fields
         .number("delivery_count", None, u32::MAX)?
         .unwrap_or(0);
-    let given = Vec::from_iter(
-        amqp.iter()
-            .map(|_| "amqp")
-            .chain(originals.iter().map(|(original, _)| original.field)),
-    );
+    let mut given = Vec::new();
+    if amqp.is_some() {
+        given.push("amqp");
+    }
+    given.extend(originals.iter().map(|(original, _)| original.field));
+    if given.len() > 1 {
+        return Err(format!(
+            "the fields {} exclude each other",
+            given.join(" and ")
+        ));
+    }
+
     let mut message = match (amqp, originals.pop()) {
-        _ if given.len() > 1 => {
-            return Err(format!(
-                "the fields {} exclude each other",
-                given.join(" and ")
-            ));
-        }
         (_, Some((original, bytes))) => fields.apply_to_original((original.import)(bytes)?)?,
         (Some(opaque), _) if message_format != 0 => NewMessage::new(opaque, message_format)?,
         (Some(original), _) => NewMessage::new(fields.apply_to(&original)?, 0)?,
@@ -107,11 +110,13 @@ pub(crate) fn parse(object: Object) -> Result<NewMessage, String> {
 /// Returns a copy of a message with other values for some fields. Null removes a field.
 pub(crate) fn edit(stored: &StoredMessage<'_>, changes: Object) -> Result<NewMessage, String> {
     let stored = stored.as_amqp10();
-    let original = stored
-        .encoded()
-        .filter(|_| stored.is_complete() && stored.head.message_format == 0);
-    let original = original
-        .ok_or("the message is unreadable or has a vendor's format, so it cannot be edited")?;
+    let original = match stored.encoded() {
+        Some(encoded) if stored.is_complete() && stored.head.message_format == 0 => encoded,
+        _ => {
+            let why = "the message is unreadable or has a vendor's format, so it cannot be edited";
+            return Err(why.into());
+        }
+    };
     let mut fields = Fields::new(changes)?;
     let mut message = NewMessage::new(fields.apply_to(&original)?, 0)?;
     // The message has served its original delay.
@@ -119,6 +124,7 @@ pub(crate) fn edit(stored: &StoredMessage<'_>, changes: Object) -> Result<NewMes
     Ok(message)
 }
 
+/// The JSON fields of a message, all of which have known names.
 struct Fields(Object);
 
 impl Fields {
@@ -164,10 +170,10 @@ impl Fields {
         max: T,
     ) -> Result<Option<T>, String> {
         let duration = |json: &Json| {
-            parse_millis(json.as_str().filter(|_| key.ends_with("_ms"))?)
-                .ok()?
-                .try_into()
-                .ok()
+            if !key.ends_with("_ms") {
+                return None;
+            }
+            parse_millis(json.as_str()?).ok()?.try_into().ok()
         };
         self.get(
             key,
@@ -190,9 +196,11 @@ impl Fields {
         }
     }
 
+    /// Returns the encoded message `original` with these fields changed.
     fn apply_to(&mut self, original: &[u8]) -> Result<Vec<u8>, String> {
         let view = MessageView::parse(original, &lenient_limits())
             .map_err(|error| format!("amqp is not a message: {error}"))?;
+        // A field that reads as in the original keeps the original's bytes, and thereby its type.
         let unchanged = head_json(&view);
         self.0
             .retain(|key, value| unchanged.get(key) != Some(&*value));
@@ -293,16 +301,12 @@ impl Fields {
             .filter(|map| !map.is_empty())
         {
             codec::put_descriptor(out, section.code().into());
-            put_map(
-                out,
-                object,
-                original,
-                if is_annotations {
-                    codec::put_symbol
-                } else {
-                    codec::put_string
-                },
-            );
+            let put_key = if is_annotations {
+                codec::put_symbol
+            } else {
+                codec::put_string
+            };
+            put_map(out, object, original, put_key);
         }
         Ok(())
     }
@@ -336,14 +340,13 @@ fn dead_letter(json: &Json) -> Option<Box<DeadLetter>> {
 
 /// Decodes an object whose only field is `base64`.
 fn binary(json: &Json) -> Option<Result<Vec<u8>, base64::DecodeError>> {
-    Some(
-        BASE64_STANDARD.decode(
-            json.as_object()
-                .filter(|object| object.len() == 1)?
-                .get("base64")?
-                .as_str()?,
-        ),
-    )
+    let object = json.as_object()?;
+    if object.len() != 1 {
+        return None;
+    }
+
+    let text = object.get("base64")?.as_str()?;
+    Some(BASE64_STANDARD.decode(text))
 }
 
 /// Writes the same kind of body as the original, so that its consumer can still read it.

@@ -16,11 +16,10 @@ pub fn document(encoded: &[u8]) -> Object {
 
 /// Returns the body of an encoded message: data sections and a string as they are, and other values as JSON.
 pub fn body_line(encoded: &[u8]) -> Vec<u8> {
-    let parsed = MessageView::parse(encoded, &lenient_limits());
-    parsed.map_or_else(
-        |_| encoded.to_vec(),
-        |view| join_body(&view, |value| value.as_str().map(str::as_bytes)),
-    )
+    match MessageView::parse(encoded, &lenient_limits()) {
+        Ok(view) => join_body(&view, |value| value.as_str().map(str::as_bytes)),
+        Err(_) => encoded.to_vec(),
+    }
 }
 
 /// Like [`body_line`], but also unwraps a symbol, a binary value and null.
@@ -47,10 +46,11 @@ pub fn dumped_fields(head: &Head, content: &[u8]) -> Object {
 fn fields(bytes: &[u8], parsed: Parsed<'_>) -> Object {
     match parsed {
         Ok(view) => message_json(&view),
-        Err(error) => opaque(bytes)
-            .into_iter()
-            .chain([("not_a_message".into(), error.to_string().into())])
-            .collect(),
+        Err(error) => {
+            let mut object = opaque(bytes);
+            object.insert("not_a_message".into(), error.to_string().into());
+            object
+        }
     }
 }
 
