@@ -44,6 +44,7 @@ mod server;
 mod service;
 mod settings;
 mod slots;
+mod status;
 mod topics;
 mod traces;
 mod transactions;

@@ -5,14 +5,14 @@
 //! builds a typed request for a [`Client`](crate::service::Client).
 
 use crate::access::Rule;
-use crate::api::{self, App};
+use crate::api::App;
 use crate::erased::erase;
 use crate::messages::{self, bulk, dead_letters, explain, pause, single, transfer};
 use crate::service::{Request, Untyped, encode};
 use crate::users::{self, permissions, tokens};
 use crate::{
     backup, catalog, clients, definitions, exchanges, forwards, listeners, network, operations,
-    purge, queues, reload, settings, topics, transactions, vhosts,
+    purge, queues, reload, settings, status, topics, transactions, vhosts,
 };
 use axum::Router;
 use axum::routing::{MethodFilter, on};
@@ -82,16 +82,16 @@ macro_rules! routes {
 
 routes! {
     fn monitoring() -> Router<Arc<App>>, at "" {
-        GET "/healthz" Public => api::healthz;
-        GET "/readyz" Public => api::readyz;
-        GET "/metrics" Viewer => api::metrics;
+        GET "/healthz" Public => status::healthz;
+        GET "/readyz" Public => status::readyz;
+        GET "/metrics" Viewer => status::metrics;
     }
 
     fn broker() -> Router<Arc<App>>, at "/api/v1" {
-        GET "/openapi.json" Login => api::openapi;
-        GET "/status" Viewer => api::status() -> Status;
+        GET "/openapi.json" Login => status::openapi;
+        GET "/status" Viewer => status::status() -> Status;
         GET "/listeners" Login => listeners::get_listeners;
-        GET "/config" Viewer => api::config() -> Value;
+        GET "/config" Viewer => status::config() -> Value;
         POST "/config/reload" Admin => reload::reload() -> Reloaded;
         POST "/backup" Admin => backup::backup;
         GET "/addresses" Viewer => settings::list_rules;

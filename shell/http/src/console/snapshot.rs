@@ -6,10 +6,10 @@
 use super::meters::{Meters, Rates};
 use super::nodes::NodeNotes;
 use super::visit::Visit;
-use crate::api::node_report;
 use crate::problem::Problem;
 use crate::routes;
 use crate::service::Reply;
+use crate::status::node_report;
 use packhorse_api::status::Status;
 use packhorse_broker::{Counters, QueueFigures, QueueFilter, ShardReport};
 use packhorse_model::{QueueId, QueueKind};
