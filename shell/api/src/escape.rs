@@ -2,12 +2,14 @@
 
 use std::borrow::Cow;
 
-/// Returns whether a character is invisible and changes the order or the lines of the text around it.
+/// Returns whether a character is invisible and changes the order or the lines of the text around
+/// it.
 pub fn reorders(c: char) -> bool {
     matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Returns whether a character can start a new line, send a command to a terminal or reorder the text around it.
+/// Returns whether a character can start a new line, send a command to a terminal or reorder the
+/// text around it.
 pub fn is_unsafe(c: char) -> bool {
     c.is_control() || reorders(c)
 }
@@ -30,6 +32,7 @@ pub fn escape_where(text: &str, unwanted: fn(char) -> bool) -> Cow<'_, str> {
     if !text.contains(unwanted) {
         return Cow::Borrowed(text);
     }
+
     let mut escaped = String::new();
     for c in text.chars() {
         if unwanted(c) {

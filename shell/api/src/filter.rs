@@ -2,14 +2,16 @@
 
 use packhorse_model::Pattern;
 
-/// A case-insensitive filter. It matches the names that contain its text, and those that its wildcards describe.
+/// A case-insensitive filter. It matches the names that contain its text, and those that its
+/// wildcards describe.
 pub struct NameFilter {
     text: String,
     pattern: Option<Pattern>,
 }
 
 impl NameFilter {
-    /// Takes an address pattern such as `orders.#`. In any other text, such as `*order*`, a star stands for anything.
+    /// Takes an address pattern such as `orders.#`. In any other text, such as `*order*`, a star
+    /// stands for anything.
     pub fn new(text: &str) -> NameFilter {
         let text = text.trim().to_lowercase();
 
@@ -26,6 +28,7 @@ impl NameFilter {
         if self.text.is_empty() {
             return true;
         }
+
         let name = name.to_lowercase();
         if name.contains(&self.text) {
             return true;
@@ -37,7 +40,8 @@ impl NameFilter {
         }
     }
 
-    /// Returns `Some` if the text has a star, and the name has the parts around the stars in their order.
+    /// Returns `Some` if the text has a star, and the name has the parts around the stars in their
+    /// order.
     fn match_stars<'a>(&self, name: &'a str) -> Option<&'a str> {
         let mut parts = self.text.split('*');
         let middle = name

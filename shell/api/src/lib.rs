@@ -1,9 +1,13 @@
-//! The request and response bodies of the management API, for the server, the console and the command line.
+//! The request and response bodies of the management API, for the server, the console and the
+//! command line.
 //!
-//! There is one module for each kind of resource; [`queues`] is a good one to read first. Clients decode a body through [`Response`], and walk a list through [`Page`]. [`nodes`] reads what a cluster adds to a response, and [`field!`] names a JSON field so that the compiler checks it.
+//! There is one module for each kind of resource; [`queues`] is a good one to read first. Clients
+//! decode a body through [`Response`], and walk a list through [`Page`]. [`nodes`] reads what a
+//! cluster adds to a response, and [`field!`] names a JSON field so that the compiler checks it.
 //!
-//! A client may be older or newer than its broker. It ignores the fields that it does not know, and keeps an unknown keyword
-//! as text. A field that the previous release lacks is an `Option`, or has `#[serde(default)]` and `#[schema(required)]`.
+//! A client may be older or newer than its broker. It ignores the fields that it does not know, and
+//! keeps an unknown keyword as text. A field that the previous release lacks is an `Option`, or has
+//! `#[serde(default)]` and `#[schema(required)]`.
 #![expect(
     missing_docs,
     reason = "doc comments are the descriptions in the OpenAPI document, where a name often suffices"
@@ -34,7 +38,8 @@ pub mod users;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
-/// A response body. Unlike `Deserialize`, this is not generic, so each decoder is compiled once for all clients.
+/// A response body. Unlike `Deserialize`, this is not generic, so each decoder is compiled once for
+/// all clients.
 pub trait Response: Sized {
     /// Decodes the body.
     ///

@@ -1,7 +1,8 @@
 //! The macros that declare keywords, responses and pages, and the one that names a field.
 
-/// Returns the JSON name of a field, for code that keeps a body as JSON in order to pass on what it does not know.
-/// It does not compile unless the type has the field, which must not be renamed by an attribute.
+/// Returns the JSON name of a field, for code that keeps a body as JSON in order to pass on what it
+/// does not know. It does not compile unless the type has the field, which must not be renamed by
+/// an attribute.
 #[macro_export]
 macro_rules! field {
     ($($type:ident)::+.$field:ident) => {{
@@ -10,7 +11,8 @@ macro_rules! field {
     }};
 }
 
-/// Declares an enum that is a string in JSON. The variant `Unknown` keeps a word of a newer broker, and is not in the schema.
+/// Declares an enum that is a string in JSON. The variant `Unknown` keeps a word of a newer broker,
+/// and is not in the schema.
 macro_rules! keywords {
     (#[doc = $doc:literal] pub enum $name:ident { $($(#[$meta:meta])* $variant:ident = $word:literal,)+ }) => {
         #[doc = $doc]

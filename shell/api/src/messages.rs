@@ -35,7 +35,8 @@ pub struct Message {
 }
 
 impl Message {
-    /// Returns the content. [`Message::fields`] has it as JSON, with any field that this version does not know.
+    /// Returns the content. [`Message::fields`] has it as JSON, with any field that this version
+    /// does not know.
     pub fn content(&self) -> MessageFields {
         MessageFields::deserialize(&Value::Object(self.fields.clone())).unwrap_or_default()
     }

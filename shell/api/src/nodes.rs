@@ -1,7 +1,8 @@
 //! What a response says about the nodes of a cluster.
 //!
-//! The fields of a response describe the node that was asked. Its field `cluster` repeats those that differ for the whole
-//! cluster, and lists the nodes. That is the same for all resources, so it is handled as JSON.
+//! The fields of a response describe the node that was asked. Its field `cluster` repeats those
+//! that differ for the whole cluster, and lists the nodes. That is the same for all resources, so
+//! it is handled as JSON.
 
 use serde_json::Value;
 
@@ -78,6 +79,7 @@ pub fn widen(json: &mut Value) {
     let Some(Value::Object(cluster)) = fields.get_mut(CLUSTER) else {
         return;
     };
+
     // Only the description of the nodes stays in `cluster`.
     let mut cluster_wide = std::mem::take(cluster);
     for field in [NODES, "complete"] {
@@ -85,6 +87,7 @@ pub fn widen(json: &mut Value) {
             cluster.insert(key, value);
         }
     }
+
     fields.append(&mut cluster_wide);
 
     for list in fields.values_mut().filter_map(Value::as_array_mut) {

@@ -1,4 +1,5 @@
-//! XA branches and local transactions. An XID comes in all three notations, each of which is accepted in return.
+//! XA branches and local transactions. An XID comes in all three notations, each of which is
+//! accepted in return.
 
 use crate::not_null;
 use serde::{Deserialize, Serialize};

@@ -11,8 +11,15 @@ use serde_json::json;
 #[test]
 fn fields_that_the_previous_release_lacks_have_defaults() {
     let connection = json!({
-        "id": "1", "peer": "127.0.0.1:1", "user": "u", "container": "c", "protocol": "amqp", "encrypted": false,
-        "age_ms": 5, "sessions": 1, "links": 2,
+        "id": "1",
+        "peer": "127.0.0.1:1",
+        "user": "u",
+        "container": "c",
+        "protocol": "amqp",
+        "encrypted": false,
+        "age_ms": 5,
+        "sessions": 1,
+        "links": 2,
     });
     assert!(!Connection::from_json(&connection).unwrap().blocked.blocked);
     assert_eq!(
@@ -32,9 +39,19 @@ fn fields_that_the_previous_release_lacks_have_defaults() {
 #[test]
 fn unknown_fields_are_ignored_and_unknown_keywords_are_kept() {
     let operation = json!({
-        "id": "1", "kind": "compact", "queue": "q", "user": "u", "state": "done", "total": 1, "scanned": 1,
-        "messages": 1, "skipped": 0, "elapsed_ms": 2, "node": "other",
+        "id": "1",
+        "kind": "compact",
+        "queue": "q",
+        "user": "u",
+        "state": "done",
+        "total": 1,
+        "scanned": 1,
+        "messages": 1,
+        "skipped": 0,
+        "elapsed_ms": 2,
+        "node": "other",
     });
+
     let operation = Operation::from_json(&operation).unwrap();
     assert!(
         operation.state == OperationState::Done

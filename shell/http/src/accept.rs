@@ -35,6 +35,7 @@ impl Acceptor {
             accepted = self.plain.accept() => (accepted, None),
             Some(accepted) = https => accepted,
         };
+
         let Ok((stream, peer)) = accepted else {
             // Out of descriptors or memory: the pause prevents a busy loop.
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -47,6 +48,7 @@ impl Acceptor {
             }
             return None;
         };
+
         // Responses are single writes, which nothing should delay.
         let _ = stream.set_nodelay(true);
         Some(Accepted {
@@ -61,6 +63,7 @@ impl Acceptor {
 fn refuse(stream: &TcpStream) {
     const ANSWER: &[u8] =
         b"HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\ncontent-length: 0\r\nretry-after: 1\r\n\r\n";
-    // A new socket has room for these bytes. If the write fails, the client only sees the connection close.
+    // A new socket has room for these bytes. If the write fails, the client only sees the
+    // connection close.
     let _ = stream.try_write(ANSWER);
 }

@@ -1,4 +1,5 @@
-//! What happens before every handler: browser checks, the login, the route's rule and the audit line.
+//! What happens before every handler: browser checks, the login, the route's rule and the audit
+//! line.
 
 pub(crate) mod browser;
 mod caller;
@@ -44,6 +45,7 @@ pub(crate) fn channel(extensions: &Extensions) -> Channel {
             ..Channel::default()
         };
     }
+
     let Peer(peer) = *extensions
         .get()
         .expect("the server adds the peer to each request");
@@ -59,6 +61,7 @@ pub(crate) fn channel(extensions: &Extensions) -> Channel {
 pub(crate) async fn guard(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
     let channel = channel(request.extensions());
     let mut response = serve(&app, &channel, request, next).await.into_response();
+
     // A challenge makes a browser ask for the password, so there is none where it must not be sent.
     if response.status() == StatusCode::UNAUTHORIZED && app.node.access().admits_secrets(&channel) {
         for challenge in CHALLENGES {
@@ -84,14 +87,18 @@ async fn serve(
     if route.and_then(|route| Rule::of(&head.method, route)) == Some(Rule::Public) {
         return Ok(next.run(Request::from_parts(head, body)).await);
     }
+
     let is_upload =
         head.method == "POST" && route.is_some_and(|route| crate::upload::ROUTES.contains(&route));
-    // The body is read before the login is checked, so that a slow request cannot outlast a revocation.
+
+    // The body is read before the login is checked, so that a slow request cannot outlast a
+    // revocation.
     let body = if app.node.access().is_open() || is_upload {
         body
     } else {
         read_limited(body, BODY_BYTES).await?.into()
     };
+
     let is_forwarded = head.extensions.get::<FromNode>().is_some();
     let (principal, scheme) = identify_user(app, channel, &mut head).await?;
 
@@ -104,7 +111,9 @@ async fn serve(
         Err(problem) => problem.into_response(),
     };
     caller.record_status(response.status());
-    // Messages are shown and exported as they are, including their reply-to. For a forwarded request, the asking node hides the names after it has merged the lists.
+
+    // Messages are shown and exported as they are, including their reply-to. For a forwarded
+    // request, the asking node hides the names after it has merged the lists.
     let is_report = route.is_some_and(|route| !route.contains("/messages"));
     if is_report
         && !is_forwarded
@@ -155,6 +164,7 @@ async fn authorize(
     if scheme == Scheme::None {
         return Ok(());
     }
+
     let Some(rule) = Rule::of(&head.method, route) else {
         if Rule::exists_for(route) {
             return Err(no_method(head.method.clone(), head.uri.clone()).await);
@@ -162,6 +172,7 @@ async fn authorize(
         let detail = format!("{route} has no access rule");
         return Err(Problem::new(StatusCode::FORBIDDEN, "no-rule", detail));
     };
+
     let name = principal.name();
     let is_self = head
         .extract::<RawPathParams>()
@@ -170,16 +181,18 @@ async fn authorize(
     let needed = match (rule, app.node.access().role(principal)) {
         (_, Some(Role::Admin)) | (Rule::Login, Some(_)) => return Ok(()),
         (Rule::Viewer, Some(Role::Viewer)) | (Rule::Permission, Some(Role::User)) => return Ok(()),
-        // Changing one's own account needs the password, so that a stolen token cannot create a login that outlives it.
+        // Changing one's own account needs the password, so that a stolen token cannot create a
+        // login that outlives it.
         (Rule::Owner, Some(_)) if is_self && (scheme == Scheme::Basic || head.method.is_safe()) => {
             return Ok(());
         }
         (Rule::Viewer, _) => "viewer or admin",
         _ => "admin",
     };
+
     let detail = format!(
-        "{} {route} needs the role {needed}, which user {name:?} lacks; roles are given with `packhorse user set NAME \
-         --role ROLE`, by an administrator or with --data DIR",
+        "{} {route} needs the role {needed}, which user {name:?} lacks; roles are given with \
+         `packhorse user set NAME --role ROLE`, by an administrator or with --data DIR",
         head.method
     );
     Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", detail))

@@ -93,11 +93,8 @@ pub(crate) async fn no_route(uri: Uri) -> Problem {
 }
 
 pub(crate) async fn no_method(method: Method, uri: Uri) -> Problem {
-    Problem::new(
-        StatusCode::METHOD_NOT_ALLOWED,
-        "method-not-allowed",
-        format!("{} does not take {method}", uri.path()),
-    )
+    let detail = format!("{} does not take {method}", uri.path());
+    Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", detail)
 }
 
 /// Converts a reply that is not the expected one into an error.

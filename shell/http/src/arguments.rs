@@ -51,7 +51,8 @@ fn find_rule(rules: Rules, key: &str) -> Option<&'static str> {
         .map(|(_, rule)| *rule)
 }
 
-/// Returns `None` for an empty body. Going through a map rejects arrays, which serde would accept for a struct.
+/// Returns `None` for an empty body. Going through a map rejects arrays, which serde would accept
+/// for a struct.
 fn read_object(body: Body) -> Result<Option<Map<String, Value>>, Problem> {
     let body = body.map_err(|error| {
         let detail = format!(
@@ -63,11 +64,10 @@ fn read_object(body: Body) -> Result<Option<Map<String, Value>>, Problem> {
     if body.trim_ascii().is_empty() {
         return Ok(None);
     }
+
     serde_json::from_slice(&body).map(Some).map_err(|error| {
-        Problem::bad(
-            "invalid-body",
-            format!("the body is not a JSON object: {error}"),
-        )
+        let detail = format!("the body is not a JSON object: {error}");
+        Problem::bad("invalid-body", detail)
     })
 }
 
@@ -101,16 +101,12 @@ fn invalid(
         } else {
             object[&key].to_string()
         };
-        Problem::bad(
-            "invalid-argument",
-            format!("{key} = {value}: must be {rule}"),
-        )
+        let detail = format!("{key} = {value}: must be {rule}");
+        Problem::bad("invalid-argument", detail)
     } else {
         let known: Vec<_> = rules.iter().map(|(name, _)| *name).collect();
-        Problem::bad(
-            "unknown-argument",
-            format!("unknown argument {key}; expected {}", known.join(", ")),
-        )
+        let detail = format!("unknown argument {key}; expected {}", known.join(", "));
+        Problem::bad("unknown-argument", detail)
     }
 }
 
@@ -164,6 +160,7 @@ impl From<QueueArguments> for QueuePatch {
             max_bytes,
             full,
         } = arguments;
+
         let on_full = match full {
             None | Some(OverflowPolicy::Block) => OnFull::Block,
             Some(OverflowPolicy::Reject) => OnFull::Reject,
@@ -175,6 +172,7 @@ impl From<QueueArguments> for QueuePatch {
             max_bytes,
             on_full,
         });
+
         QueuePatch {
             default_durable,
             max_deliveries,
@@ -205,17 +203,14 @@ fn audit_text(
 ) -> Result<Option<String>, Problem> {
     let text = text.unwrap_or_default();
     if text.len() > max_bytes {
-        return Err(Problem::bad(
-            "invalid-argument",
-            format!("{key} has {} bytes; the limit is {max_bytes}", text.len()),
-        ));
+        let detail = format!("{key} has {} bytes; the limit is {max_bytes}", text.len());
+        return Err(Problem::bad("invalid-argument", detail));
     }
     if text.contains(char::is_control) {
-        return Err(Problem::bad(
-            "invalid-argument",
-            format!("{key} must not contain control characters"),
-        ));
+        let detail = format!("{key} must not contain control characters");
+        return Err(Problem::bad("invalid-argument", detail));
     }
+
     match text.trim() {
         "" => Ok(None),
         trimmed => Ok(Some(trimmed.to_string())),

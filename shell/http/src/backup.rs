@@ -1,4 +1,5 @@
-//! `POST /api/v1/backup`: streams a consistent copy of the data directory to the client, which stores it.
+//! `POST /api/v1/backup`: streams a consistent copy of the data directory to the client, which
+//! stores it.
 
 use crate::api::{Shared, ready};
 use crate::arguments::BODY_BYTES;
@@ -26,14 +27,17 @@ pub(crate) async fn backup(
     body: Body,
 ) -> Result<Response, Problem> {
     request.query.allow(&[])?;
-    // Closing a connection with unread input resets it, which would discard the end of the response.
+    // Closing a connection with unread input resets it, which would discard the end of the
+    // response.
     to_bytes(body, BODY_BYTES)
         .await
         .map_err(|error| Problem::bad("invalid-body", format!("cannot read the body: {error}")))?;
     if app.node.database.get().is_some() {
-        let detail = "this broker stores its data in PostgreSQL; back up the database with pg_dump or pg_basebackup";
+        let detail = "this broker stores its data in PostgreSQL; back up the database with \
+                      pg_dump or pg_basebackup";
         return Err(Problem::conflict("store-is-database", detail));
     }
+
     ready(&app)?;
     let directory = app.node.directory.get().cloned();
     let directory = directory.ok_or_else(|| {
@@ -49,6 +53,7 @@ pub(crate) async fn backup(
         ),
         BackupError::Failed(detail) => Problem::unavailable("backup-failed", detail),
     })?;
+
     let pieces = stream::unfold(pieces, |mut pieces| async move {
         let read_next = move || {
             let piece = pieces.next()?;

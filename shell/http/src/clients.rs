@@ -60,10 +60,12 @@ impl Links {
         if ids.is_empty() {
             return Ok(Links(Vec::new()));
         }
+
         let role = app.node.access().role(user);
         if !matches!(role, Some(Role::Admin | Role::Viewer)) {
             return Ok(Links(Vec::new()));
         }
+
         ids.sort_unstable();
         ids.dedup();
         ask(app, by_ids(ClientKind::Link, ids)).await.map(Links)
@@ -107,6 +109,7 @@ async fn list(
     } else {
         query.allow(&["limit", "after", "connection", "user"])?;
     }
+
     let id = |key| {
         let invalid = |text| invalid_parameter(key, text, "an id, such as 7 or 7-2");
         query
@@ -114,15 +117,17 @@ async fn list(
             .map(|text| ClientId::parse(text).ok_or_else(|| invalid(text)))
             .transpose()
     };
-    let (limit, mut filter) = (query.limit()?, ClientFilter::default());
-    (filter.limit, filter.after) = (Some(limit + 1), id("after")?);
-    (filter.connection, filter.user) = (
-        id("connection")?.map(|id| id.connection),
-        query.given("user").cloned(),
-    );
+
+    let limit = query.limit()?;
+    let mut filter = ClientFilter::default();
+    filter.limit = Some(limit + 1);
+    filter.after = id("after")?;
+    filter.connection = id("connection")?.map(|id| id.connection);
+    filter.user = query.given("user").cloned();
     if let Some(address) = query.given("queue") {
         filter.queue = Some(resolve(&app, address).await?);
     }
+
     let reports = ask(&app, ClientCommand::List(kind, filter)).await?;
     let next = (reports.len() > limit).then(|| reports[limit - 1].id.to_string());
     let blocked = BlockedLinks::fetch(&app).await?;
@@ -149,6 +154,7 @@ async fn close(kind: ClientKind, (State(app), request): Request) -> Result<Found
         request.caller.who(None),
         audit.reason.as_deref().unwrap_or("no reason given")
     );
+
     ask_one(&app, kind, &request.name()?, |id| {
         ClientCommand::Close(kind, id, reason)
     })
@@ -167,10 +173,8 @@ async fn ask_one(
         ClientKind::Link => ("link", "link-not-found"),
     };
     let missing = || {
-        Problem::not_found(
-            code,
-            format!("there is no {noun} {id}; see `packhorse {noun} list`"),
-        )
+        let detail = format!("there is no {noun} {id}; see `packhorse {noun} list`");
+        Problem::not_found(code, detail)
     };
     let mut found = ask(app, command(ClientId::parse(id).ok_or_else(missing)?)).await?;
     let report = found.pop().ok_or_else(missing)?;

@@ -1,7 +1,7 @@
 //! The web console (`docs/decisions/0026-console.md`).
 //!
-//! Pages are rendered on the server. Every change is a request to the management API in the user's name, so the console
-//! has no access rules and no audit log of its own.
+//! Pages are rendered on the server. Every change is a request to the management API in the user's
+//! name, so the console has no access rules and no audit log of its own.
 
 mod actions;
 mod chart;
@@ -52,8 +52,9 @@ const ASSETS: [(&str, &str, &str); 3] = [
     ),
 ];
 
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
-                      form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+                      connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors \
+                      'none'";
 
 const HEADERS: [(HeaderName, &str); 5] = [
     (header::CONTENT_SECURITY_POLICY, POLICY),
@@ -88,6 +89,7 @@ pub(crate) fn start(app: Arc<App>, service: Service, timeout: Duration) -> Route
     if console.app.node.monitoring.get().is_some() {
         tokio::spawn(history::sample(Arc::clone(&console)));
     }
+
     let home = async || Redirect::to("/");
     let mut router = pages::routes()
         .route("/console", get(erase(home)))
@@ -108,10 +110,12 @@ pub(crate) fn start(app: Arc<App>, service: Service, timeout: Duration) -> Route
             "/console/actions/{action}",
             get(erase(actions::ask)).post(erase(actions::perform)),
         );
+
     for (path, content_type, content) in ASSETS {
         let asset = async move || ([(header::CONTENT_TYPE, content_type)], content);
         router = router.route(path, get(erase(asset)));
     }
+
     router
         .layer(from_fn_with_state(Arc::clone(&console), protect))
         .layer(from_fn(move |request: Request, next: Next| {

@@ -7,7 +7,8 @@ use packhorse_model::Xid;
 use std::pin::Pin;
 use std::time::Duration;
 
-/// How long optional work may take during an outage. Much of it needs no database, and reads may still succeed.
+/// How long optional work may take during an outage. Much of it needs no database, and reads may
+/// still succeed.
 const OUTAGE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Each asked node's name with its answer, if it gave one; or why the database cannot be used.
@@ -29,8 +30,8 @@ pub trait LeaseHolder: Send + Sync {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// Has other nodes run [`answer_forwarded`](crate::answer_forwarded): the one that owns the branch, or without an
-    /// xid all that have prepared branches.
+    /// Has other nodes run [`answer_forwarded`](crate::answer_forwarded): the one that owns the
+    /// branch, or without an xid all that have prepared branches.
     fn forward(
         &self,
         xid: Option<Xid>,
@@ -55,19 +56,24 @@ pub(crate) fn require_available(node: &Node) -> Result<(), Problem> {
     }
 }
 
-/// Waits until a change of the drain is in the database, if there is one, because the process may be stopped next.
+/// Waits until a change of the drain is in the database, if there is one, because the process may
+/// be stopped next.
 pub(crate) async fn await_drain_record(node: &Node, draining: bool) -> Result<(), Problem> {
     let Some(holder) = node.holder.get() else {
         return Ok(());
     };
+
     holder.await_drain_record(draining).await.map_err(|why| {
-        let detail =
-            format!("the change is not yet in the database: {why}; repeat the request before stopping the node");
+        let detail = format!(
+            "the change is not yet in the database: {why}; repeat the request before \
+                     stopping the node"
+        );
         Problem::unavailable("database-unavailable", detail)
     })
 }
 
-/// Runs `work`, but gives up if it is slow while the database is unavailable. The work must change nothing.
+/// Runs `work`, but gives up if it is slow while the database is unavailable. The work must change
+/// nothing.
 pub(crate) async fn unless_unavailable<T>(
     node: &Node,
     work: impl Future<Output = Result<T, Problem>>,

@@ -118,6 +118,7 @@ fn binding_identity(binding: &BindingDefinition) -> String {
         key,
         ..
     } = binding;
+
     let kind = if binding.to_exchange {
         "exchange"
     } else {
@@ -183,7 +184,8 @@ pub(crate) async fn import_definitions(
 ) -> StatusAnswer<Imported> {
     let mut wait = Wait::take(&mut request.query)?;
     request.query.allow(&["dry_run"])?;
-    let (dry_run, caller) = (request.query.flag("dry_run")?, request.caller);
+    let dry_run = request.query.flag("dry_run")?;
+    let caller = request.caller;
     let (bytes, permit) = upload::read(&app, body, MAX_BYTES).await?;
     let parsed = blocking(move || parse::document(&bytes))
         .await
@@ -192,11 +194,10 @@ pub(crate) async fn import_definitions(
         definitions,
         warnings,
     } = parsed.map_err(|problem| {
-        Problem::bad(
-            "invalid-definitions",
-            format!("{problem}; nothing was imported"),
-        )
+        let detail = format!("{problem}; nothing was imported");
+        Problem::bad("invalid-definitions", detail)
     })?;
+
     ready(&app)?;
     let current = export::current(&app).await?;
     let (changes, mut summary) = import::plan(definitions, current, &app.node.access())?;
@@ -208,6 +209,7 @@ pub(crate) async fn import_definitions(
     if dry_run {
         return Ok((StatusCode::OK, Json(summary)));
     }
+
     caller.check_unchanged(&app.node.access())?;
     let no_queue = QueueHandle::new(app.clone(), &caller, String::new());
     let progress = Progress::begin(
@@ -216,6 +218,7 @@ pub(crate) async fn import_definitions(
         None,
         changes.len() as u64,
     )?;
+
     caller.record_change(format!("{:.1000}", format!("{summary:?}")));
     let reported = progress.clone();
     let work = async move {

@@ -1,7 +1,7 @@
 //! Hides the types of handlers and blocking tasks from axum and tokio.
 //!
-//! Both instantiate several layers of generic code for each type that they are given. With one type for all, that code is
-//! compiled once. The price is an allocation or two per request.
+//! Both instantiate several layers of generic code for each type that they are given. With one type
+//! for all, that code is compiled once. The price is an allocation or two per request.
 
 use crate::problem::Problem;
 use axum::extract::Request;

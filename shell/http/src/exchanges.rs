@@ -49,16 +49,15 @@ pub(crate) struct DeclarationArguments {
 impl DeclarationArguments {
     pub(crate) fn read(self) -> Result<QueueDeclaration, Problem> {
         let mut queue = QueueDeclaration::default();
-        (queue.durable, queue.auto_delete, queue.arguments) = (
-            self.durable != Some(false),
-            self.auto_delete,
-            read_arguments(self.arguments)?,
-        );
+        queue.durable = self.durable != Some(false);
+        queue.auto_delete = self.auto_delete;
+        queue.arguments = read_arguments(self.arguments)?;
         Ok(queue)
     }
 }
 
-/// Reads the arguments of a queue or a binding. A value of a type that JSON lacks is `{"base64": ENCODED}`.
+/// Reads the arguments of a queue or a binding. A value of a type that JSON lacks is
+/// `{"base64": ENCODED}`.
 pub(crate) fn read_arguments(
     all: impl IntoIterator<Item = (String, Value)>,
 ) -> Result<packhorse_broker::Arguments, Problem> {
@@ -78,10 +77,9 @@ pub(crate) fn read_arguments(
                 Argument::Encoded(bytes)
             }
             _ => {
-                return Err(Problem::bad(
-                    "invalid-argument",
-                    format!("arguments: {name} = {value}: must be a string, a number or a boolean"),
-                ));
+                let detail =
+                    format!("arguments: {name} = {value}: must be a string, a number or a boolean");
+                return Err(Problem::bad("invalid-argument", detail));
             }
         };
         Ok((name, argument))
@@ -115,8 +113,9 @@ pub(crate) fn shape(exchange: ExchangeDefinition) -> Exchange {
 
 pub(crate) fn definition(name: String, given: ExchangeArguments) -> ExchangeDefinition {
     let mut exchange = ExchangeDefinition::default();
-    (exchange.name, exchange.kind, exchange.alternate) =
-        (name, given.kind.unwrap_or("direct".into()), given.alternate);
+    exchange.name = name;
+    exchange.kind = given.kind.unwrap_or("direct".into());
+    exchange.alternate = given.alternate;
     exchange.delayed = given.delayed.unwrap_or(false);
     exchange.auto_delete = given.auto_delete.unwrap_or(false);
     exchange.internal = given.internal.unwrap_or(false);
@@ -138,12 +137,11 @@ pub(crate) fn binding_definition(
     given: Binding,
 ) -> Result<BindingDefinition, Problem> {
     let mut binding = BindingDefinition::default();
-    (binding.source, binding.destination, binding.to_exchange) =
-        (source, given.destination, given.to_exchange == Some(true));
-    (binding.key, binding.arguments) = (
-        given.key.unwrap_or_default(),
-        read_arguments(given.arguments.unwrap_or_default())?,
-    );
+    binding.source = source;
+    binding.destination = given.destination;
+    binding.to_exchange = given.to_exchange == Some(true);
+    binding.key = given.key.unwrap_or_default();
+    binding.arguments = read_arguments(given.arguments.unwrap_or_default())?;
     Ok(binding)
 }
 
@@ -240,15 +238,14 @@ pub(crate) async fn list_exchanges(
     request: ApiRequest,
 ) -> Answer<ExchangePage> {
     request.query.allow(&["limit", "after"])?;
-    let (after, limit) = (
-        request.query.get("after").cloned().unwrap_or_default(),
-        request.query.limit()?,
-    );
+    let after = request.query.get("after").cloned().unwrap_or_default();
+    let limit = request.query.limit()?;
     let RoutingReply::Exchanges(all) =
         ask(&app, RoutingCommand::ExchangeList(after, limit + 1)).await?
     else {
         return Err(Problem::unexpected_reply());
     };
+
     let next = (all.len() > limit).then(|| all[limit - 1].name.clone());
     Ok(Json(ExchangePage {
         exchanges: all.into_iter().take(limit).map(shape).collect(),
@@ -282,10 +279,8 @@ pub(crate) async fn get_exchange(
 ))]
 pub(crate) async fn explain_route(State(app): Shared, request: ApiRequest) -> Answer<Route> {
     request.query.allow(&["key", "headers"])?;
-    let (name, key) = (
-        request.name()?,
-        request.query.get("key").cloned().unwrap_or_default(),
-    );
+    let name = request.name()?;
+    let key = request.query.get("key").cloned().unwrap_or_default();
     let text = request.query.given("headers").map_or("{}", String::as_str);
     let headers: Map<_, _> = serde_json::from_str(text)
         .map_err(|_| invalid_parameter("headers", text, "a JSON object"))?;
@@ -294,12 +289,14 @@ pub(crate) async fn explain_route(State(app): Shared, request: ApiRequest) -> An
     let explanation = match &queues[..] {
         [] => {
             format!(
-                "{subject} reaches no queue, so it is dropped or returned; add a binding or an alternate exchange."
+                "{subject} reaches no queue, so it is dropped or returned; add a binding or an \
+                 alternate exchange."
             )
         }
         [queue] => format!("{subject} reaches queue {queue:?}."),
         all => format!("{subject} reaches {} queues.", all.len()),
     };
+
     Ok(Json(Route {
         queues,
         explanation,
@@ -355,21 +352,18 @@ pub(crate) async fn list_bindings(State(app): Shared, request: ApiRequest) -> An
     request.query.allow(&["limit", "after"])?;
     let parse = |text: &String| {
         text.parse::<u32>().map_err(|_| {
-            Problem::bad(
-                "invalid-parameter",
-                format!("after must be the next value of a page, got {text:?}"),
-            )
+            let detail = format!("after must be the next value of a page, got {text:?}");
+            Problem::bad("invalid-parameter", detail)
         })
     };
-    let (start, limit) = (
-        request.query.get("after").map_or(Ok(0), parse)? as usize,
-        request.query.limit()?,
-    );
+    let start = request.query.get("after").map_or(Ok(0), parse)? as usize;
+    let limit = request.query.limit()?;
     let bindings = bindings(
         &app,
         RoutingCommand::BindingList(request.name()?, start..start + limit + 1),
     )
     .await?;
+
     let next = (bindings.len() > limit).then(|| (start + limit).to_string());
     Ok(Json(BindingPage {
         bindings: bindings

@@ -1,4 +1,5 @@
-//! `/api/v1/failpoints`: lists, arms and disarms failpoints. Only builds for tests have these routes.
+//! `/api/v1/failpoints`: lists, arms and disarms failpoints. Only builds for tests have these
+//! routes.
 
 use crate::api::App;
 use crate::erased::erase;

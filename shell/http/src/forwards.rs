@@ -23,8 +23,11 @@ impl Arguments for ForwardArguments {
 
 pub(crate) fn definition(name: String, arguments: ForwardArguments) -> ForwardingRule {
     let mut rule = ForwardingRule::default();
-    (rule.name, rule.from, rule.to) = (name, arguments.from, arguments.to);
-    (rule.selector, rule.redirect) = (arguments.selector, arguments.redirect == Some(true));
+    rule.name = name;
+    rule.from = arguments.from;
+    rule.to = arguments.to;
+    rule.selector = arguments.selector;
+    rule.redirect = arguments.redirect == Some(true);
     rule
 }
 

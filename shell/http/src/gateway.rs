@@ -67,7 +67,8 @@ impl Gateway {
         Ok(replies)
     }
 
-    /// Delivers a shard's reply to the request that waits for it. Drops it if that request has ended.
+    /// Delivers a shard's reply to the request that waits for it. Drops it if that request has
+    /// ended.
     pub fn reply(&self, id: u64, reply: Reply) {
         if let Some(sender) = self.lock().remove(&id) {
             // The request may have been canceled just now.
@@ -95,7 +96,8 @@ impl Gateway {
     }
 }
 
-/// A command that awaits its reply. Dropping it unregisters the id, so a canceled request leaks nothing.
+/// A command that awaits its reply. Dropping it unregisters the id, so a canceled request leaks
+/// nothing.
 pub(crate) struct Waiting {
     pending: Pending,
     pub(crate) id: u64,
@@ -161,6 +163,7 @@ mod tests {
                 );
             }
         };
+
         let (replies, ()) = tokio::join!(ask, answer);
         assert_eq!(
             replies.unwrap(),

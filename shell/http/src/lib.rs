@@ -1,8 +1,13 @@
-//! The broker's HTTP server: the management API, the web console, a part of RabbitMQ's API, metrics and the export of traces.
+//! The broker's HTTP server: the management API, the web console, a part of RabbitMQ's API, metrics
+//! and the export of traces.
 //!
-//! A [`Server`] runs on its own thread. Its handlers send commands to the shards through a [`Gateway`], and convert the replies to the bodies of `packhorse-api`. [`Node`] holds what the runtime reports about the process. All rules about queues belong to the shards.
+//! A [`Server`] runs on its own thread. Its handlers send commands to the shards through a
+//! [`Gateway`], and convert the replies to the bodies of `packhorse-api`. [`Node`] holds what the
+//! runtime reports about the process. All rules about queues belong to the shards.
 //!
-//! Start with `routes.rs`, which lists each route with its access rule and handler, and with `service.rs`, which puts the checks around them. `queues.rs` has typical handlers. `console.rs` and `rabbitmq.rs` are clients of the service, and `nodes.rs` extends it to a cluster.
+//! Start with `routes.rs`, which lists each route with its access rule and handler, and with
+//! `service.rs`, which puts the checks around them. `queues.rs` has typical handlers. `console.rs`
+//! and `rabbitmq.rs` are clients of the service, and `nodes.rs` extends it to a cluster.
 
 mod accept;
 mod access;

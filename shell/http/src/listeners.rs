@@ -1,4 +1,5 @@
-//! `GET /api/v1/listeners`: lets a client that knows the management API find the same broker's AMQP listeners.
+//! `GET /api/v1/listeners`: lets a client that knows the management API find the same broker's AMQP
+//! listeners.
 
 use crate::api::{Shared, ready};
 use crate::problem::Problem;

@@ -42,7 +42,8 @@ const PREFIX_BYTES: u64 = 1 << 20;
 const MAX_MESSAGE_BYTES: u64 = 64 << 20;
 /// Maximum exports and searches at a time, since each may hold a message of that size.
 pub(crate) const DEEP_SCANS: usize = 8;
-/// A page ends early when its scan has taken this long, or when its messages have this much content.
+/// A page ends early when its scan has taken this long, or when its messages have this much
+/// content.
 const PAGE_TIME: Duration = Duration::from_secs(2);
 const PAGE_BYTES: usize = 32 << 20;
 
@@ -80,15 +81,17 @@ fn page_start(query: &Parameters) -> Result<Sequence, Problem> {
     responses((status = 200, body = MessagePage, description = "One page of messages"))
 ))]
 pub(crate) async fn browse(app: Shared, request: ApiRequest) -> Answer<MessagePage> {
-    let (queue, limit, started) = (open(app, &request)?, request.query.limit()?, Instant::now());
+    let queue = open(app, &request)?;
+    let limit = request.query.limit()?;
+    let started = Instant::now();
     let (mut scan, filter) =
         Conditions::from_query(&request.query, &["limit", "after"])?.parse()?;
-    (scan.from, scan.content_bytes) = (
-        page_start(&request.query)?,
-        scan.content_bytes.max(PREFIX_BYTES),
-    );
+    scan.from = page_start(&request.query)?;
+    scan.content_bytes = scan.content_bytes.max(PREFIX_BYTES);
+
     let _permit = queue.admit(&scan).await;
-    let (mut messages, mut bytes) = (Vec::new(), 0);
+    let mut messages = Vec::new();
+    let mut bytes = 0;
     loop {
         let wanted = limit - messages.len();
         scan.limit = if filter.reads_content() {
@@ -96,6 +99,7 @@ pub(crate) async fn browse(app: Shared, request: ApiRequest) -> Answer<MessagePa
         } else {
             wanted
         };
+
         let slice = queue.advance(&mut scan).await?;
         let mut matching = slice
             .messages
@@ -106,6 +110,7 @@ pub(crate) async fn browse(app: Shared, request: ApiRequest) -> Answer<MessagePa
             .next()
             .map(|message| message.sequence)
             .or(slice.next);
+
         let holders = found
             .iter()
             .filter_map(|message| Some(message.holder?.link))
@@ -135,9 +140,12 @@ pub(crate) async fn browse(app: Shared, request: ApiRequest) -> Answer<MessagePa
     responses((status = 200, body = MessageCount, description = "The number of matches"))
 ))]
 pub(crate) async fn count_matches(app: Shared, request: ApiRequest) -> Answer<MessageCount> {
-    let (queue, started, mut messages) = (open(app, &request)?, Instant::now(), 0);
+    let queue = open(app, &request)?;
+    let started = Instant::now();
+    let mut messages = 0;
     let (mut scan, filter) = Conditions::from_query(&request.query, &[])?.parse()?;
     let _permit = queue.admit(&scan).await;
+
     loop {
         let slice = queue.advance(&mut scan).await?;
         messages += slice
@@ -167,9 +175,11 @@ pub(crate) async fn send(app: Shared, request: ApiRequest, body: Body) -> Status
     let queue = open(app, &request)?;
     request.query.allow(&[])?;
     let message = json::parse(upload::object(&queue.app, body).await?).map_err(invalid_message)?;
+
     // Unlike an import, a send must not carry another user's id, even from an administrator.
     let access = queue.app.node.access();
     access.check_user_id(&queue.user, message.user_id())?;
+
     let changed = queue.change(MessageCommand::Insert(vec![message])).await?;
     if let Some(problem) = changed.stopped {
         return Err(problem);
@@ -205,17 +215,16 @@ pub(crate) async fn publish(
             "a published message cannot have delivery_count or dead_letter".into(),
         ));
     }
+
     let command = Box::new(Command::Publish {
         to: name.clone(),
         message: message.into(),
     });
-    match app
-        .ask(Command::As {
-            user: request.caller.principal().clone(),
-            command,
-        })
-        .await?
-    {
+    let command = Command::As {
+        user: request.caller.principal().clone(),
+        command,
+    };
+    match app.ask(command).await? {
         Reply::Messages(_) => Ok((StatusCode::CREATED, Json(Published { name, messages: 1 }))),
         other => Err(refusal(other)),
     }

@@ -1,6 +1,7 @@
 //! `/metrics`: the statistics of `/api/v1/status` in the Prometheus text format.
 //!
-//! Every label has a bounded number of values, so that clients cannot increase the number of series at will.
+//! Every label has a bounded number of values, so that clients cannot increase the number of series
+//! at will.
 
 mod network;
 mod nodes;
@@ -51,6 +52,7 @@ pub(crate) fn render(
     if let Some(survey) = &survey {
         report.totals.add(&survey.deleted);
     }
+
     encode(Snapshot {
         about,
         alarms: codes(&report.alarms),
@@ -76,7 +78,8 @@ fn codes(alarms: &[Alarm]) -> SortedSet<&'static str> {
 }
 
 fn encode(snapshot: Snapshot) -> String {
-    let (mut registry, mut text) = (Registry::with_prefix("packhorse"), String::new());
+    let mut registry = Registry::with_prefix("packhorse");
+    let mut text = String::new();
     registry.register_collector(Box::new(snapshot));
     prometheus_text::encode(&mut text, &registry).expect("writing to a string cannot fail");
     text
@@ -95,6 +98,7 @@ pub fn describe_metrics() -> String {
         scrub: Some(ScrubStatus::default()),
         ..About::default()
     };
+
     render(
         about,
         ShardReport::default(),
@@ -128,6 +132,7 @@ impl Collector for Snapshot {
             topics,
             nodes,
         } = self;
+
         let out = &mut encoder;
         let is_standby = report.is_none();
         process(out, about, is_standby)?;
@@ -137,6 +142,7 @@ impl Collector for Snapshot {
         let Some(report) = report else {
             return labeled(out, "alarm", alarm_help, "code", alarms);
         };
+
         resources(out, about, report)?;
         queues(out, report)?;
         discards(out, report)?;
@@ -192,6 +198,7 @@ fn labeled(
     } else {
         MetricType::Gauge
     };
+
     let mut family = out.encode_descriptor(counter.unwrap_or(name), help, None, kind)?;
     for (text, value) in values {
         let labels = [(label, text)];
@@ -225,6 +232,7 @@ fn process(out: &mut DescriptorEncoder<'_>, about: &About, is_standby: bool) -> 
             expiry,
         )?;
     }
+
     if let Some((mode, statistics)) = &about.redundancy {
         redundancy::encode(out, mode, statistics)?;
     }
@@ -366,6 +374,7 @@ fn prepared_messages(out: &mut DescriptorEncoder<'_>, report: &ShardReport) -> f
         }
         fmt::Result::Ok(())
     };
+
     in_doubt("queue_prepared_in", "add", sums.prepared_in, |queue| {
         queue.prepared_in
     })?;
@@ -388,10 +397,8 @@ fn discards(out: &mut DescriptorEncoder<'_>, report: &ShardReport) -> fmt::Resul
 
 fn transactions(out: &mut DescriptorEncoder<'_>, report: &ShardReport) -> fmt::Result {
     let stats = &report.transactions.0;
-    let (age, decisions) = (
-        stats.in_doubt_age_ms as f64 / 1e3,
-        stats.heuristic_decisions,
-    );
+    let age = stats.in_doubt_age_ms as f64 / 1e3;
+    let decisions = stats.heuristic_decisions;
     metric(
         out,
         "transactions_local",
@@ -438,10 +445,8 @@ fn transactions(out: &mut DescriptorEncoder<'_>, report: &ShardReport) -> fmt::R
 
 fn store(out: &mut DescriptorEncoder<'_>, report: &ShardReport) -> fmt::Result {
     let store = &report.store;
-    let (total, longest) = (
-        store.flush_us_total as f64 / 1e6,
-        store.flush_us_max as f64 / 1e6,
-    );
+    let total = store.flush_us_total as f64 / 1e6;
+    let longest = store.flush_us_max as f64 / 1e6;
     metric(
         out,
         "store_segments",
@@ -507,6 +512,7 @@ fn directory(out: &mut DescriptorEncoder<'_>, about: &About) -> fmt::Result {
             scrub.damaged_messages,
         )?;
     }
+
     if let Some(disk) = about.disk {
         metric(
             out,
@@ -527,6 +533,7 @@ fn directory(out: &mut DescriptorEncoder<'_>, about: &About) -> fmt::Result {
             disk.reserve_bytes,
         )?;
     }
+
     if let Some(CompactionStatus {
         segments,
         emptied_bytes,
@@ -576,6 +583,7 @@ mod tests {
             heuristic_decisions: 3,
             ..Stats::default()
         };
+
         let alarm = |text: &str| Alarm {
             code: "transactions-in-doubt",
             text: text.into(),
@@ -595,6 +603,7 @@ mod tests {
             }],
             ..ShardReport::default()
         };
+
         let text = render(
             About {
                 version: "0.1.0",
@@ -608,6 +617,7 @@ mod tests {
             None,
             None,
         );
+
         for line in [
             "packhorse_info{version=\"0.1.0\"} 1",
             "packhorse_uptime_seconds 1.5",
@@ -627,6 +637,7 @@ mod tests {
                 "{line}\n{text}"
             );
         }
+
         for line in text.lines().filter(|line| !line.starts_with('#')) {
             let name = line.split(['{', ' ']).next().expect("a name");
             let heads = text

@@ -1,4 +1,5 @@
-//! A stream that logs when its first bytes belong to another protocol, and fails when its peer stops reading.
+//! A stream that logs when its first bytes belong to another protocol, and fails when its peer
+//! stops reading.
 //!
 //! Reading needs no time limit here: hyper has one for headers, and the API one for whole requests.
 
@@ -68,7 +69,8 @@ impl<S> Monitored<S> {
     }
 }
 
-/// Warns if the first bytes belong to another protocol, at most once per second for each protocol and layer.
+/// Warns if the first bytes belong to another protocol, at most once per second for each protocol
+/// and layer.
 fn check_greeting(bytes: &[u8], layer: Layer, peer: SocketAddr) {
     static LAST_SECOND: Mutex<SortedMap<(Layer, Greeting), i64>> = Mutex::new(SortedMap::new());
     let expected = if layer == Layer::Tls {
@@ -79,6 +81,7 @@ fn check_greeting(bytes: &[u8], layer: Layer, peer: SocketAddr) {
     let Some(greeting) = Greeting::detect(bytes).filter(|greeting| *greeting != expected) else {
         return;
     };
+
     let second = crate::node::wall_ms() / 1000;
     let last_logged = LAST_SECOND
         .lock()
@@ -162,6 +165,7 @@ mod tests {
                 break error;
             }
         };
+
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
         drop(silent);
     }

@@ -124,6 +124,7 @@ pub(crate) async fn list_bridges(State(app): Shared, request: ApiRequest) -> Ans
     let limit = request.query.limit()?;
     let mut reports = bridges(&app).await?;
     reports.retain(|report| Some(&report.definition.name) > request.query.get("after"));
+
     let next = (reports.len() > limit).then(|| reports[limit - 1].definition.name.clone());
     Ok(Json(BridgePage {
         bridges: reports
@@ -175,6 +176,7 @@ pub(crate) async fn put_bridge(
         tls,
         ..
     } = &definition;
+
     request.caller.record_change(format!(
         "{} {peer}, include {include:?}, exclude {exclude:?}",
         direction.as_str()
@@ -212,6 +214,7 @@ pub(crate) async fn delete_bridge(
         }
         _ => 0,
     };
+
     let command = if force {
         NetworkCommand::BridgeForceRemove
     } else {
@@ -276,6 +279,7 @@ pub(crate) async fn list_lanes(State(app): Shared, request: ApiRequest) -> Answe
     request
         .query
         .allow(&["queue", "bridge", "limit", "after"])?;
+
     let mut filter = LaneFilter::default();
     filter.limit = Some(request.query.limit()?);
     filter.after = request.query.get("after").cloned();
@@ -296,8 +300,11 @@ pub(crate) async fn list_lanes(State(app): Shared, request: ApiRequest) -> Answe
 pub(crate) async fn get_lane(State(app): Shared, request: ApiRequest) -> Answer<Lane> {
     request.query.allow(&[])?;
     let id = request.name()?;
-    let (mut by_id, mut by_queue) = (LaneFilter::default(), LaneFilter::default());
-    (by_id.id, by_queue.queue) = (Some(id.clone()), Some(id.clone()));
+    let mut by_id = LaneFilter::default();
+    let mut by_queue = LaneFilter::default();
+    by_id.id = Some(id.clone());
+    by_queue.queue = Some(id.clone());
+
     // The path may also name a queue, if that has only one lane.
     for filter in [by_id, by_queue] {
         let mut found = lanes(&app, filter).await?.lanes;
@@ -312,6 +319,7 @@ pub(crate) async fn get_lane(State(app): Shared, request: ApiRequest) -> Answer<
             return Ok(Json(lane));
         }
     }
+
     let detail = format!("there is no lane {id:?}; `packhorse lane list` shows the ids");
     Err(Problem::not_found("lane-not-found", detail))
 }
@@ -383,6 +391,7 @@ pub(crate) async fn abandon_peer(
         .ok_or_else(missing)
         .and_then(not_a_url)?;
     request.caller.record_change(format!("abandon {peer:.255}"));
+
     match ask(&app, NetworkCommand::AbandonPeer(peer.clone())).await? {
         NetworkReply::Abandoned { lanes, messages } => Ok(Json(Abandoned {
             peer,
@@ -437,6 +446,7 @@ pub(crate) async fn remove_node(
         .ok_or_else(missing)
         .and_then(not_a_url)?;
     request.caller.record_change(format!("remove {node:.255}"));
+
     let started = Instant::now();
     loop {
         let NetworkReply::Removal { obstacle } =

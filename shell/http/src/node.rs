@@ -109,7 +109,8 @@ impl Node {
             .clone()
     }
 
-    /// Sets the function that takes requests to reload. It must not block. Only the first call has an effect.
+    /// Sets the function that takes requests to reload. It must not block. Only the first call has
+    /// an effect.
     pub fn set_reloader(&self, reloader: impl Fn(ReloadRequest) + Send + Sync + 'static) {
         self.reloader.get_or_init(|| Box::new(reloader));
     }
@@ -137,7 +138,8 @@ impl Node {
             .clone()
     }
 
-    /// Enables per-queue metrics, traces and the sampling for charts. Call it once, before the server starts.
+    /// Enables per-queue metrics, traces and the sampling for charts. Call it once, before the
+    /// server starts.
     pub fn set_monitoring(&self, monitoring: Monitoring) {
         self.monitoring.get_or_init(|| monitoring);
     }
@@ -153,7 +155,8 @@ impl Node {
         Some(since_epoch.as_secs())
     }
 
-    /// Sets the users. Without them the API is open to loopback peers only. Only the first call has an effect.
+    /// Sets the users. Without them the API is open to loopback peers only. Only the first call has
+    /// an effect.
     pub fn set_users(&self, accounts: Arc<Accounts>, checker: Checker) {
         self.users.get_or_init(|| (accounts, checker));
     }
@@ -204,7 +207,8 @@ impl Node {
         self.holder.get_or_init(|| holder);
     }
 
-    /// Sets the source of alarms for as long as the process is a standby. Only the first call has an effect.
+    /// Sets the source of alarms for as long as the process is a standby. Only the first call has
+    /// an effect.
     pub fn set_standby_alarms(&self, alarms: impl Fn() -> Vec<Alarm> + Send + Sync + 'static) {
         self.standby_alarms.get_or_init(|| Box::new(alarms));
     }

@@ -1,7 +1,7 @@
 //! Extends requests to the other nodes of a cluster (`docs/operations/cluster-view.md`).
 //!
-//! Handlers know only their own node. This layer runs a request on several nodes and combines the answers as JSON, so
-//! fields of a newer node pass through.
+//! Handlers know only their own node. This layer runs a request on several nodes and combines the
+//! answers as JSON, so fields of a newer node pass through.
 
 mod answers;
 mod calls;
@@ -93,7 +93,8 @@ struct Scope {
 }
 
 impl Scope {
-    /// `on_all` and `named` are the parameters `cluster` and `node`. `owner` is the node in an id such as `7@b`.
+    /// `on_all` and `named` are the parameters `cluster` and `node`. `owner` is the node in an id
+    /// such as `7@b`.
     fn new(
         nodes: &Nodes,
         reach: Reach,
@@ -117,7 +118,8 @@ impl Scope {
             return Err(invalid_parameter(CLUSTER, "true", rule));
         }
 
-        // An id with a node is forwarded even to this node, because the route was matched with `@NODE` in its path.
+        // An id with a node is forwarded even to this node, because the route was matched with
+        // `@NODE` in its path.
         let remote = target.filter(|node| owner.is_some() || **node != nodes.app.node.name);
         Ok(Scope {
             needs_all,
@@ -199,7 +201,8 @@ impl ClusterRequest {
 
     /// Returns whether this node's handler gives the whole answer.
     fn stays_here(&self) -> bool {
-        // The nodes of a database find branches through it, which also tells whether a node that is down has any.
+        // The nodes of a database find branches through it, which also tells whether a node that is
+        // down has any.
         let is_in_database = self.nodes.app.node.holder.get().is_some()
             && self.route.starts_with("/api/v1/transactions")
             && self.query.get("kind").is_none_or(|kind| kind != "local");
@@ -239,6 +242,7 @@ impl ClusterRequest {
             changes::prepare(&self.route, &mut call)?;
             head.uri = call.uri.parse().map_err(|_| Problem::unexpected_reply())?;
         }
+
         let local = self.run_here(Request::from_parts(head, body.into()), next);
         self.combine(local, &call).await
     }
@@ -297,6 +301,7 @@ fn with_parameter(uri: &str, key: &str, value: Option<&str>) -> String {
             .append_pair(key, value)
             .finish()
     });
+
     let is_kept =
         |pair: &&str| form_urlencoded::parse(pair.as_bytes()).any(|(name, _)| name != key);
     let query = Vec::from_iter(query.split('&').filter(is_kept).chain(added.as_deref())).join("&");
@@ -322,12 +327,14 @@ fn segment(route: &str, uri: &str, placeholder: &str) -> Option<(usize, String)>
     Some((index, text.into()))
 }
 
-/// Returns whether the path has a sequence number. Each node numbers its own messages, so that number must never be tried on another node.
+/// Returns whether the path has a sequence number. Each node numbers its own messages, so that
+/// number must never be tried on another node.
 fn names_sequence(route: &str, uri: &str) -> bool {
     segment(route, uri, "{sequence}").is_some_and(|(_, text)| text.parse::<u64>().is_ok())
 }
 
-/// Removes the node from an id such as `7@b`, in the path or in the parameter `connection`. Returns the new URI and that node.
+/// Removes the node from an id such as `7@b`, in the path or in the parameter `connection`. Returns
+/// the new URI and that node.
 fn take_owner(nodes: &Nodes, route: &str, uri: &str) -> (String, Option<String>) {
     let in_path = segment(route, uri, "{id}").or_else(|| segment(route, uri, "{sequence}"));
     let (index, text) = in_path.unzip();
@@ -345,6 +352,7 @@ fn take_owner(nodes: &Nodes, route: &str, uri: &str) -> (String, Option<String>)
             Some(node.into()),
         );
     };
+
     let (path, query) = uri.split_at(uri.find('?').unwrap_or(uri.len()));
     let mut segments: Vec<_> = path.split('/').collect();
     if let Some(segment) = segments.get_mut(index) {

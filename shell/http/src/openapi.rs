@@ -1,4 +1,5 @@
-//! Generates `openapi.json` from the handlers and their types. Only tests compile this, because it is slow to build.
+//! Generates `openapi.json` from the handlers and their types. Only tests compile this, because it
+//! is slow to build.
 
 use crate::access::Rule;
 use crate::nodes::Reach;
@@ -9,8 +10,9 @@ use utoipa::openapi::path::Operation;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{Content, Ref, RefOr, ResponseBuilder};
 
-const DESCRIPTION: &str = "Requests and responses are JSON with snake_case names. IDs are strings. Errors are RFC 9457 \
-                           problem documents with a stable `code`. Lists are paged with `limit` and `after`.";
+const DESCRIPTION: &str = "Requests and responses are JSON with snake_case names. IDs are \
+                           strings. Errors are RFC 9457 problem documents with a stable `code`. \
+                           Lists are paged with `limit` and `after`.";
 
 #[test]
 fn the_stored_document_is_current() {
@@ -27,6 +29,7 @@ fn generate() -> serde_json::Value {
     let mut api = crate::routes::Api::openapi();
     api.info.title = "Packhorse management API".into();
     api.info.description = Some(DESCRIPTION.into());
+
     let problem = ResponseBuilder::new()
         .description("The request failed")
         .content(
@@ -37,6 +40,7 @@ fn generate() -> serde_json::Value {
         .get_or_insert_default()
         .responses
         .insert("Problem".into(), problem.into());
+
     for (name, scheme) in [
         ("basic", HttpAuthScheme::Basic),
         ("bearer", HttpAuthScheme::Bearer),
@@ -48,6 +52,7 @@ fn generate() -> serde_json::Value {
             .get_or_insert_default()
             .push(SecurityRequirement::new(name, Vec::<String>::new()));
     }
+
     for (path, item) in &mut api.paths.paths {
         let methods = [
             Method::GET,
@@ -56,6 +61,7 @@ fn generate() -> serde_json::Value {
             Method::DELETE,
             Method::PATCH,
         ];
+
         let operations = [
             &mut item.get,
             &mut item.put,
@@ -63,12 +69,14 @@ fn generate() -> serde_json::Value {
             &mut item.delete,
             &mut item.patch,
         ];
+
         for (method, operation) in methods.iter().zip(operations) {
             if let Some(operation) = operation {
                 complete(operation, method, path);
             }
         }
     }
+
     let mut document = serde_json::to_value(api).expect("all keys of the document are strings");
     describe_cluster(&mut document);
     document
@@ -76,11 +84,21 @@ fn generate() -> serde_json::Value {
 
 /// Adds the parameters and fields that [`crate::nodes`] handles for many routes.
 fn describe_cluster(document: &mut serde_json::Value) {
-    let parameter = |name, kind, text| json!({ "name": name, "in": "query", "required": false, "description": text, "schema": { "type": kind } });
+    let parameter = |name, kind, text| {
+        json!({
+            "name": name,
+            "in": "query",
+            "required": false,
+            "description": text,
+            "schema": { "type": kind },
+        })
+    };
+
     for (method, path, _) in crate::routes::RULES {
         let Some(reach) = Reach::of(&method.parse().unwrap(), path) else {
             continue;
         };
+
         let operation = &mut document["paths"][path][method.to_lowercase()];
         let mut parameters = packhorse_api::nodes::items(&operation["parameters"]).to_vec();
         parameters.push(parameter(
@@ -88,6 +106,7 @@ fn describe_cluster(document: &mut serde_json::Value) {
             "string",
             "Run the request only on this node of the cluster",
         ));
+
         let text = if reach == Reach::Change {
             "Act on every node"
         } else {
@@ -96,6 +115,7 @@ fn describe_cluster(document: &mut serde_json::Value) {
         if reach != Reach::One {
             parameters.push(parameter("cluster", "boolean", text));
         }
+
         operation["parameters"] = parameters.into();
         let body = operation
             .pointer("/responses/200/content/application~1json/schema/$ref")
@@ -113,6 +133,7 @@ fn describe_cluster(document: &mut serde_json::Value) {
             schema["properties"]["cluster"] = json!({ "$ref": "#/components/schemas/ClusterView" });
         }
     }
+
     let outcome =
         json!({ "type": "string", "enum": ["ok", "absent", "unknown", "running", "failed"] });
     let node =
@@ -137,17 +158,22 @@ fn complete(operation: &mut Operation, method: &Method, path: &str) {
         .responses
         .responses
         .insert(status.into(), Ref::from_response_name("Problem").into());
+
     // `Option` in the attribute would also allow the body `null`, which the API rejects.
     if let Some(RefOr::T(body)) = &mut operation.request_body
         && (path.ends_with("/{name}") || path.ends_with("/forget") || path.ends_with("/retry"))
     {
         body.required = None;
     }
-    // Client generators name classes and methods after these, so Rust names must not leak into them.
-    (operation.tags, operation.operation_id) = (None, None);
+
+    // Client generators name classes and methods after these, so Rust names must not leak into
+    // them.
+    operation.tags = None;
+    operation.operation_id = None;
     let Some(rule) = Rule::of(method, path) else {
         return;
     };
+
     operation
         .extensions
         .get_or_insert_default()

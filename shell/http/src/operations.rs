@@ -1,7 +1,7 @@
 //! `/api/v1/operations`: long operations, their progress and their cancellation.
 //!
-//! An operation is a task that gives the broker one bounded command at a time. It outlives its request, but not the
-//! process.
+//! An operation is a task that gives the broker one bounded command at a time. It outlives its
+//! request, but not the process.
 
 use crate::access::Caller;
 use crate::api::{Answer, App, Shared, StatusAnswer};
@@ -63,7 +63,8 @@ impl Progress {
         let running = all.values().filter(|progress| progress.is_running());
         if running.count() >= MAX_RUNNING {
             let detail = format!(
-                "{MAX_RUNNING} operations are running, which is the limit; wait for one, or cancel it"
+                "{MAX_RUNNING} operations are running, which is the limit; wait for one, or \
+                 cancel it"
             );
             return Err(Problem::new(
                 StatusCode::TOO_MANY_REQUESTS,
@@ -71,12 +72,14 @@ impl Progress {
                 detail,
             ));
         }
+
         let id = all.last_key_value().map_or(1, |(last, _)| last + 1);
         if all.len() >= MAX_LISTED {
             // Only the first match is removed, which is the oldest finished operation.
             all.extract_if(.., |_, progress| !progress.is_running())
                 .next();
         }
+
         let operation = Operation {
             id: id.to_string(),
             kind,
@@ -91,6 +94,7 @@ impl Progress {
             detail: None,
             elapsed_ms: 0,
         };
+
         let record = Record {
             operation,
             owner: queue.user.clone(),
@@ -136,10 +140,11 @@ impl Progress {
         self.update(|operation| match result {
             Ok(()) => operation.state = state,
             Err(problem) => {
-                (operation.state, operation.detail) =
-                    (OperationState::Failed, Some(problem.detail.clone()))
+                operation.state = OperationState::Failed;
+                operation.detail = Some(problem.detail.clone());
             }
         });
+
         let Operation {
             id,
             kind,
@@ -151,6 +156,7 @@ impl Progress {
             skipped,
             ..
         } = self.report();
+
         let what = format!("operation {id} ({kind}) {state}");
         tracing::info!(target: "audit", user, queue, to = target, messages, skipped, "audit: {what}");
     }
@@ -211,7 +217,8 @@ type Work = BoxFuture<'static, Result<(), Problem>>;
 
 pub(crate) type Started = StatusAnswer<Operation>;
 
-/// Runs `work` in the background. If it fails within the wait and has changed nothing, the request fails.
+/// Runs `work` in the background. If it fails within the wait and has changed nothing, the request
+/// fails.
 pub(crate) async fn run(progress: Progress, wait: Wait, work: Work) -> Started {
     let task = spawn(progress.clone(), work);
     let Ok(joined) = tokio::time::timeout(wait.duration_or(MAX_WAIT_MS), task).await else {
@@ -227,7 +234,8 @@ pub(crate) async fn run(progress: Progress, wait: Wait, work: Work) -> Started {
     Ok((StatusCode::OK, Json(operation)))
 }
 
-/// Like [`run`], but answers 200 only if all the work is done, and 202 only if the request has limited the wait.
+/// Like [`run`], but answers 200 only if all the work is done, and 202 only if the request has
+/// limited the wait.
 pub(crate) async fn complete(progress: Progress, wait: Wait, work: Work) -> Started {
     let limit = if wait.wait.is_some() {
         wait.duration_or(0)
@@ -301,7 +309,8 @@ pub(crate) async fn get_operation(State(app): Shared, request: ApiRequest) -> An
     responses((status = 200, body = Operation, description = "The operation"))
 ))]
 pub(crate) async fn cancel_operation(State(app): Shared, request: ApiRequest) -> Answer<Operation> {
-    let (progress, wait) = (find(&app, &request)?, Wait::parse(&request.query)?);
+    let progress = find(&app, &request)?;
+    let wait = Wait::parse(&request.query)?;
     progress
         .0
         .send_modify(|record| record.cancel_requested = true);

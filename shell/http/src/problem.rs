@@ -81,8 +81,8 @@ impl From<packhorse_access::Error> for Problem {
 impl From<NoAnswer> for Problem {
     fn from(timeout: NoAnswer) -> Problem {
         let detail = format!(
-            "the shard did not answer within {} ms and may be waiting for the store; check the alarms in \
-             `packhorse status`; the command may still take effect",
+            "the shard did not answer within {} ms and may be waiting for the store; check the \
+             alarms in `packhorse status`; the command may still take effect",
             timeout.waited.as_millis()
         );
         Problem::new(StatusCode::GATEWAY_TIMEOUT, "no-answer", detail)
@@ -103,7 +103,8 @@ impl Problem {
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let (status, document) = (self.status, self.document());
+        let status = self.status;
+        let document = self.document();
         let mut body = serde_json::to_vec(&document).expect("a flat document of texts");
         body.push(b'\n');
         let kind = HeaderValue::from_static("application/problem+json");

@@ -42,9 +42,11 @@ pub(crate) async fn purge_queue(
     State(app): Shared,
     mut request: ApiRequest,
 ) -> Result<Response, Problem> {
-    let (name, wait) = (request.name()?, Wait::take(&mut request.query)?);
+    let name = request.name()?;
+    let wait = Wait::take(&mut request.query)?;
     let (force, by) = forced(&request)?;
     ready(&app)?;
+
     let queue = QueueHandle::new(app.clone(), &request.caller, resolve(&app, &name).await?);
     let removed = |messages| {
         Json(Removed {
@@ -53,6 +55,7 @@ pub(crate) async fn purge_queue(
         })
         .into_response()
     };
+
     // Only a forced purge may roll back in-doubt work.
     let by = if force { by } else { None };
     let command = request.caller.command(Command::QueuePurge { name, by });
@@ -68,6 +71,7 @@ pub(crate) async fn purge_queue(
         }
     };
     let work = Box::pin(follow(queue.clone(), purge, progress.clone()));
+
     match operations::complete(progress, wait, work).await? {
         (StatusCode::OK, Json(operation)) => Ok(removed(operation.messages)),
         running => Ok(running.into_response()),
@@ -90,7 +94,8 @@ async fn follow(queue: QueueHandle, mut purge: Waiting, progress: Progress) -> R
 
         if let Some(messages) = poll(&mut purge).await? {
             progress.update(|operation| {
-                (operation.scanned, operation.messages) = (messages, messages);
+                operation.scanned = messages;
+                operation.messages = messages;
                 operation.total = operation.total.max(messages);
             });
             return Ok(());

@@ -1,4 +1,5 @@
-//! `/api/v1/queues`. Names and addresses go to the broker unchanged, because only the broker can resolve them.
+//! `/api/v1/queues`. Names and addresses go to the broker unchanged, because only the broker can
+//! resolve them.
 
 use crate::api::{Answer, App, Shared, StatusAnswer, created_if, ready, refusal};
 use crate::arguments::{Body, audit_record};
@@ -15,7 +16,8 @@ use packhorse_api::transactions::DecisionArguments;
 use packhorse_broker::{By, Command, QueueReport, Reply};
 use packhorse_model::{Address, ShardId, sort_by};
 
-/// Returns the name of the queue that `address` refers to, or `address` itself if there is no such queue.
+/// Returns the name of the queue that `address` refers to, or `address` itself if there is no such
+/// queue.
 pub(crate) async fn resolve(app: &App, address: &str) -> Result<String, Problem> {
     let is_address =
         matches!(Address::parse(address), Ok(Address::Queue(name)) if name.as_str() != address);
@@ -45,21 +47,23 @@ pub(crate) async fn list_queues(State(app): Shared, request: ApiRequest) -> Answ
     request.query.allow(&["limit", "after"])?;
     let limit = request.query.limit()?;
     let after = request.query.given("after").cloned();
+
     // The page is the first `limit` names among the pages of all shards.
-    let (mut reports, mut more) = (Vec::new(), false);
-    for reply in app
-        .ask_each(request.caller.command(Command::QueueList { after, limit }))
-        .await?
-    {
+    let mut reports = Vec::new();
+    let mut more = false;
+    let command = request.caller.command(Command::QueueList { after, limit });
+    for reply in app.ask_each(command).await? {
         let Reply::Queues(page) = reply else {
             return Err(refusal(reply));
         };
         more |= page.more;
         reports.extend(page.queues);
     }
+
     sort_by(&mut reports, |a, b| a.name.cmp(&b.name));
     more |= reports.len() > limit;
     reports.truncate(limit);
+
     let next = next_cursor(&reports, more, |report| &report.name);
     Ok(Json(QueuePage {
         queues: describe_all(&app, reports).await?,
@@ -95,10 +99,8 @@ pub(crate) async fn describe(app: &App, report: QueueReport) -> Result<Queue, Pr
 pub(crate) async fn get_queue(State(app): Shared, request: ApiRequest) -> Answer<Queue> {
     let name = request.name()?;
     request.query.allow(&[])?;
-    match app
-        .ask(request.caller.command(Command::QueueGet { name }))
-        .await?
-    {
+    let command = request.caller.command(Command::QueueGet { name });
+    match app.ask(command).await? {
         Reply::Queue(report) => Ok(Json(describe(&app, *report).await?)),
         other => Err(refusal(other)),
     }
@@ -147,15 +149,12 @@ pub(crate) async fn delete_queue(State(app): Shared, request: ApiRequest) -> Ans
     let name = request.name()?;
     let (force, by) = forced(&request)?;
     ready(&app)?;
+
     let resolved = resolve(&app, &name).await?;
-    match app
-        .ask(
-            request
-                .caller
-                .command(Command::QueueDelete { name, force, by }),
-        )
-        .await?
-    {
+    let command = request
+        .caller
+        .command(Command::QueueDelete { name, force, by });
+    match app.ask(command).await? {
         Reply::Deleted { messages } => Ok(Json(Removed {
             name: resolved,
             messages,
@@ -164,7 +163,8 @@ pub(crate) async fn delete_queue(State(app): Shared, request: ApiRequest) -> Ans
     }
 }
 
-/// Reads `force` and the audit record, which the broker requires if in-doubt branches have work in the queue.
+/// Reads `force` and the audit record, which the broker requires if in-doubt branches have work in
+/// the queue.
 pub(crate) fn forced(
     ApiRequest { caller, query, .. }: &ApiRequest,
 ) -> Result<(bool, Option<By>), Problem> {

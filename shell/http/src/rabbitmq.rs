@@ -1,4 +1,5 @@
-//! The part of RabbitMQ's HTTP API that autoscalers, monitors and test suites use (`docs/protocols/rabbitmq.md`).
+//! The part of RabbitMQ's HTTP API that autoscalers, monitors and test suites use
+//! (`docs/protocols/rabbitmq.md`).
 
 mod call;
 mod exchanges;
@@ -92,7 +93,8 @@ fn error_response(Problem { status, detail, .. }: Problem) -> Response {
 }
 
 async fn run(server: Arc<Server>, request: Request) -> Result<Response, Problem> {
-    let (method, uri) = (request.method().clone(), request.uri().clone());
+    let method = request.method().clone();
+    let uri = request.uri().clone();
     let names = uri
         .path()
         .trim_end_matches('/')
@@ -102,10 +104,8 @@ async fn run(server: Arc<Server>, request: Request) -> Result<Response, Problem>
     let names: Vec<_> = names
         .collect::<Result<_, _>>()
         .map_err(|_| Problem::bad("invalid-name", "the path must be UTF-8"))?;
-    let (path, call) = (
-        Vec::from_iter(names.iter().map(|name| &**name)),
-        &Call::read(server, request).await?,
-    );
+    let path = Vec::from_iter(names.iter().map(|name| &**name));
+    let call = &Call::read(server, request).await?;
     let status = match (method.as_str(), &path[..]) {
         ("GET" | "HEAD", path) if let Some(answer) = read(call, path).await? => {
             return Ok(Json(answer).into_response());
@@ -159,6 +159,7 @@ async fn run(server: Arc<Server>, request: Request) -> Result<Response, Problem>
             ));
         }
     };
+
     // RabbitMQ answers a change with 204, unless it has created something.
     if status == StatusCode::OK {
         return Ok(StatusCode::NO_CONTENT.into_response());

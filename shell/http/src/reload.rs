@@ -13,7 +13,8 @@ use tokio::sync::oneshot;
 pub struct ReloadRequest(oneshot::Sender<Result<Vec<String>, String>>);
 
 impl ReloadRequest {
-    /// Answers with the changed settings that need a restart, or with the reason why nothing was reloaded.
+    /// Answers with the changed settings that need a restart, or with the reason why nothing was
+    /// reloaded.
     pub fn finish(self, result: Result<Vec<String>, String>) {
         // The client may have disconnected.
         let _ = self.0.send(result);
@@ -29,6 +30,7 @@ pub(crate) async fn reload(State(app): Shared) -> Answer<Reloaded> {
     if app.node.phase() != Phase::Standby {
         ready(&app)?;
     }
+
     let (sender, result) = oneshot::channel();
     app.node.request_reload(ReloadRequest(sender));
     match result.await {

@@ -1,5 +1,5 @@
-//! Turns the reports of shards into the status and into queues. Ids become strings, because they exceed what JSON numbers
-//! hold exactly in many languages.
+//! Turns the reports of shards into the status and into queues. Ids become strings, because they
+//! exceed what JSON numbers hold exactly in many languages.
 
 use packhorse_api::queues::{Counts, Queue, QueueLimit};
 use packhorse_api::status::Store;
@@ -78,10 +78,11 @@ pub(crate) fn sum(reports: Vec<ShardReport>) -> ShardReport {
         all.queues += report.queues;
         all.memory_bytes += report.memory_bytes;
         all.totals.add(&report.totals);
-        report
-            .discards
-            .iter()
-            .for_each(|(reason, count)| all.discards.add(reason, count));
+
+        for (reason, count) in report.discards.iter() {
+            all.discards.add(reason, count);
+        }
+
         all.store = report.store;
         all.transactions.add(&report.transactions);
         all.blocked.extend(report.blocked);
@@ -94,6 +95,7 @@ pub(crate) fn sum(reports: Vec<ShardReport>) -> ShardReport {
             }
         }
     }
+
     QueueInDoubt::keep_most(&mut all.in_doubt);
     all
 }

@@ -1,4 +1,5 @@
-//! What a handler reads from the head of a request: the caller, the names in the path, and the query.
+//! What a handler reads from the head of a request: the caller, the names in the path, and the
+//! query.
 
 use crate::access::Caller;
 use crate::problem::Problem;
@@ -52,10 +53,8 @@ impl ApiRequest {
     /// Returns the only parameter of the route.
     pub(crate) fn name(&self) -> Result<String, Problem> {
         let invalid = |problem: Problem| {
-            Problem::bad(
-                problem.code,
-                format!("the name in the path: {}", problem.detail),
-            )
+            let detail = format!("the name in the path: {}", problem.detail);
+            Problem::bad(problem.code, detail)
         };
         self.names().map(|[name]| name).map_err(invalid)
     }
@@ -73,20 +72,20 @@ impl Parameters {
         )
     }
 
-    /// Rejects parameters that are not `known`. An ignored one would look like a filter that matches everything.
+    /// Rejects parameters that are not `known`. An ignored one would look like a filter that
+    /// matches everything.
     pub(crate) fn allow(&self, known: &[&str]) -> Result<(), Problem> {
         let Some(unknown) = self.0.keys().find(|key| !known.contains(&key.as_str())) else {
             return Ok(());
         };
+
         let known = if known.is_empty() {
             "none".to_string()
         } else {
             known.join(", ")
         };
-        Err(Problem::bad(
-            "unknown-parameter",
-            format!("unknown parameter {unknown}; this resource takes {known}"),
-        ))
+        let detail = format!("unknown parameter {unknown}; this resource takes {known}");
+        Err(Problem::bad("unknown-parameter", detail))
     }
 
     pub(crate) fn get(&self, key: &str) -> Option<&String> {
@@ -112,6 +111,7 @@ impl Parameters {
         let Some(text) = self.get("limit") else {
             return Ok(PAGE);
         };
+
         match text.parse() {
             Ok(limit @ 1..=PAGE_MAX) => Ok(limit),
             _ => Err(invalid_parameter(
@@ -143,10 +143,8 @@ impl Parameters {
 }
 
 pub(crate) fn invalid_parameter(key: &str, value: &str, rule: &str) -> Problem {
-    Problem::bad(
-        "invalid-parameter",
-        format!("{key}={value}: must be {rule}"),
-    )
+    let detail = format!("{key}={value}: must be {rule}");
+    Problem::bad("invalid-parameter", detail)
 }
 
 /// Returns the `after` value for the next page: the key of this page's last item, if more follow.

@@ -34,7 +34,8 @@ pub(crate) struct Encrypted;
 /// Limits on the connections and the time that clients can use.
 #[derive(Clone, Copy, Debug)]
 pub struct HttpLimits {
-    /// Maximum open connections. A further one evicts a connection that has not logged in, or else gets 503.
+    /// Maximum open connections. A further one evicts a connection that has not logged in, or else
+    /// gets 503.
     pub connections: usize,
     /// Timeout for reading a request's head, and for an idle connection.
     pub head: Duration,
@@ -78,7 +79,8 @@ impl Server {
         Server::start_with_https(listener, None, gateway, node, limits)
     }
 
-    /// Like [`Server::start`], with an optional second listener for HTTPS. The limits cover both together.
+    /// Like [`Server::start`], with an optional second listener for HTTPS. The limits cover both
+    /// together.
     pub fn start_with_https(
         listener: std::net::TcpListener,
         https: Option<(std::net::TcpListener, SharedServerTls)>,
@@ -101,6 +103,7 @@ impl Server {
             Some((listener, tls)) => Some((adopt(listener)?, tls)),
             None => None,
         };
+
         let acceptor = Acceptor {
             plain: adopt(listener)?,
             https,
@@ -118,7 +121,8 @@ impl Server {
         Ok(Server { thread, stop })
     }
 
-    /// Stops accepting requests, and waits for the thread to end. Running requests may continue for [`HttpLimits::stop`].
+    /// Stops accepting requests, and waits for the thread to end. Running requests may continue for
+    /// [`HttpLimits::stop`].
     pub fn stop(self) {
         // Without a receiver the thread has ended already.
         let _ = self.stop.send(true);
@@ -157,10 +161,12 @@ async fn accept(
         else {
             continue;
         };
+
         // Without users nobody logs in, so a missing login is no reason for eviction.
         if tls.is_none() && node.access().is_open() {
             slot.keep();
         }
+
         let slot = Arc::new(slot);
         let connection = Connection {
             peer,
@@ -177,6 +183,7 @@ async fn accept(
             }
         });
     }
+
     drop(acceptor);
     let _ = tokio::time::timeout(limits.stop, slots.drain()).await;
 }
@@ -196,18 +203,17 @@ struct Connection {
 
 impl Connection {
     async fn run(self, stream: TcpStream, tls: Option<TlsAcceptor>) {
-        let (peer, layer) = (
-            self.peer,
-            if tls.is_some() {
-                Layer::Tls
-            } else {
-                Layer::Http
-            },
-        );
+        let peer = self.peer;
+        let layer = if tls.is_some() {
+            Layer::Tls
+        } else {
+            Layer::Http
+        };
         let stream = Monitored::new(stream, layer, peer, Some(self.limits.stall));
         let Some(tls) = tls else {
             return self.serve(Box::new(stream), None).await;
         };
+
         match tokio::time::timeout(self.limits.head, tls.accept(stream)).await {
             Ok(Ok(stream)) => {
                 let stream = Monitored::new(stream, Layer::HttpInTls, peer, None);
@@ -228,6 +234,7 @@ impl Connection {
             limits,
             mut stopped,
         } = self;
+
         let service = TowerToHyperService::new(router);
         let service = service_fn(move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(Peer(peer));
@@ -244,7 +251,9 @@ impl Connection {
                 .max_buf_size(HEAD_BYTES)
                 .serve_connection(TokioIo::new(stream), service)
         );
-        // An error means that the peer left, sent invalid HTTP or was too slow, which needs no action.
+
+        // An error means that the peer left, sent invalid HTTP or was too slow, which needs no
+        // action.
         tokio::select! {
             _ = connection.as_mut() => return,
             _ = stopped.wait_for(|stop| *stop) => connection.as_mut().graceful_shutdown(),

@@ -73,11 +73,10 @@ fn parse_body(content: Body) -> Result<Map<String, Value>, Problem> {
                 .iter()
                 .map(|setting| setting.name)
                 .collect();
-            Problem::bad(
-                "unknown-argument",
-                format!("unknown argument {key}; expected {}", known.join(", ")),
-            )
+            let detail = format!("unknown argument {key}; expected {}", known.join(", "));
+            Problem::bad("unknown-argument", detail)
         })?;
+
         let invalid =
             |rule: String| Problem::bad("invalid-argument", format!("{key} = {value}: {rule}"));
         let normal = match &value {
@@ -87,6 +86,7 @@ fn parse_body(content: Body) -> Result<Map<String, Value>, Problem> {
                 text => json_value(setting, &text),
             },
         };
+
         if fields.insert(setting.name.into(), normal).is_some() {
             return Err(invalid(
                 "the request already sets it under another name".into(),
@@ -113,7 +113,9 @@ pub(crate) fn declaration(name: String, content: Body) -> Result<Command, Proble
     let has_limit = ["max_messages", "max_bytes"]
         .iter()
         .any(|key| fields.get(*key).is_some_and(Value::is_u64));
-    // Beside a limit, `QueuePut` cannot tell a chosen `block` from the default, which an address rule overrides.
+
+    // Beside a limit, `QueuePut` cannot tell a chosen `block` from the default, which an address
+    // rule overrides.
     let chooses_block = has_limit && fields.get("full").is_some_and(|full| full == "block");
     let fits_queue_put = fields
         .iter()
@@ -124,6 +126,7 @@ pub(crate) fn declaration(name: String, content: Body) -> Result<Command, Proble
             patch: QueueArguments::from_object(fields)?.into(),
         });
     }
+
     Ok(Command::Settings(SettingsCommand::Declare {
         name,
         own: to_patch(&fields)?,
@@ -167,10 +170,12 @@ pub(crate) async fn get_address(
         name: request.name()?,
     });
     request.query.allow(&[])?;
+
     let reply = app.ask(request.caller.command(command)).await?;
     let Reply::Settings(report) = reply else {
         return Err(refusal(reply));
     };
+
     Ok(Json(AddressSettings {
         settings: of_policy(&report.policy, |_| true),
         matches: report.rules.iter().map(address_pattern).collect(),
@@ -207,6 +212,7 @@ pub(crate) async fn update_queue(
         set: to_patch(&fields)?,
         unset,
     });
+
     match app.ask(request.caller.command(command)).await? {
         Reply::Changed { queue } => Ok(Json(crate::queues::describe(&app, *queue).await?)),
         other => Err(refusal(other)),

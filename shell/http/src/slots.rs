@@ -1,4 +1,5 @@
-//! The connection limit. At the limit, a new connection replaces one that has had time to log in and has not.
+//! The connection limit. At the limit, a new connection replaces one that has had time to log in
+//! and has not.
 
 use packhorse_tls::Pending;
 use std::net::IpAddr;
@@ -7,7 +8,8 @@ use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-/// How long a new connection is safe from eviction. Without this, a flood would evict every client before its login.
+/// How long a new connection is safe from eviction. Without this, a flood would evict every client
+/// before its login.
 const GRACE: Duration = Duration::from_millis(250);
 /// How long a connection that has sent credentials is safe from eviction.
 const LOGIN_GRACE: Duration = Duration::from_secs(1);
@@ -30,7 +32,8 @@ impl Candidates {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Evicts a connection if its grace has ended. Returns when to try again, or `None` without candidates.
+    /// Evicts a connection if its grace has ended. Returns when to try again, or `None` without
+    /// candidates.
     fn evict(&self, now: Instant, has_backlog: bool) -> Option<Instant> {
         let mut pending = self.lock();
         let id = pending.next_to_evict()?;
@@ -43,6 +46,7 @@ impl Candidates {
         if now < candidate.accepted + grace {
             return Some(now + RECHECK);
         }
+
         pending.remove(id)?.evict.notify_one();
         Some(now + GRACE)
     }
@@ -77,6 +81,7 @@ impl Slots {
             let freed = tokio::time::timeout_at(retry_at, Arc::clone(&self.free).acquire_owned());
             permit = freed.await.ok().and_then(Result::ok);
         }
+
         self.last_id += 1;
         let evicted = Arc::default();
         let candidate = Candidate {
@@ -85,6 +90,7 @@ impl Slots {
             evict: Arc::clone(&evicted),
         };
         self.candidates.lock().insert(self.last_id, peer, candidate);
+
         Some(Slot {
             id: self.last_id,
             candidates: self.candidates.clone(),
@@ -140,7 +146,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_is_safe_while_it_logs_in_and_afterwards() {
-        let (mut slots, peer) = (Slots::new(1), IpAddr::from([127, 0, 0, 1]));
+        let mut slots = Slots::new(1);
+        let peer = IpAddr::from([127, 0, 0, 1]);
         for (logs_in, has_backlog, grace) in [
             (false, true, GRACE),
             (true, false, LOGIN_GRACE),
@@ -157,6 +164,7 @@ mod tests {
             }
             slot.evicted().await;
         }
+
         let slot = slots.take(peer, || false).await.unwrap();
         slot.keep();
         assert!(slots.take(peer, || false).await.is_none());

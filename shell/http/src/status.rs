@@ -87,6 +87,7 @@ pub(crate) async fn status(State(app): Shared) -> Answer<Status> {
         Phase::Ready => (BrokerState::Ready, node_report(&app).await?),
         Phase::Stopping => (BrokerState::Stopping, node_report(&app).await?),
     };
+
     let directory = node.directory.get();
     let status = Status {
         version: env!("CARGO_PKG_VERSION").into(),
@@ -218,6 +219,7 @@ pub(crate) async fn node_report(app: &App) -> Result<ShardReport, Problem> {
         };
         reports.push(*report);
     }
+
     let mut report = render::sum(reports);
     report.alarms.extend(app.node.database_alarms());
     if let Some(directory) = app.node.directory.get() {

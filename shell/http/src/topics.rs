@@ -64,6 +64,7 @@ pub(crate) async fn list_topics(State(app): Shared, request: ApiRequest) -> Answ
     let TopicReply::Topics(reports, more) = ask(&app, &request.caller, command).await? else {
         return Err(Problem::unexpected_reply());
     };
+
     let next = next_cursor(&reports, more, |report| &report.name);
     Ok(Json(TopicPage {
         topics: reports.into_iter().map(shapes::topic).collect(),
@@ -109,17 +110,11 @@ pub(crate) async fn put_topic(State(app): Shared, request: ApiRequest) -> Status
 ))]
 pub(crate) async fn delete_topic(State(app): Shared, request: ApiRequest) -> Answer<Removed> {
     let (force, _) = forced(&request)?;
-    removed(
-        ask(
-            &app,
-            &request.caller,
-            TopicCommand::Delete {
-                name: request.name()?,
-                force,
-            },
-        )
-        .await?,
-    )
+    let command = TopicCommand::Delete {
+        name: request.name()?,
+        force,
+    };
+    removed(ask(&app, &request.caller, command).await?)
 }
 
 /// List subscriptions in the order of their queues' names
@@ -147,6 +142,7 @@ pub(crate) async fn list_subscriptions(
     else {
         return Err(Problem::unexpected_reply());
     };
+
     let next = next_cursor(&reports, more, |report| &report.queue);
     Ok(Json(SubscriptionPage {
         subscriptions: reports.into_iter().map(shapes::subscription).collect(),
@@ -172,14 +168,8 @@ pub(crate) async fn create_subscription(
 ) -> StatusAnswer<Subscription> {
     request.query.allow(&[])?;
     let definition = subscription_definition(SubscriptionArguments::parse(content)?)?;
-    subscription(
-        ask(
-            &app,
-            &request.caller,
-            TopicCommand::SubscriptionPut(definition),
-        )
-        .await?,
-    )
+    let command = TopicCommand::SubscriptionPut(definition);
+    subscription(ask(&app, &request.caller, command).await?)
 }
 
 /// Get a subscription
@@ -193,14 +183,8 @@ pub(crate) async fn get_subscription(
     request: ApiRequest,
 ) -> StatusAnswer<Subscription> {
     request.query.allow(&[])?;
-    subscription(
-        ask(
-            &app,
-            &request.caller,
-            TopicCommand::SubscriptionGet(request.name()?),
-        )
-        .await?,
-    )
+    let command = TopicCommand::SubscriptionGet(request.name()?);
+    subscription(ask(&app, &request.caller, command).await?)
 }
 
 /// Delete a subscription
@@ -217,15 +201,9 @@ pub(crate) async fn delete_subscription(
     request: ApiRequest,
 ) -> Answer<Removed> {
     let (force, _) = forced(&request)?;
-    removed(
-        ask(
-            &app,
-            &request.caller,
-            TopicCommand::SubscriptionDelete {
-                name: request.name()?,
-                force,
-            },
-        )
-        .await?,
-    )
+    let command = TopicCommand::SubscriptionDelete {
+        name: request.name()?,
+        force,
+    };
+    removed(ask(&app, &request.caller, command).await?)
 }

@@ -31,15 +31,18 @@ pub(crate) async fn export(app: Arc<App>) {
     else {
         return;
     };
+
     let mut losses = Losses {
         total: 0,
         log_at: Instant::now(),
     };
+
     loop {
         sleep(POLL_INTERVAL).await;
         if ready(&app).is_err() {
             continue;
         }
+
         let replies = app.gateway.ask_each(Command::TakeSpans).await;
         for reply in replies.unwrap_or_default() {
             let Reply::Spans(taken) = reply else { continue };

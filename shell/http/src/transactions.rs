@@ -67,6 +67,7 @@ pub(crate) async fn list_transactions(
         }
         return local_transactions(&app, limit).await.map(Json);
     }
+
     let after = request
         .query
         .given("after")
@@ -76,14 +77,13 @@ pub(crate) async fn list_transactions(
         .query
         .get("state")
         .map_or(Ok(Vec::new()), |text| states(text))?;
-    match app
-        .ask(Command::TxList {
-            after,
-            states,
-            limit,
-        })
-        .await?
-    {
+    let command = Command::TxList {
+        after,
+        states,
+        limit,
+    };
+
+    match app.ask(command).await? {
         Reply::Transactions(TxPage { transactions, next }) => {
             Ok(Json(shapes::page(transactions, next)))
         }
@@ -100,6 +100,7 @@ async fn local_transactions(app: &App, limit: usize) -> Result<TransactionPage, 
         };
         all.extend(page.transactions);
     }
+
     sort_by_key(&mut all, |report| report.view.txn);
     let more = all.len() > limit;
     all.truncate(limit);
@@ -131,10 +132,12 @@ pub(crate) async fn get_transaction(State(app): Shared, request: ApiRequest) -> 
             position: 0,
         },
     };
+
     let reply = app.ask(Command::TxShow { xid }).await?;
     let Reply::Transaction(report) = reply else {
         return Err(refusal(reply));
     };
+
     let only_queue = match request.query.get("queue") {
         Some(address) => Some(crate::queues::resolve(&app, address).await?),
         None => None,
@@ -163,6 +166,7 @@ async fn read_contents(
     let mut remaining = limit;
     let mut next = None;
     let mut from = start.position;
+
     // A branch that an operator has decided has only its statistics left.
     let has_messages = report.view.state.heuristic().is_none();
     for part in report
@@ -173,6 +177,7 @@ async fn read_contents(
         if only_queue.is_some() && part.name != only_queue {
             continue;
         }
+
         if part.queue != start.queue {
             from = 0;
         }
@@ -180,6 +185,7 @@ async fn read_contents(
             next = Some(format!("{}:0", part.queue));
             break;
         }
+
         let command = Command::TxPart {
             txn: report.view.txn,
             queue: part.queue,
@@ -192,6 +198,7 @@ async fn read_contents(
             Reply::Refused(_) => continue,
             other => return Err(refusal(other)),
         };
+
         let found = page.messages.len();
         remaining -= found.min(remaining);
         contents.push(Contents {
@@ -199,11 +206,13 @@ async fn read_contents(
             queue_id: part.queue.to_string(),
             messages: page.messages.into_iter().map(shapes::message).collect(),
         });
+
         if page.more {
             next = Some(format!("{}:{}", part.queue, from + found as u64));
             break;
         }
     }
+
     Ok(Shown {
         transaction: shapes::transaction(report),
         contents,
@@ -258,23 +267,25 @@ async fn decide(
     let xid = xid(&request)?;
     request.query.allow(&[])?;
     json_only(&headers)?;
+
     let DecisionArguments { who, reason } = audit_record(DecisionArguments::parse(body)?)?;
     if reason.is_none() && act != TxAct::Forget {
-        let detail = "a decision needs a reason: send {\"reason\": \"…\"}; it is kept with the branch, and in the log";
+        let detail = "a decision needs a reason: send {\"reason\": \"…\"}; it is kept with the \
+                      branch, and in the log";
         return Err(Problem::bad("reason-missing", detail));
     }
+
     let by = By {
         who: request.caller.who(who),
         reason: reason.unwrap_or_default(),
     };
-    match app
-        .ask(Command::TxDecide {
-            xid: xid.clone(),
-            act,
-            by,
-        })
-        .await?
-    {
+    let command = Command::TxDecide {
+        xid: xid.clone(),
+        act,
+        by,
+    };
+
+    match app.ask(command).await? {
         Reply::Decided { branch } => Ok(Json(Decided {
             xid: xid.to_string(),
             transaction: branch.map(|branch| shapes::transaction(*branch)),
@@ -283,7 +294,8 @@ async fn decide(
     }
 }
 
-/// Requires a JSON content type. A web page can post other types to any address without a CORS preflight.
+/// Requires a JSON content type. A web page can post other types to any address without a CORS
+/// preflight.
 fn json_only(headers: &HeaderMap) -> Result<(), Problem> {
     let kind = headers
         .get(header::CONTENT_TYPE)
@@ -293,6 +305,7 @@ fn json_only(headers: &HeaderMap) -> Result<(), Problem> {
     if media_type.trim().eq_ignore_ascii_case("application/json") {
         return Ok(());
     }
+
     let detail = format!("content-type {kind:?}: must be application/json");
     Err(Problem::new(
         StatusCode::UNSUPPORTED_MEDIA_TYPE,
@@ -303,10 +316,8 @@ fn json_only(headers: &HeaderMap) -> Result<(), Problem> {
 
 fn xid(request: &ApiRequest) -> Result<Xid, Problem> {
     let invalid = |problem: Problem| {
-        Problem::bad(
-            "invalid-xid",
-            format!("the xid in the path: {}", problem.detail),
-        )
+        let detail = format!("the xid in the path: {}", problem.detail);
+        Problem::bad("invalid-xid", detail)
     };
     let [xid] = request.names().map_err(invalid)?;
     parse(&xid)

@@ -1,4 +1,5 @@
-//! Request bodies that may be large: messages and definitions. They are read after the login, and few at a time.
+//! Request bodies that may be large: messages and definitions. They are read after the login, and
+//! few at a time.
 
 use crate::api::App;
 use crate::problem::Problem;
@@ -52,10 +53,8 @@ pub(crate) async fn object(app: &App, body: Body) -> Result<Map<String, Value>, 
     match bytes.strip_prefix(BOM).unwrap_or(&bytes).trim_ascii() {
         [] => Ok(Map::new()),
         json => serde_json::from_slice(json).map_err(|error| {
-            Problem::bad(
-                "invalid-body",
-                format!("the body is not a JSON object: {error}"),
-            )
+            let detail = format!("the body is not a JSON object: {error}");
+            Problem::bad("invalid-body", detail)
         }),
     }
 }

@@ -1,4 +1,5 @@
-//! `/api/v1/users`, and what it shares with permissions and tokens. None of these routes needs a running broker.
+//! `/api/v1/users`, and what it shares with permissions and tokens. None of these routes needs a
+//! running broker.
 
 pub(crate) mod permissions;
 pub(crate) mod shapes;
@@ -21,7 +22,8 @@ use packhorse_auth::{Accounts, hash_password, new_user_id};
 use std::io;
 use std::sync::Arc;
 
-/// Answers one request about users, permissions or tokens without a server or a login. Returns the status and body.
+/// Answers one request about users, permissions or tokens without a server or a login. Returns the
+/// status and body.
 pub fn offline_request(
     accounts: Accounts,
     method: &str,
@@ -40,6 +42,7 @@ pub fn offline_request(
         &Channel::default(),
         &head,
     );
+
     head.extensions.insert(caller);
     let router = Router::new().nest("/api/v1", crate::routes::users());
     let router = router
@@ -74,10 +77,8 @@ fn find(request: &ApiRequest) -> Result<User, Problem> {
 
 fn page(ApiRequest { caller, query, .. }: &ApiRequest) -> Result<UserPage, Problem> {
     query.allow(&["limit", "after"])?;
-    let (access, after) = (
-        caller.accounts()?.access(),
-        query.get("after").map_or("", String::as_str),
-    );
+    let access = caller.accounts()?.access();
+    let after = query.get("after").map_or("", String::as_str);
     let mut rest = access
         .users()
         .into_iter()
@@ -88,6 +89,7 @@ fn page(ApiRequest { caller, query, .. }: &ApiRequest) -> Result<UserPage, Probl
         .take(query.limit()?)
         .map(|(name, user)| shapes::report(name, user))
         .collect();
+
     let has_more = rest.next().is_some();
     let next = next_cursor(&users, has_more, |user| &user.name);
     Ok(UserPage { users, next })
@@ -102,7 +104,8 @@ pub(crate) async fn edit<T: Send + 'static>(
     static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let turn = TURN.lock().await;
     let run = move || {
-        let (_turn, accounts) = (turn, caller.accounts()?);
+        let _turn = turn;
+        let accounts = caller.accounts()?;
         Ok(accounts.edit(|users| {
             caller.check_unchanged(&accounts.access())?;
             let had_admin = has_usable_admin(users);
@@ -115,6 +118,7 @@ pub(crate) async fn edit<T: Send + 'static>(
             Ok(result)
         })?)
     };
+
     blocking(run)
         .await
         .ok_or_else(|| ErrorKind::Storage.error("the change was canceled"))?
@@ -195,6 +199,7 @@ pub(crate) async fn put_user(request: ApiRequest, body: Body) -> StatusAnswer<Us
         exists.map_err(|_| Problem::bad("invalid-parameter", "exists must be true or false"))?;
     let arguments = UserArguments::parse(body)?;
     request.caller.record_change(shapes::describe(&arguments));
+
     edit(request.caller, move |users| {
         let (status, user) = if exists.unwrap_or(users.get(&name).is_some()) {
             (StatusCode::OK, users.get_mut(&name)?)
@@ -233,8 +238,8 @@ pub(crate) async fn delete_user(request: ApiRequest) -> Answer<User> {
     responses((status = 200, body = User, description = "The change is durable"))
 ))]
 pub(crate) async fn set_password(request: ApiRequest, body: Body) -> Answer<User> {
-    let ([name], PasswordArguments { password }) =
-        (names(&request, &[])?, PasswordArguments::parse(body)?);
+    let [name] = names(&request, &[])?;
+    let PasswordArguments { password } = PasswordArguments::parse(body)?;
     edit_user(request.caller, name, move |user| {
         user.password = Some(hash_password(&password)?);
         Ok(())

@@ -51,21 +51,21 @@ fn describe_unknown_setting(typed: &str, key: &str) -> String {
     {
         return format!("unknown address setting {typed}; did you mean {near}?");
     }
+
     format!(
         "unknown address setting {typed}; expected {}",
         names.join(", ")
     )
 }
 
-/// Converts a value as people write it, such as `30s`, `1GiB` or `none`, to the form that a [`PolicyPatch`] takes.
+/// Converts a value as people write it, such as `30s`, `1GiB` or `none`, to the form that a
+/// [`PolicyPatch`] takes.
 ///
 /// # Errors
 /// The rule that `text` breaks, starting with "must".
 pub fn parse_address_setting(setting: &PolicySetting, text: &str) -> Result<String, String> {
-    let (word, rule) = (
-        text.trim().to_ascii_lowercase(),
-        format!("must be {}", setting.kind.rule()),
-    );
+    let word = text.trim().to_ascii_lowercase();
+    let rule = format!("must be {}", setting.kind.rule());
     let value = match setting.kind {
         // An export writes an empty string where a queue lifts the setting of an address pattern.
         _ if text.is_empty() => String::new(),
@@ -81,6 +81,7 @@ pub fn parse_address_setting(setting: &PolicySetting, text: &str) -> Result<Stri
         SettingKind::Factor | SettingKind::Overflow => word.replace('_', "-"),
         _ => text.into(),
     };
+
     PolicyPatch::default()
         .set(setting.name, &value)
         .map_err(|_| rule)?;
@@ -107,7 +108,8 @@ pub(crate) fn parse_setting_value(
     parse_address_setting(setting, &text_of(value))
 }
 
-/// Converts a quoted number, duration or flag to the type of its field. `rule` says what the field must be.
+/// Converts a quoted number, duration or flag to the type of its field. `rule` says what the field
+/// must be.
 pub(crate) fn unquote(key: &str, rule: &str, value: &Value) -> Option<Value> {
     let text = value.as_str()?;
     if rule == "true or false" {

@@ -17,7 +17,8 @@ use packhorse_model::host_prefix;
 
 /// Deletions in flight on each shard. They share flushes.
 const CONCURRENT: usize = 256;
-/// Maximum attempts at a forced deletion. While a host's queues are being deleted, its clients, schedules and dead letters can create new ones.
+/// Maximum attempts at a forced deletion. While a host's queues are being deleted, its clients,
+/// schedules and dead letters can create new ones.
 const MAX_ATTEMPTS: usize = 20;
 
 impl Arguments for VhostArguments {
@@ -29,8 +30,9 @@ impl Arguments for VhostArguments {
 
 pub(crate) fn definition(name: String, given: &VhostArguments) -> VirtualHost {
     let mut host = VirtualHost::default();
-    (host.name, host.max_connections, host.max_queues) =
-        (name, given.max_connections, given.max_queues);
+    host.name = name;
+    host.max_connections = given.max_connections;
+    host.max_queues = given.max_queues;
     host
 }
 
@@ -74,7 +76,8 @@ pub(crate) async fn list_vhosts(
     ApiRequest { caller, query, .. }: ApiRequest,
 ) -> Answer<VhostPage> {
     query.allow(&["limit", "after"])?;
-    let (all, access) = (all(&app).await?.into_iter().map(shape), app.node.access());
+    let all = all(&app).await?.into_iter().map(shape);
+    let access = app.node.access();
     let mut rest = all.filter(|host| {
         Some(&host.name) > query.get("after")
             && access
@@ -121,13 +124,15 @@ pub(crate) async fn put_vhost(
 ))]
 pub(crate) async fn delete_vhost(State(app): Shared, request: ApiRequest) -> StatusAnswer<Vhost> {
     request.query.allow(&["force"])?;
-    let (name, caller) = (request.name()?, &request.caller);
+    let name = request.name()?;
+    let caller = &request.caller;
     let prefix = host_prefix(&name);
     let is_forced = request.query.flag("force")? && !prefix.is_empty();
 
     let mut attempts = 0;
     let answer = loop {
-        // The first attempt comes before any queue is deleted, because it may be refused for another reason.
+        // The first attempt comes before any queue is deleted, because it may be refused for
+        // another reason.
         attempts += 1;
         match change(&app, caller, RoutingCommand::HostDelete(name.clone())).await {
             Err(problem)
@@ -147,7 +152,8 @@ pub(crate) async fn delete_vhost(State(app): Shared, request: ApiRequest) -> Sta
     Ok(answer)
 }
 
-/// Removes all permissions in a deleted virtual host, which would otherwise apply to a later one of the same name.
+/// Removes all permissions in a deleted virtual host, which would otherwise apply to a later one of
+/// the same name.
 fn revoke_permissions(users: &mut Users, prefix: &str) -> Result<(), packhorse_access::Error> {
     let names: Vec<_> = users.iter().map(|(name, _)| name.to_owned()).collect();
     for name in names {
@@ -161,21 +167,22 @@ fn revoke_permissions(users: &mut Users, prefix: &str) -> Result<(), packhorse_a
 /// Deletes the first queues of a virtual host. Returns whether there may be more.
 async fn delete_queues(app: &App, caller: &Caller, prefix: &str) -> Result<bool, Problem> {
     let mut deletions = Vec::new();
-    for reply in app
-        .ask_each(Command::QueueList {
-            after: Some(prefix.into()),
-            limit: CONCURRENT,
-        })
-        .await?
-    {
+    let command = Command::QueueList {
+        after: Some(prefix.into()),
+        limit: CONCURRENT,
+    };
+
+    for reply in app.ask_each(command).await? {
         let Reply::Queues(page) = reply else {
             return Err(refusal(reply));
         };
+
         let names = page
             .queues
             .into_iter()
             .map(|queue| queue.name)
             .filter(|name| name.starts_with(prefix));
+
         for name in names {
             let command = RoutingCommand::QueueDelete {
                 name,

@@ -1,6 +1,7 @@
 //! A blocking HTTPS client, for the command line and for identity providers.
 //!
-//! [`agent`] is the only entry point. It gives ureq a transport that uses a configuration from `packhorse-tls`, because ureq's own TLS support cannot take a rustls configuration.
+//! [`agent`] is the only entry point. It gives ureq a transport that uses a configuration from
+//! `packhorse-tls`, because ureq's own TLS support cannot take a rustls configuration.
 
 use packhorse_tls::rustls::pki_types::ServerName;
 use packhorse_tls::rustls::{ClientConfig, ClientConnection, StreamOwned};
@@ -105,13 +106,13 @@ mod tests {
     fn only_a_server_with_the_expected_name_is_believed() {
         let dir = tempfile::tempdir().unwrap();
         let authority = packhorse_certs::Authority::new(&dir);
-        let (issued, mut server, mut client) = (
-            authority.server(&["right.test"]),
-            ServerOptions::default(),
-            ClientOptions::default(),
-        );
-        (server.cert_file, server.key_file, client.ca_file) =
-            (issued.cert, Some(issued.key), Some(authority.cert));
+        let issued = authority.server(&["right.test"]);
+        let mut server = ServerOptions::default();
+        let mut client = ClientOptions::default();
+        server.cert_file = issued.cert;
+        server.key_file = Some(issued.key);
+        client.ca_file = Some(authority.cert);
+
         for (name, status) in [("right.test", Some(204)), ("wrong.test", None)] {
             let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
             let url = format!("https://{}/", listener.local_addr().unwrap());
@@ -124,6 +125,7 @@ mod tests {
                     .find(String::is_empty);
                 stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
             });
+
             let config = ureq::Agent::config_builder().proxy(None).build();
             let response = agent(config, client.load().unwrap(), server_name(name).unwrap())
                 .get(url)

@@ -17,8 +17,8 @@ impl PartialSchema for Settings {
     fn schema() -> RefOr<Schema> {
         let object = ObjectBuilder::new()
             .description(Some(
-                "Settings of a queue or address. A request may also use the values of the configuration file, \
-                 such as \"1GiB\" and \"30s\".",
+                "Settings of a queue or address. A request may also use the values of the \
+                 configuration file, such as \"1GiB\" and \"30s\".",
             ))
             .additional_properties(Some(AdditionalProperties::FreeForm(false)));
         let add = |object: ObjectBuilder, setting: &PolicySetting| {

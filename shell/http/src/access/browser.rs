@@ -8,6 +8,7 @@ use std::net::IpAddr;
 pub(crate) fn check(access: &Access, headers: &HeaderMap) -> Result<(), Problem> {
     let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
     let host = text(header::HOST).unwrap_or_default();
+
     // With users, DNS rebinding gains nothing: a browser has no login for the attacker's name.
     if access.is_open() {
         check_host(host)?;
@@ -29,6 +30,7 @@ fn check_host(host: &str) -> Result<(), Problem> {
     if local || name.is_empty() || name.parse::<IpAddr>().is_ok() {
         return Ok(());
     }
+
     let detail =
         format!("host {host:?}: without users the API answers to addresses and localhost only");
     Err(Problem::new(
@@ -49,6 +51,7 @@ fn check_origin(origin: &str, host: &str, allowed: &[String]) -> Result<(), Prob
     if is_own || is_listed {
         return Ok(());
     }
+
     let detail =
         format!("origin {origin:?} is neither the API's own nor listed in http.allowed_origins");
     Err(Problem::new(

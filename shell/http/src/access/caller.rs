@@ -8,7 +8,8 @@ use packhorse_auth::{Accounts, TOKEN_PREFIX};
 use packhorse_broker::Command;
 use std::sync::{Arc, OnceLock};
 
-/// The user of a request. If the request is a change, dropping the last clone writes its audit line.
+/// The user of a request. If the request is a change, dropping the last clone writes its audit
+/// line.
 #[derive(Clone)]
 pub(crate) struct Caller(Arc<Call>);
 
@@ -41,6 +42,7 @@ impl Drop for Call {
             .query()
             .map(audited_parameters)
             .filter(|query| !query.is_empty());
+
         tracing::info!(
             target: "audit", user, peer, status, change, query,
             "audit: {} {path:.1000}", self.method
@@ -85,7 +87,9 @@ impl Caller {
         channel: &Channel,
         head: &Parts,
     ) -> Caller {
-        let (peer, method, uri) = (channel.peer.clone(), head.method.clone(), head.uri.clone());
+        let peer = channel.peer.clone();
+        let method = head.method.clone();
+        let uri = head.uri.clone();
         let role = accounts
             .as_ref()
             .and_then(|accounts| accounts.access().role(&principal));
@@ -138,7 +142,8 @@ impl Caller {
         }
     }
 
-    /// Returns the name to store with a decision. A claimed name can only add to the authenticated one.
+    /// Returns the name to store with a decision. A claimed name can only add to the authenticated
+    /// one.
     pub(crate) fn who(&self, claimed: Option<String>) -> String {
         match (self.principal().user(), claimed) {
             (Some(user), Some(claimed)) if **user != *claimed => format!("{user} (for {claimed})"),

@@ -18,12 +18,14 @@ pub(super) async fn check(app: &App, method: &Method, route: &str) -> Result<(),
     if method.is_safe() || !has_shared_users {
         return Ok(());
     }
+
     let grants_access = match route.trim_start_matches("/api/v1/") {
         "users/{user}" | "definitions" => true,
         "bridges/{bridge}" => method == Method::PUT,
         "queues/{name}" | "topics/{name}" | "subscriptions" | "subscriptions/{name}" => false,
         _ => return Ok(()),
     };
+
     let mut retries = 0;
     loop {
         let command = NetworkCommand::Users(UserCommand::CheckGuest { grants_access });

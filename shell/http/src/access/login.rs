@@ -29,6 +29,7 @@ pub(crate) async fn authenticate(
     if access.is_open() && channel.loopback {
         return Ok((Principal::Guest(None), Scheme::None));
     }
+
     require_privacy(node, channel)?;
     let missing = || {
         let detail = "a login is required: send Basic credentials or a bearer token";
@@ -40,6 +41,7 @@ pub(crate) async fn authenticate(
     let (scheme, credentials) = value
         .and_then(|value| value.split_once(' '))
         .ok_or_else(missing)?;
+
     if scheme.eq_ignore_ascii_case("basic") {
         let pair = decode_basic(credentials.trim()).ok_or_else(missing)?;
         let (user, password) = pair.split_once(':').ok_or_else(missing)?;
@@ -76,7 +78,8 @@ async fn check_token(
 /// Fails if secrets must not be sent over the connection.
 pub(crate) fn require_privacy(node: &Node, channel: &Channel) -> Result<(), Problem> {
     if !node.access().admits_secrets(channel) {
-        let detail = "a login from beyond loopback needs TLS: use https://, or set auth.allow_plaintext on the broker";
+        let detail = "a login from beyond loopback needs TLS: use https://, or set \
+                      auth.allow_plaintext on the broker";
         return Err(Problem::new(
             StatusCode::UNAUTHORIZED,
             "tls-required",
@@ -120,6 +123,7 @@ async fn check(node: &Node, attempt: &Arc<Attempt>) -> Result<Verdict, Problem> 
     let Some(checker) = node.checker() else {
         return Ok(Verdict::Wrong);
     };
+
     let (sender, verdict) = oneshot::channel();
     checker.check(Arc::downgrade(attempt), move |verdict| {
         // The client may have gone.

@@ -4,7 +4,8 @@ use crate::routes::RULES;
 use axum::http::Method;
 use serde::Serialize;
 
-/// The access rule of a route, which the OpenAPI document shows as `x-access`. Administrators pass every rule.
+/// The access rule of a route, which the OpenAPI document shows as `x-access`. Administrators pass
+/// every rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Rule {
@@ -25,10 +26,13 @@ impl Rule {
         if cfg!(feature = "failpoints") && route.starts_with("/api/v1/failpoints") {
             return Some(Rule::Admin);
         }
-        // RabbitMQ's handlers call the service, which then applies the rule of each route that they use.
+
+        // RabbitMQ's handlers call the service, which then applies the rule of each route that they
+        // use.
         if crate::rabbitmq::has_route(route) {
             return Some(Rule::Login);
         }
+
         let method = if method == Method::HEAD {
             "GET"
         } else {

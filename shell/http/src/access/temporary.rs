@@ -1,4 +1,5 @@
-//! Hides the names of temporary destinations from viewers, because such a name is all that a sender needs.
+//! Hides the names of temporary destinations from viewers, because such a name is all that a sender
+//! needs.
 
 use axum::body::Body;
 use axum::http::{StatusCode, header};

@@ -56,6 +56,7 @@ async fn answer(policy: Option<&Policy>, request: axum::http::request::Builder) 
             Checker::start(Duration::ZERO).unwrap(),
         );
     }
+
     let app = Arc::new(App {
         gateway: Gateway::new(1, Duration::ZERO, |_, _, _| {}).into(),
         node,
@@ -71,6 +72,7 @@ async fn answer(policy: Option<&Policy>, request: axum::http::request::Builder) 
         !response.headers().contains_key(header::WWW_AUTHENTICATE),
         "no case here may ask for a password"
     );
+
     let body = axum::body::to_bytes(response.into_body(), usize::MAX)
         .await
         .unwrap();
@@ -112,6 +114,7 @@ async fn foreign_pages_are_refused_with_and_without_users() {
     policy
         .allowed_origins
         .push("https://console.example/".into());
+
     for (host, origin, without_users, with_users) in [
         ("localhost:1", "http://localhost:1", "served", "served"),
         (

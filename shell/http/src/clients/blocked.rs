@@ -1,4 +1,5 @@
-//! Blocked producers. The shard of a queue knows them, and the shard of their connection knows who they are.
+//! Blocked producers. The shard of a queue knows them, and the shard of their connection knows who
+//! they are.
 
 use crate::api::{App, refusal};
 use crate::problem::Problem;
@@ -49,12 +50,13 @@ impl BlockedLinks {
 /// Merges the reports of all shards. The cause with the most producers comes first.
 pub(crate) fn blocked_producers(reports: &[Blocked]) -> Vec<BlockedProducers> {
     let mut by_address = SortedMap::<_, Vec<_>>::new();
-    reports.iter().for_each(|report| {
+    for report in reports.iter() {
         by_address
             .entry(&report.address)
             .or_default()
-            .extend(&report.links)
-    });
+            .extend(&report.links);
+    }
+
     let summary = |(address, links): (&Option<String>, Vec<&ClientId>)| {
         let connections: SortedSet<_> = links.iter().map(|link| link.connection).collect();
         let connections = connections
@@ -68,6 +70,7 @@ pub(crate) fn blocked_producers(reports: &[Blocked]) -> Vec<BlockedProducers> {
             connections,
         }
     };
+
     let mut all: Vec<_> = by_address.into_iter().map(summary).collect();
     sort_by_key(&mut all, |cause| std::cmp::Reverse(cause.producers));
     all.truncate(MAX_CAUSES);

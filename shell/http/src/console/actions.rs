@@ -1,4 +1,5 @@
-//! Changes. A `GET` shows what an action would do and asks; only a `POST` with the CSRF token performs it.
+//! Changes. A `GET` shows what an action would do and asks; only a `POST` with the CSRF token
+//! performs it.
 
 mod broker;
 mod definitions;
@@ -66,7 +67,8 @@ struct Dialog<'a> {
     error: Option<&'a str>,
 }
 
-/// Builds the action called `name`, on the object that the query names. `form` is empty until it is submitted.
+/// Builds the action called `name`, on the object that the query names. `form` is empty until it is
+/// submitted.
 async fn describe(visit: &Visit, name: &str, form: &Fields) -> Result<Action, Problem> {
     let query = &visit.query;
     let mut action = match name {
@@ -116,12 +118,11 @@ async fn describe(visit: &Visit, name: &str, form: &Fields) -> Result<Action, Pr
         "revoke-token" => users::revoke_token(query),
         "remove-user" => users::remove(query),
         _ => {
-            return Err(Problem::not_found(
-                "unknown-path",
-                format!("there is no action {name:?}"),
-            ));
+            let detail = format!("there is no action {name:?}");
+            return Err(Problem::not_found("unknown-path", detail));
         }
     };
+
     let is_bulk = name.ends_with("-messages") && query.get("sequence").is_empty();
     let is_submitted = form.find("csrf").is_some();
     if is_bulk && !is_submitted {
@@ -129,6 +130,7 @@ async fn describe(visit: &Visit, name: &str, form: &Fields) -> Result<Action, Pr
             .consequence
             .insert_str(0, &messages::count(visit).await?);
     }
+
     scope::offer(visit, name, form, &mut action).await?;
     Ok(action)
 }
@@ -170,6 +172,7 @@ async fn try_perform(visit: &Visit, name: &str, body: Body) -> Result<Response, 
         }
         Err(problem) => Some(problem),
     };
+
     // Show the form again, with what the user has typed.
     for input in &mut action.inputs {
         input.value = form.get(input.name).into();
@@ -246,6 +249,7 @@ impl Action {
                 body[input.name] = value;
             }
         }
+
         let reply = visit.call(self.request.clone().json(&body)).await?;
         let continues = Operation::from_json(reply.json())
             .is_ok_and(|operation| operation.state != OperationState::Done);
@@ -261,6 +265,7 @@ impl Action {
         if let Ok(NewToken { name, token, .. }) = NewToken::from_json(answer) {
             return format!("Copy the token {name} now, because it cannot be shown again: {token}");
         }
+
         let mut details = Vec::new();
         if let Ok(Operation {
             messages,
@@ -285,6 +290,7 @@ impl Action {
         {
             details.push(format!("restart to apply {}", names.join(", ")));
         }
+
         details.extend(scope::describe(answer));
         let details = details.join("; ");
         if details.is_empty() {
@@ -295,18 +301,18 @@ impl Action {
     }
 }
 
-/// Results that wait for the page after a redirect. A URL carries only a random id, so a link cannot forge one.
+/// Results that wait for the page after a redirect. A URL carries only a random id, so a link
+/// cannot forge one.
 #[derive(Default)]
 pub(super) struct Notices(Mutex<VecDeque<(String, String)>>);
 
 impl Notices {
     fn add(&self, text: String) -> String {
-        let (mut notices, id) = (
-            self.0
-                .lock()
-                .unwrap_or_else(std::sync::PoisonError::into_inner),
-            uuid::Uuid::new_v4().to_string(),
-        );
+        let mut notices = self
+            .0
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        let id = uuid::Uuid::new_v4().to_string();
         notices.push_front((id.clone(), text));
         notices.truncate(MAX_NOTICES);
         id

@@ -38,6 +38,7 @@ impl Chart {
                 [sample.depth as f64, sample.unacknowledged as f64],
             )
         });
+
         let minutes = samples
             .first()
             .map_or(1, |first| first.at.elapsed().as_secs().div_ceil(60).max(1));
@@ -71,10 +72,8 @@ impl Chart {
         let end = data.last().map_or_else(Instant::now, |(at, _)| *at);
         let lines = std::array::from_fn(|n| {
             let points = data.iter().map(|(at, values)| {
-                let (age, height) = (
-                    (end - *at).as_secs_f64() / (minutes * 60) as f64,
-                    values[n] / top as f64,
-                );
+                let age = (end - *at).as_secs_f64() / (minutes * 60) as f64;
+                let height = values[n] / top as f64;
                 format!("{:.1},{:.1} ", 100.0 * (1.0 - age), 100.0 * (1.0 - height))
             });
             Line {
@@ -83,6 +82,7 @@ impl Chart {
                 points: points.collect(),
             }
         });
+
         Chart {
             title,
             lines,

@@ -9,7 +9,8 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use packhorse_api::nodes::split_id;
 
-/// Responds with a file. Its type is always `application/octet-stream`, so that no body runs as a page.
+/// Responds with a file. Its type is always `application/octet-stream`, so that no body runs as a
+/// page.
 fn attachment(visit: &Visit, name: &str, content: Result<Bytes, Problem>) -> Response {
     let disposition = [(
         header::CONTENT_DISPOSITION,
@@ -40,10 +41,12 @@ async fn read_body(visit: &Visit) -> Result<Bytes, Problem> {
         let request = routes::get_body(visit.query.get("name"), sequence);
         return visit.client.download(request).await;
     };
+
     let message = message::get(visit).await?;
     if message.truncated {
         let detail = format!(
-            "the message has {} bytes, and the limit between nodes is 1 MiB; use the console of node {node}",
+            "the message has {} bytes, and the limit between nodes is 1 MiB; use the console of \
+             node {node}",
             message.bytes
         );
         return Err(Problem::bad("message-too-large", detail));

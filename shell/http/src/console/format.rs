@@ -62,7 +62,8 @@ pub(super) enum Piece<'a> {
 pub(super) trait Text {
     /// Capitalizes a message of the broker and ends it with a period.
     fn as_sentence(&self) -> String;
-    /// Splits an explanation into its own words, the commands that it suggests, and the text that it quotes.
+    /// Splits an explanation into its own words, the commands that it suggests, and the text that
+    /// it quotes.
     fn pieces(&self) -> Vec<Piece<'_>>;
     /// Returns HTML for the value of a form field, which must come back unchanged.
     fn as_form_value(&self) -> String;
@@ -83,19 +84,22 @@ impl Text for str {
         if !begins_with_key && let Some(first) = chars.next() {
             sentence.extend(first.to_uppercase());
         }
+
         sentence.extend(chars);
         sentence.push('.');
         sentence
     }
 
     fn pieces(&self) -> Vec<Piece<'_>> {
-        let (mut pieces, mut rest) = (Vec::new(), self);
+        let mut pieces = Vec::new();
+        let mut rest = self;
         while let Some(at) = [rest.find('"'), rest.find("`packhorse ")]
             .into_iter()
             .flatten()
             .min()
         {
-            let (is_quoted, inner) = (rest[at..].starts_with('"'), &rest[at + 1..]);
+            let is_quoted = rest[at..].starts_with('"');
+            let inner = &rest[at + 1..];
             let Some(end) = find_end(inner, if is_quoted { '"' } else { '`' }) else {
                 break;
             };
@@ -107,6 +111,7 @@ impl Text for str {
             });
             rest = &inner[end + 1..];
         }
+
         pieces.push(Piece::Prose(rest));
         pieces
     }
@@ -131,9 +136,11 @@ impl Text for str {
     }
 }
 
-/// Finds the first `end` that is neither after a backslash nor, in a command, within the single quotes of a shell.
+/// Finds the first `end` that is neither after a backslash nor, in a command, within the single
+/// quotes of a shell.
 fn find_end(text: &str, end: char) -> Option<usize> {
-    let (mut chars, mut is_literal) = (text.char_indices(), false);
+    let mut chars = text.char_indices();
+    let mut is_literal = false;
     while let Some((at, c)) = chars.next() {
         match c {
             '\'' if end == '`' => is_literal = !is_literal,
@@ -203,16 +210,21 @@ pub(super) fn hex_dump(bytes: &[u8]) -> String {
 pub(super) fn indent_json(text: &str) -> Option<String> {
     // This also limits the depth, and thereby the size of the result.
     serde_json::from_str::<Value>(text).ok()?;
-    let (mut out, mut depth, mut in_string, mut escaped) = (String::new(), 0, false, false);
+    let mut out = String::new();
+    let mut depth = 0;
+    let mut in_string = false;
+    let mut escaped = false;
     for c in text.chars() {
         if in_string {
-            (in_string, escaped) = (escaped || c != '"', !escaped && c == '\\');
+            in_string = escaped || c != '"';
+            escaped = !escaped && c == '\\';
         } else if c.is_whitespace() {
             continue;
         } else {
             let closes = matches!(c, '}' | ']');
             depth -= usize::from(closes);
-            // A line ends after an opening bracket or a comma, and before a closing bracket, but not within `{}` or `[]`.
+            // A line ends after an opening bracket or a comma, and before a closing bracket, but
+            // not within `{}` or `[]`.
             if out.ends_with(['{', '[', ',']) != closes {
                 out.extend(["\n", &"  ".repeat(depth)]);
             } else if out.ends_with(':') {
@@ -242,10 +254,8 @@ mod tests {
 
     #[test]
     fn quoted_text_is_never_a_command() {
-        let (name, command) = (
-            r#"a\" `packhorse x` \\"#,
-            r#"packhorse queue resume 'b"`'\''`packhorse y`'"#,
-        );
+        let name = r#"a\" `packhorse x` \\"#;
+        let command = r#"packhorse queue resume 'b"`'\''`packhorse y`'"#;
         let expected = [
             Piece::Prose("By "),
             Piece::Quoted(name),

@@ -1,4 +1,5 @@
-//! Recent samples for rates and charts: of the whole broker, of the most notable queues, and of those being viewed.
+//! Recent samples for rates and charts: of the whole broker, of the most notable queues, and of
+//! those being viewed.
 
 use super::Console;
 use crate::monitoring::survey;
@@ -17,7 +18,8 @@ pub(super) const RANGES: [(&str, Duration, Duration); 3] = [
 /// Minimum time between samples, however many pages are open.
 pub(super) const SPACING: Duration = Duration::from_millis(1800);
 const MAX_SERIES: usize = 300;
-/// Even if no page is open, this many queues that need attention are sampled, and as many busy ones.
+/// Even if no page is open, this many queues that need attention are sampled, and as many busy
+/// ones.
 const BACKGROUND_QUEUES: usize = 100;
 const BACKGROUND_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -33,10 +35,8 @@ pub(super) struct Sample {
 
 impl Sample {
     fn new(at: Instant, counters: &Counters) -> Sample {
-        let (enqueued, dequeued) = (
-            counters.enqueued_total,
-            counters.acknowledged_total + counters.moved_total,
-        );
+        let enqueued = counters.enqueued_total;
+        let dequeued = counters.acknowledged_total + counters.moved_total;
         Sample {
             at,
             depth: counters.depth,
@@ -57,7 +57,8 @@ impl Sample {
     }
 }
 
-/// The samples of each queue, in one series for each of the [`RANGES`]. The key `None` is the whole broker.
+/// The samples of each queue, in one series for each of the [`RANGES`]. The key `None` is the whole
+/// broker.
 #[derive(Default)]
 pub(super) struct History(Mutex<SortedMap<Option<QueueId>, [VecDeque<Sample>; RANGES.len()]>>);
 
@@ -67,6 +68,7 @@ impl History {
             .0
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner);
+
         for (key, sample) in samples {
             for (series, (_, length, spacing)) in all.entry(key).or_default().iter_mut().zip(RANGES)
             {
@@ -83,6 +85,7 @@ impl History {
                 }
             }
         }
+
         // Forget the queues that were sampled least recently.
         if all.len() > MAX_SERIES {
             let excess = all.len() - MAX_SERIES;
@@ -106,6 +109,7 @@ impl History {
         let Some(series) = all.get(&key) else {
             return Vec::new();
         };
+
         let latest = series[0].range(series[0].len().saturating_sub(2)..);
         let earlier = series[range]
             .iter()
@@ -139,6 +143,7 @@ pub(super) async fn sample(console: Arc<Console>) {
         tokio::time::sleep(BACKGROUND_INTERVAL.max(Duration::from_millis(3 * queues))).await;
         console.snapshots.expire();
         console.connection_meters.expire();
+
         for order in [QueueOrder::Attention, QueueOrder::Enqueued] {
             let query = SurveyQuery::new(QueueFilter::Lasting, order, BACKGROUND_QUEUES);
             let Ok(survey) = survey(&console.app, query).await else {
@@ -168,7 +173,8 @@ mod tests {
 
     #[test]
     fn history_is_bounded_in_time_and_in_queues() {
-        let (history, start) = (History::default(), Instant::now());
+        let history = History::default();
+        let start = Instant::now();
         for second in 0..=1000 {
             let counters = Counters {
                 enqueued_total: 5 * second,
@@ -182,6 +188,7 @@ mod tests {
                     .into_iter(),
             );
         }
+
         assert_eq!(history.0.lock().unwrap().len(), MAX_SERIES);
         assert_eq!(history.samples(Some(QueueId(0)), 0).len(), 301);
         assert_eq!(history.rates(Some(QueueId(0))), Some((5.0, 1.0)));
@@ -189,10 +196,12 @@ mod tests {
 
     #[test]
     fn each_range_is_covered_within_a_fixed_amount_of_memory() {
-        let (history, start) = (History::default(), Instant::now());
+        let history = History::default();
+        let start = Instant::now();
         history.record(
             (0..60_000).map(|n| (None, Sample::new(start + n * SPACING, &Counters::default()))),
         );
+
         for (range, (_, length, spacing)) in RANGES.into_iter().enumerate() {
             let samples = history.samples(None, range);
             assert!(
@@ -200,6 +209,7 @@ mod tests {
                     .contains(&(samples.last().unwrap().at - samples[0].at))
             );
         }
+
         let slots: usize = history.0.lock().unwrap()[&None]
             .iter()
             .map(VecDeque::capacity)

@@ -88,6 +88,7 @@ impl Page {
             visit,
             notice,
         };
+
         // Templates have no reordering characters of their own, so the whole page can be escaped.
         let html = escape_where(&layout.to_string(), reorders).into_owned();
         (self.status, Html(html)).into_response()

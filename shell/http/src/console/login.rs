@@ -28,7 +28,8 @@ const FORM_BYTES: usize = 16 << 10;
 struct Login<'a> {
     user: &'a str,
     error: Option<&'a str>,
-    /// Where the form is posted. It must be explicit, because the form is also shown under other paths.
+    /// Where the form is posted. It must be explicit, because the form is also shown under other
+    /// paths.
     action: String,
     /// Where single sign-on begins, if it is configured.
     sso_url: Option<String>,
@@ -85,6 +86,7 @@ pub(super) fn form_page(
             sso_url,
         },
     );
+
     let status = if error.is_some() {
         StatusCode::FORBIDDEN
     } else {
@@ -95,12 +97,15 @@ pub(super) fn form_page(
 
 /// Checks the submitted password, and returns the cookie of a new session.
 async fn check_form(console: &Console, head: &Parts, form: &Fields) -> Result<String, Problem> {
-    let (node, channel) = (&console.app.node, channel(&head.extensions));
+    let node = &console.app.node;
+    let channel = channel(&head.extensions);
     require_privacy(node, &channel)?;
     if let Some(slot) = head.extensions.get::<Arc<Slot>>() {
         slot.begin_login();
     }
-    // The users are read before the check, so that a password change during it also ends the new session.
+
+    // The users are read before the check, so that a password change during it also ends the new
+    // session.
     let access = node.access();
     let principal = check_password(
         node,
@@ -137,7 +142,8 @@ pub(super) async fn log_out(visit: Visit, head: Parts, body: Body) -> Response {
     redirect_with_cookie(&head, "/console/login", "; Max-Age=0")
 }
 
-/// Returns `next` if it is a page of the console, and otherwise `/`, so that a crafted link cannot lead to another site.
+/// Returns `next` if it is a page of the console, and otherwise `/`, so that a crafted link cannot
+/// lead to another site.
 pub(super) fn own_page(next: &str) -> &str {
     let is_page = next.starts_with("/console/") && next != "/console/logout";
     if is_page && next.bytes().all(|byte| byte.is_ascii_graphic()) {
@@ -147,7 +153,8 @@ pub(super) fn own_page(next: &str) -> &str {
     }
 }
 
-/// Returns a name that includes the port, because browsers share cookies between the brokers on one host.
+/// Returns a name that includes the port, because browsers share cookies between the brokers on one
+/// host.
 fn cookie_name(headers: &HeaderMap, purpose: &str) -> String {
     let port = headers
         .get(header::HOST)
@@ -184,10 +191,8 @@ pub(super) fn uses_tls(head: &Parts) -> bool {
 }
 
 pub(super) fn set_cookie(head: &Parts, purpose: &str, value: &str) -> (header::HeaderName, String) {
-    let (name, secure) = (
-        cookie_name(&head.headers, purpose),
-        if uses_tls(head) { "; Secure" } else { "" },
-    );
+    let name = cookie_name(&head.headers, purpose);
+    let secure = if uses_tls(head) { "; Secure" } else { "" };
     (
         header::SET_COOKIE,
         format!("{name}={value}; Path=/; HttpOnly; SameSite=Lax{secure}"),
@@ -208,6 +213,7 @@ mod tests {
             own_page("/console/queue?name=a%20b"),
             "/console/queue?name=a%20b"
         );
+
         for next in [
             "",
             "//other.example",

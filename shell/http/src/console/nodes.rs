@@ -48,6 +48,7 @@ impl Visit {
                 notes.unknown.insert(node.name.into(), node.error.into());
             }
         }
+
         for (list, key, statistic) in [
             (
                 field!(TopicPage.topics),
@@ -84,20 +85,25 @@ impl Visit {
         self.notes().shares.get(name).cloned()
     }
 
-    /// Returns one queue or all, in name order, and the rest of the survey. Adds a sample to the page's charts.
+    /// Returns one queue or all, in name order, and the rest of the survey. Adds a sample to the
+    /// page's charts.
     pub(super) async fn survey(
         &self,
         filter: QueueFilter,
     ) -> Result<(Vec<QueueRow>, Survey), Problem> {
-        let (console, is_one) = (&self.console, matches!(filter, QueueFilter::Named(_)));
+        let console = &self.console;
+        let is_one = matches!(filter, QueueFilter::Named(_));
         let nodes = Nodes::list(&console.app, &self.principal).await?;
         let others = if nodes.is_alone() {
             Vec::new()
         } else {
             of_others(&nodes, &filter, None).await
         };
+
         let mut query = SurveyQuery::new(filter, QueueOrder::Name, usize::MAX);
-        (query.skips_others, query.hides_temporary) = (is_one, !is_one && !self.is_admin);
+        query.skips_others = is_one;
+        query.hides_temporary = !is_one && !self.is_admin;
+
         let mut survey = crate::monitoring::survey(&console.app, query).await?;
         let now = Instant::now();
 
@@ -106,6 +112,7 @@ impl Visit {
         } else if let Some(queue) = survey.queues.first() {
             console.history.add(Some(queue.id), &queue.figures.counters);
         }
+
         let own = self.local_parts(&survey, now);
 
         for other in &others {
@@ -118,6 +125,7 @@ impl Visit {
                 }
             }
         }
+
         let mut rows = Vec::with_capacity(survey.queues.len());
         for (at, queue) in std::mem::take(&mut survey.queues).into_iter().enumerate() {
             // Queues that only other nodes have come last, and have no local part.
@@ -128,6 +136,7 @@ impl Visit {
                 ..QueueRow::new(queue.id, queue.name, queue.figures)
             });
         }
+
         if rows.len() > own.len() {
             sort_by(&mut rows, |a, b| a.name.cmp(&b.name));
         }

@@ -1,4 +1,5 @@
-//! The pages. Names are in the query, because a browser would rewrite a path with a queue named `..`.
+//! The pages. Names are in the query, because a browser would rewrite a path with a queue named
+//! `..`.
 
 mod connections;
 mod dead_letters;
@@ -31,6 +32,7 @@ pub(super) fn routes() -> Router<Arc<Console>> {
             }))
         };
     }
+
     Router::new()
         .route("/", page!(overview::page))
         .route("/console/queues", page!(queues::page))

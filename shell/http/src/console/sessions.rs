@@ -67,12 +67,11 @@ impl Sessions {
         {
             sessions.remove(&oldest);
         }
-        let (cookie, password) = (
-            new_token(),
-            access
-                .user(principal.name())
-                .and_then(|user| user.password.clone()),
-        );
+
+        let cookie = new_token();
+        let password = access
+            .user(principal.name())
+            .and_then(|user| user.password.clone());
         sessions.insert(
             Token::digest(&cookie),
             Session {
@@ -111,7 +110,8 @@ pub(super) fn check_csrf(expected: &str, submitted: &str) -> Result<(), Problem>
     if expected.as_bytes().ct_eq(submitted.as_bytes()).into() {
         return Ok(());
     }
-    let detail = "nothing was changed, because the form has expired or comes from another site; reload it and try again";
+    let detail = "nothing was changed, because the form has expired or comes from another site; \
+                  reload it and try again";
     Err(Problem::new(StatusCode::FORBIDDEN, "csrf", detail))
 }
 
@@ -125,8 +125,10 @@ mod tests {
         let mut users = Users::new([0; 32]);
         users.add("first", 1).unwrap();
         users.add("second", 2).unwrap();
+
         let access = Access::default().updated(Some(users), Policy::default());
-        let (sessions, start) = (Sessions::new(), Instant::now());
+        let sessions = Sessions::new();
+        let start = Instant::now();
         let open = |name, s| {
             sessions.open(
                 &access,

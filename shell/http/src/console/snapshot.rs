@@ -1,7 +1,7 @@
 //! The statistics of all queues, which the overview and the list of queues share.
 //!
-//! Collecting them visits every queue. They are reused for a time that grows with the number of queues, so open pages
-//! take a constant share of the broker's time.
+//! Collecting them visits every queue. They are reused for a time that grows with the number of
+//! queues, so open pages take a constant share of the broker's time.
 
 use super::meters::{Meters, Rates};
 use super::nodes::NodeNotes;
@@ -22,7 +22,8 @@ const REUSE_PER_QUEUE: Duration = Duration::from_micros(1500);
 const MAX_REUSE: Duration = Duration::from_secs(30);
 const MAX_SNAPSHOTS: usize = 4;
 
-/// The symptom of a durable subscription whose subscriber is away, which is what such a subscription is for.
+/// The symptom of a durable subscription whose subscriber is away, which is what such a
+/// subscription is for.
 pub(super) const OFFLINE: &str = "offline subscriber";
 /// The symptoms of a queue, from the least severe to the most severe.
 const SYMPTOMS: [&str; 9] = [
@@ -67,6 +68,7 @@ impl QueueRow {
                 .take_while(|known| **known != symptom)
                 .count() as u64
         });
+
         QueueRow {
             id,
             name,
@@ -90,7 +92,8 @@ impl QueueRow {
 
 pub(super) struct Snapshot {
     at: Instant,
-    /// The user's name, and whether it is an administrator. Each user has a snapshot, because other nodes check the user, and a viewer sees no temporary names.
+    /// The user's name, and whether it is an administrator. Each user has a snapshot, because other
+    /// nodes check the user, and a viewer sees no temporary names.
     user: (String, bool),
     notes: NodeNotes,
     /// In name order.
@@ -150,15 +153,19 @@ impl Snapshots {
             *visit.notes() = snapshot.notes.clone();
             return Ok(Arc::clone(snapshot));
         }
+
         let (queues, survey) = visit.survey(QueueFilter::Containing(String::new())).await?;
-        let (totals, dead_letters) = (survey.all.counters, survey.dead_letters);
+        let totals = survey.all.counters;
+        let dead_letters = survey.dead_letters;
         let status = node_report(&visit.console.app).await?;
         let cluster = if visit.is_cluster() {
             Some(visit.call(routes::status()).await?)
         } else {
             None
         };
-        let (at, notes) = (Instant::now(), visit.notes().clone());
+
+        let at = Instant::now();
+        let notes = visit.notes().clone();
         let snapshot = Arc::new(Snapshot {
             at,
             user,
@@ -169,6 +176,7 @@ impl Snapshots {
             status,
             cluster,
         });
+
         let mut recent = self.current();
         recent.insert(0, Arc::clone(&snapshot));
         recent.truncate(MAX_SNAPSHOTS);

@@ -47,14 +47,10 @@ pub(super) async fn start(State(console): State<Arc<Console>>, head: Parts) -> R
 }
 
 pub(super) async fn finish(State(console): State<Arc<Console>>, head: Parts) -> Response {
-    let (query, pending_login) = (
-        query(&head),
-        Fields::parse(cookie_for(&head.headers, COOKIE).as_bytes()),
-    );
-    let (secret, access) = (
-        pending_login.get("secret").to_owned(),
-        console.app.node.access(),
-    );
+    let query = query(&head);
+    let pending_login = Fields::parse(cookie_for(&head.headers, COOKIE).as_bytes());
+    let secret = pending_login.get("secret").to_owned();
+    let access = console.app.node.access();
     let principal = ask(&console, &head, move |provider, callback| {
         if query.get("code").is_empty() {
             let reason = String::from_iter(
@@ -109,6 +105,7 @@ async fn ask<T: Send + 'static>(
         "{}://{host}{CALLBACK}",
         if uses_tls(head) { "https" } else { "http" }
     );
+
     let permit = THREADS.acquire().await;
     let task = tokio::task::spawn_blocking(move || {
         // The thread keeps the permit, even if the request is canceled.

@@ -51,12 +51,11 @@ impl FromRequestParts<Arc<Console>> for Visit {
 
 impl Visit {
     async fn begin(head: &Parts, console: &Arc<Console>) -> Result<Visit, Problem> {
-        let (node, channel, cookie) = (
-            &console.app.node,
-            channel(&head.extensions),
-            login::cookie(&head.headers),
-        );
+        let node = &console.app.node;
+        let channel = channel(&head.extensions);
+        let cookie = login::cookie(&head.headers);
         require_privacy(node, &channel)?;
+
         let session_user = console
             .sessions
             .user(&node.access(), cookie, Instant::now());
@@ -68,6 +67,7 @@ impl Visit {
         if let Some(slot) = head.extensions.get::<Arc<Slot>>() {
             slot.keep();
         }
+
         let peer = *head
             .extensions
             .get()
@@ -106,7 +106,8 @@ impl Visit {
     }
 }
 
-/// Returns the role of a user who may use the console. Pages show the whole broker, so they are closed to users whose rights cover only some queues.
+/// Returns the role of a user who may use the console. Pages show the whole broker, so they are
+/// closed to users whose rights cover only some queues.
 pub(super) fn console_role(access: &Access, principal: &Principal) -> Result<Role, Problem> {
     if let Some(role @ (Role::Admin | Role::Viewer)) = access.role(principal) {
         return Ok(role);

@@ -24,6 +24,7 @@ pub(super) async fn current(app: &App) -> Result<Vec<Definition>, Problem> {
     for rule in forwards::all(app).await? {
         others.push(Definition::Forward(rule));
     }
+
     for bridge in network::bridge_reports(app, NetworkCommand::ClusterBridges).await? {
         if !bridge.from_config {
             others.push(Definition::Bridge(Box::new(bridge.definition)));
@@ -125,6 +126,7 @@ async fn add_states(
         let name = queue.name.clone();
         lookups.push(ask(app, Command::Settings(SettingsCommand::Show { name })));
     }
+
     let replies = try_join_all(lookups).await?;
 
     for ((queue, reply), declaration) in queues.into_iter().zip(replies).zip(declarations) {
@@ -149,7 +151,8 @@ async fn add_states(
 }
 
 async fn topics(app: &App) -> Result<Vec<Definition>, Problem> {
-    let (mut topics, mut after) = (Vec::new(), Some(String::new()));
+    let mut topics = Vec::new();
+    let mut after = Some(String::new());
     while after.is_some() {
         let command = TopicCommand::List {
             after,
@@ -262,11 +265,12 @@ pub(super) fn limits_of(host: &packhorse_broker::VirtualHost) -> Map<String, Val
 impl QueueState {
     pub(super) fn fields(&self) -> Map<String, Value> {
         let mut fields = settings_json(&self.own);
-        // Null means that the queue lifts the setting of an address pattern. TOML has no null, so it becomes an empty string.
-        fields
-            .values_mut()
-            .filter(|value| value.is_null())
-            .for_each(|value| *value = "".into());
+        // Null means that the queue lifts the setting of an address pattern. TOML has no null, so
+        // it becomes an empty string.
+        for value in fields.values_mut().filter(|value| value.is_null()) {
+            *value = "".into();
+        }
+
         if self.paused {
             fields.insert("paused".into(), true.into());
         }
@@ -274,7 +278,11 @@ impl QueueState {
             let arguments = exchanges::show_arguments(&declaration.arguments);
             fields.insert(
                 "declaration".into(),
-                json!({ "durable": declaration.durable, "auto_delete": declaration.auto_delete, "arguments": arguments }),
+                json!({
+                    "durable": declaration.durable,
+                    "auto_delete": declaration.auto_delete,
+                    "arguments": arguments,
+                }),
             );
         }
         fields

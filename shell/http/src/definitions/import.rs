@@ -81,7 +81,8 @@ pub(super) struct Change {
     is_new: bool,
 }
 
-/// Returns the changes that an import must make, and their summary. Fails if a change would lose messages or a password.
+/// Returns the changes that an import must make, and their summary. Fails if a change would lose
+/// messages or a password.
 pub(super) fn plan(
     wanted: Vec<(usize, Definition)>,
     current: Vec<Definition>,
@@ -94,13 +95,15 @@ pub(super) fn plan(
         .into_iter()
         .map(|definition| (definition.identity(), definition))
         .collect();
-    let (mut changes, mut summary) = (Vec::new(), Imported::default());
+    let mut changes = Vec::new();
+    let mut summary = Imported::default();
     if access.is_open() && has_users_but_no_admin(&wanted) {
         let remedy = "add one with `packhorse user add NAME --role admin --data DIR`";
         summary.warnings.push(format!(
             "the users make a login necessary, and none is an administrator; {remedy}"
         ));
     }
+
     for (line, mut definition) in wanted {
         let identity = definition.identity();
         let existing = current.get(&identity);
@@ -117,10 +120,12 @@ pub(super) fn plan(
             summary.unchanged += 1;
             continue;
         }
+
         if let Some(problem) = existing.and_then(|existing| conflict(existing, &definition)) {
             let detail = format!("line {line}: {identity} {problem}; nothing was imported");
             return Err(Problem::conflict("definition-conflict", detail));
         }
+
         match existing {
             Some(existing) => {
                 summary.changes.extend(differences(existing, &definition));
@@ -128,6 +133,7 @@ pub(super) fn plan(
             }
             None => summary.created.push(identity),
         }
+
         changes.push(Change {
             line,
             definition,
@@ -150,7 +156,8 @@ fn has_users_but_no_admin(wanted: &[(usize, Definition)]) -> bool {
     has_users
 }
 
-/// Completes a definition with what a document need not repeat, so that it can be compared with the existing one.
+/// Completes a definition with what a document need not repeat, so that it can be compared with the
+/// existing one.
 fn inherit(definition: &mut Definition, existing: Option<&Definition>) {
     if let Definition::Queue(name, new) = definition {
         if new.declaration.is_none()
@@ -184,6 +191,7 @@ fn check_rules(wanted: &[(usize, Definition)], current: &[Definition]) -> Result
             lines.push(None);
         }
     }
+
     for (line, definition) in wanted {
         if let Definition::Forward(rule) = definition {
             rules.push(rule);
@@ -208,6 +216,7 @@ fn check_references(wanted: &[(usize, Definition)], current: &[Definition]) -> R
             .chain(wanted.iter().map(|(_, definition)| definition))
             .map(Definition::identity),
     );
+
     let host =
         |name: &str| (!split_host(name).0.is_empty()).then(|| format!("vhost {:?}", host_of(name)));
     let exchange = |name: &str| {
@@ -217,6 +226,7 @@ fn check_references(wanted: &[(usize, Definition)], current: &[Definition]) -> R
             Some(format!("exchange {name:?}"))
         }
     };
+
     for (line, definition) in wanted {
         let needed = match definition {
             Definition::Queue(name, _) => [host(name), None],
@@ -230,15 +240,14 @@ fn check_references(wanted: &[(usize, Definition)], current: &[Definition]) -> R
             ],
             _ => continue,
         };
+
         if let Some(missing) = needed
             .into_iter()
             .flatten()
             .find(|identity| !known.contains(identity))
         {
-            return Err(Problem::conflict(
-                "definition-conflict",
-                format!("line {line}: there is no {missing}; nothing was imported"),
-            ));
+            let detail = format!("line {line}: there is no {missing}; nothing was imported");
+            return Err(Problem::conflict("definition-conflict", detail));
         }
     }
     Ok(())
@@ -268,8 +277,9 @@ fn conflict(existing: &Definition, wanted: &Definition) -> Option<&'static str> 
 
 /// Applies the changes in phases.
 ///
-/// Bridges and rules follow the queues, because they would create those with default settings. A bridge would also empty
-/// those that are to be paused. Users come last, because the first one ends the rights of an anonymous caller.
+/// Bridges and rules follow the queues, because they would create those with default settings. A
+/// bridge would also empty those that are to be paused. Users come last, because the first one ends
+/// the rights of an anonymous caller.
 pub(super) async fn apply(
     app: &App,
     caller: Caller,
@@ -290,6 +300,7 @@ pub(super) async fn apply(
             _ => destinations.push(change),
         }
     }
+
     for changes in [hosts, destinations, routes] {
         let run = |change: Change| change.apply_and_count(app, progress);
         stream::iter(changes)
@@ -297,9 +308,11 @@ pub(super) async fn apply(
             .try_for_each_concurrent(CONCURRENT, run)
             .await?;
     }
+
     if users.is_empty() || !progress.may_continue() {
         return Ok(());
     }
+
     crate::users::edit(caller, move |stored| {
         for (name, user) in users {
             let added = stored.add(&name, user.id)?;
@@ -401,23 +414,21 @@ async fn create_queue(app: &App, name: String, state: QueueState) -> Result<(), 
 /// Replaces all settings of a queue, and pauses or resumes it.
 async fn update(app: &App, name: String, state: QueueState) -> Result<(), Problem> {
     let mut set = state.implied(&name);
-    state.own.iter().for_each(|(setting, value)| {
+    for (setting, value) in state.own.iter() {
         set.set(setting.name, value)
-            .expect("a patch holds valid values")
-    });
+            .expect("a patch holds valid values");
+    }
+
     let unset = PolicySetting::ALL
         .iter()
         .map(|setting| setting.name.into())
         .collect();
-    ask(
-        app,
-        Command::Settings(SettingsCommand::Update {
-            name: name.clone(),
-            set,
-            unset,
-        }),
-    )
-    .await?;
+    let command = Command::Settings(SettingsCommand::Update {
+        name: name.clone(),
+        set,
+        unset,
+    });
+    ask(app, command).await?;
     pause(app, name, state.paused).await
 }
 

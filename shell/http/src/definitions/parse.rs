@@ -1,4 +1,5 @@
-//! Reads and checks a document of definitions. Errors name the line, but never quote it, since it may have a password.
+//! Reads and checks a document of definitions. Errors name the line, but never quote it, since it
+//! may have a password.
 
 use super::{Definition, QueueState};
 use crate::arguments::Arguments;
@@ -39,7 +40,9 @@ pub(super) fn document(bytes: &[u8]) -> Result<Document, String> {
     let locate = |(offset, problem): Mistake| format!("line {}: {problem}", line(offset));
     let mut warnings = Vec::new();
     let tables = tables(bytes, &mut warnings).map_err(locate)?;
-    let (mut definitions, mut lines) = (Vec::new(), BTreeMap::new());
+
+    let mut definitions = Vec::new();
+    let mut lines = BTreeMap::new();
     for (offset, definition) in tables {
         if let Some(first) = lines.insert(definition.identity(), line(offset)) {
             return Err(format!(
@@ -50,6 +53,7 @@ pub(super) fn document(bytes: &[u8]) -> Result<Document, String> {
         }
         definitions.push((line(offset), definition));
     }
+
     Ok(Document {
         definitions,
         warnings: warnings.into_iter().map(locate).collect(),
@@ -68,7 +72,8 @@ pub fn check_definitions(document: &str) -> Result<(), String> {
 
 /// Returns each definition with its offset in the document.
 fn tables(bytes: &[u8], warnings: &mut Vec<Mistake>) -> Result<Vec<(usize, Definition)>, Mistake> {
-    const EXPECTED: &str = "expected [[queue]], [[topic]], [[subscription]], [[forward]], [[bridge]], [[vhost]], [[exchange]], [[binding]] or [[user]]";
+    const EXPECTED: &str = "expected [[queue]], [[topic]], [[subscription]], [[forward]], \
+                            [[bridge]], [[vhost]], [[exchange]], [[binding]] or [[user]]";
     let text = str::from_utf8(bytes)
         .map_err(|error| (error.valid_up_to(), "must be UTF-8".to_string()))?;
     let offset = |error: &toml::de::Error| error.span().map_or(0, |span| span.start);
@@ -76,12 +81,14 @@ fn tables(bytes: &[u8], warnings: &mut Vec<Mistake>) -> Result<Vec<(usize, Defin
         .map_err(|error| (offset(&error), error.message().to_string()))?;
     let kinds: BTreeMap<String, Vec<Spanned<Fields>>> = serde::Deserialize::deserialize(syntax)
         .map_err(|error| (offset(&error), EXPECTED.to_string()))?;
+
     let mut definitions = Vec::new();
     for (kind, tables) in kinds {
         for fields in tables {
             let start = fields.span().start;
             let table = Table::new(start, fields.into_inner())?;
             warnings.extend(table.warnings());
+
             let definition = match kind.strip_suffix('s').unwrap_or(&kind) {
                 "queue" => table.queue(),
                 "topic" => table.topic(),
@@ -137,6 +144,7 @@ impl Table {
             let locate = |why| (value.span().start, format!("declaration: {why}"));
             declaration = Some(read_declaration(&name, value.get_ref()).map_err(locate)?);
         }
+
         Ok(Definition::Queue(
             name,
             QueueState {
@@ -186,10 +194,9 @@ impl Table {
         } else {
             None
         };
-        let ((name, given), mut scratch) = (
-            self.split::<UserArguments>("name")?,
-            packhorse_access::Users::new([0; 32]),
-        );
+
+        let (name, given) = self.split::<UserArguments>("name")?;
+        let mut scratch = packhorse_access::Users::new([0; 32]);
         let user = scratch
             .add(&name, packhorse_auth::new_user_id())
             .map_err(|error| self.locate(error.text))?;
@@ -230,6 +237,7 @@ impl Table {
         if subscription.no_local && subscription.client_id.is_none() {
             return Err(own.locate("no_local needs a client_id".into()));
         }
+
         subscription.shared |= subscription.client_id.is_none();
         subscription.selector.take_if(|text| text.trim().is_empty());
         if subscription.selector.is_some() {
@@ -318,11 +326,13 @@ impl QueueState {
                 .ok_or_else(|| format!("paused = {value}: must be true or false"))?;
             return Ok(());
         }
+
         let setting = find_address_setting(key)
             .map_err(|problem| problem.replacen("address setting", "setting", 1))?;
         if self.own.get(setting.name).is_some() {
             return Err(format!("{key}: {REPEATED}"));
         }
+
         let text = parse_setting_value(setting, value)
             .map_err(|rule| format!("{key} = {value}: {rule}"))?;
         if setting.kind == SettingKind::Queue && !text.is_empty() {

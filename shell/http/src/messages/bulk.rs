@@ -96,18 +96,22 @@ pub(crate) async fn delete_messages(app: Shared, request: ApiRequest, body: Body
 }
 
 async fn start(kind: OperationKind, app: Shared, request: ApiRequest, body: Body) -> Started {
-    let (wait, queue) = (Wait::parse(&request.query)?, open(app, &request)?);
+    let wait = Wait::parse(&request.query)?;
+    let queue = open(app, &request)?;
     let text = body
         .as_ref()
         .map(|bytes| format!("{:.1000}", String::from_utf8_lossy(bytes)))
         .unwrap_or_default();
+
     let arguments = BulkArguments::parse(body)?;
     request.caller.record_change(text);
-    let (target, mut job) = (arguments.to.clone(), Job::new(&kind, arguments)?);
+    let target = arguments.to.clone();
+    let mut job = Job::new(&kind, arguments)?;
 
     // Empty commands check the queues and the rights before anything is changed.
     let mut probe = job.scan.clone();
     probe.limit = 0;
+
     let slice = queue.advance(&mut probe).await?;
     job.check_removal(&queue, slice.queue.id).await?;
     job.scan.below = probe.below;
@@ -142,6 +146,7 @@ impl Job {
             limit,
             all,
         } = arguments;
+
         let conditions = Conditions {
             state,
             selector,
@@ -149,6 +154,7 @@ impl Job {
             reason,
             origin,
         };
+
         // An unset shell variable must not select every message.
         if let Some((name, _)) = conditions
             .given()
@@ -158,6 +164,7 @@ impl Job {
                 "{name} must not be empty; omit it to match all messages"
             )));
         }
+
         let is_explicit = all == Some(true)
             || limit.is_some()
             || sequences.is_some()
@@ -176,6 +183,7 @@ impl Job {
                 ));
             }
         };
+
         let (mut scan, mut filter) = conditions.parse()?;
         if let Some(sequences) = sequences {
             let sequences: SortedSet<_> = sequences
@@ -189,6 +197,7 @@ impl Job {
                 .map_or(0, |last| last.saturating_add(1));
             filter.sequences = Some(sequences);
         }
+
         Ok(Job {
             scan,
             filter,
@@ -205,7 +214,8 @@ impl Job {
             return Ok(());
         };
 
-        // A retry never creates a queue, because a deleted origin must stay deleted. An empty move creates the destination that the request names.
+        // A retry never creates a queue, because a deleted origin must stay deleted. An empty move
+        // creates the destination that the request names.
         if let Some(Removal::Retry { to, .. }) = &self.removal
             && problem.status == StatusCode::NOT_FOUND
         {
@@ -229,6 +239,7 @@ impl Job {
             slice
                 .messages
                 .retain(|message| self.filter.matches(message));
+
             let mut rest = &slice.messages[..];
             while self.remaining > 0 && !rest.is_empty() {
                 let batch_size = self.remaining.min(rest.len() as u64) as usize;
@@ -244,9 +255,11 @@ impl Job {
                     None => self.return_to_origins(&queue, id, batch, &progress).await?,
                 }
             }
+
             scanned += slice.scanned;
             progress.update(|operation| operation.scanned = scanned);
         }
+
         match self.refusals.pop_first() {
             Some((_, problem)) => Err(problem),
             None => Ok(()),
@@ -275,13 +288,15 @@ impl Job {
             offered - removed,
             stopped.as_ref().map_or(IN_USE, |problem| &problem.detail),
         );
+
         match stopped {
             Some(problem) => Err(problem),
             None => Ok(()),
         }
     }
 
-    /// Returns each dead letter to the queue that it came from. An origin that is full, missing or forbidden does not stop the others.
+    /// Returns each dead letter to the queue that it came from. An origin that is full, missing or
+    /// forbidden does not stop the others.
     async fn return_to_origins(
         &mut self,
         queue: &QueueHandle,
@@ -291,7 +306,8 @@ impl Job {
     ) -> Result<(), Problem> {
         let by_origin = self.group_by_origin(batch, progress);
 
-        // An origin gets one command per batch, and batches do not overlap, so its messages keep their order.
+        // An origin gets one command per batch, and batches do not overlap, so its messages keep
+        // their order.
         for group in Vec::from_iter(by_origin).chunks(CONCURRENT_ORIGINS) {
             let mut commands = Vec::new();
             for (origin, sequences) in group {
@@ -301,6 +317,7 @@ impl Job {
                 };
                 commands.push(queue.remove(id, sequences.clone(), removal));
             }
+
             let mut failure = None;
             for ((origin, sequences), result) in group.iter().zip(join_all(commands).await) {
                 let result = result.map_err(|problem| advise_on_missing_origin(problem, origin));
@@ -311,6 +328,7 @@ impl Job {
                     result => failure = failure.or(result.err()),
                 }
             }
+
             if let Some(problem) = failure {
                 return Err(problem);
             }
@@ -318,7 +336,8 @@ impl Job {
         Ok(())
     }
 
-    /// Returns the sequence numbers for each origin. Counts the messages that cannot return as skipped.
+    /// Returns the sequence numbers for each origin. Counts the messages that cannot return as
+    /// skipped.
     fn group_by_origin(
         &self,
         batch: &[MessageReport],
@@ -348,7 +367,8 @@ pub(super) fn advise_on_missing_origin(mut problem: Problem, origin: &str) -> Pr
     let missing = format!("no queue \"{origin}\"");
     if problem.status == StatusCode::NOT_FOUND && problem.detail.contains(&missing) {
         problem.detail = format!(
-            "there is {missing} to return to; create it, or name another with `packhorse queue retry --to`"
+            "there is {missing} to return to; create it, or name another with `packhorse queue \
+             retry --to`"
         );
     }
     problem

@@ -35,18 +35,18 @@ pub(crate) async fn list_dead_letter_queues(
 /// Returns the names of the dead-letter queues that the user may browse.
 pub(super) async fn queues(app: &App, user: &Principal) -> Result<Vec<String>, Problem> {
     let mut names = Vec::new();
-    for reply in app
-        .ask_each(Command::As {
-            user: user.clone(),
-            command: Box::new(Command::DeadLetterQueues),
-        })
-        .await?
-    {
+    let command = Command::As {
+        user: user.clone(),
+        command: Box::new(Command::DeadLetterQueues),
+    };
+
+    for reply in app.ask_each(command).await? {
         let Reply::Queues(page) = reply else {
             return Err(refusal(reply));
         };
         names.extend(page.queues.into_iter().map(|queue| queue.name));
     }
+
     names.sort_unstable();
     Ok(names)
 }
@@ -62,19 +62,19 @@ pub(crate) async fn count_dead_letters(
     request: ApiRequest,
 ) -> Answer<DeadLetterGroups> {
     request.query.allow(&["after"])?;
-    let (queue, started, mut scan, mut groups) = (
-        open(app, &request)?,
-        Instant::now(),
-        Scan::default(),
-        SortedMap::new(),
-    );
+    let queue = open(app, &request)?;
+    let started = Instant::now();
+    let mut scan = Scan::default();
+    let mut groups = SortedMap::new();
     scan.from = page_start(&request.query)?;
+
     let next = loop {
         let slice = queue.advance(&mut scan).await?;
         for message in slice.messages {
             let Some(letter) = message.overlay.dead_letter else {
                 continue;
             };
+
             let group = groups
                 .entry((letter.reason, letter.address.clone()))
                 .or_insert_with(|| DeadLetterGroup {
@@ -93,6 +93,7 @@ pub(crate) async fn count_dead_letters(
             break slice.next.map(|next| (next - 1).to_string());
         }
     };
+
     let mut groups = Vec::from_iter(groups.into_values());
     sort_by_key(&mut groups, |group| Reverse(group.messages));
     Ok(Json(DeadLetterGroups { groups, next }))

@@ -1,4 +1,5 @@
-//! Why a queue or a message does not move. The queue's shard finds the cause; other shards know who is behind it.
+//! Why a queue or a message does not move. The queue's shard finds the cause; other shards know who
+//! is behind it.
 
 #[cfg(test)]
 use super::QueuePath;
@@ -59,8 +60,10 @@ pub(crate) async fn explain_message(app: Shared, request: ApiRequest) -> Answer<
 }
 
 async fn among_dead_letters(subject: &Subject) -> Result<Option<Explanation>, Problem> {
-    let (QueueHandle { app, user, name }, mut scan) = (&subject.queue, Scan::default());
+    let QueueHandle { app, user, name } = &subject.queue;
+    let mut scan = Scan::default();
     scan.origin = Some(crate::queues::resolve(app, name).await?);
+
     let had_sequence = |message: &MessageReport| {
         message
             .overlay
@@ -69,6 +72,7 @@ async fn among_dead_letters(subject: &Subject) -> Result<Option<Explanation>, Pr
             .map(|letter| letter.sequence)
             == subject.sequence
     };
+
     for name in dead_letters::queues(app, user).await? {
         let queue = QueueHandle {
             name,
@@ -96,12 +100,14 @@ async fn explain(queue: &QueueHandle, sequence: Option<Sequence>) -> Result<Expl
     else {
         return Err(Problem::unexpected_reply());
     };
+
     let circumstances = investigate(queue, &diagnosis).await?;
     let mut findings = circumstances.findings();
     sort_by_key(&mut findings, |finding| !finding.stuck);
     if diagnosis.causes.contains(&Cause::Empty) {
         findings.extend(describe_bindings(queue, &diagnosis.queue.name).await?);
     }
+
     let message = diagnosis
         .message
         .as_ref()
@@ -151,6 +157,7 @@ async fn describe_bindings(
             quoted(&binding.key)
         ));
     }
+
     if bindings.len() > SHOWN {
         shown.push(format!("and {} more", bindings.len() - SHOWN));
     }
@@ -165,8 +172,11 @@ async fn investigate<'d>(
     QueueHandle { app, user, .. }: &QueueHandle,
     diagnosis: &'d Diagnosis,
 ) -> Result<Circumstances<'d>, Problem> {
-    let (mut links, mut transactions, mut bridge) = (Vec::new(), Vec::new(), None);
-    let (mut is_paused, mut has_other_nodes) = (diagnosis.causes.contains(&Cause::Paused), false);
+    let mut links = Vec::new();
+    let mut transactions = Vec::new();
+    let mut bridge = None;
+    let mut is_paused = diagnosis.causes.contains(&Cause::Paused);
+    let mut has_other_nodes = false;
     for cause in &diagnosis.causes {
         match cause {
             Cause::Held(holder)
@@ -202,6 +212,7 @@ async fn investigate<'d>(
             _ => {}
         }
     }
+
     let (lanes, incoming) = lanes_of(app, &diagnosis.queue.name)
         .await?
         .into_iter()
@@ -229,14 +240,8 @@ async fn is_clustered(app: &App) -> Result<bool, Problem> {
 async fn lanes_of(app: &App, queue: &str) -> Result<Vec<LaneReport>, Problem> {
     let mut filter = LaneFilter::default();
     filter.queue = Some(queue.into());
-    match app
-        .gateway
-        .ask(
-            ShardId(0),
-            Command::Network(NetworkCommand::LaneList(filter)),
-        )
-        .await?
-    {
+    let command = Command::Network(NetworkCommand::LaneList(filter));
+    match app.gateway.ask(ShardId(0), command).await? {
         Reply::Network(NetworkReply::Lanes { lanes, .. }) => Ok(lanes),
         other => Err(crate::api::refusal(other)),
     }

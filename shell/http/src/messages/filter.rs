@@ -46,7 +46,8 @@ pub(crate) struct Conditions {
 impl Conditions {
     const NAMES: [&str; 5] = ["state", "selector", "search", "reason", "origin"];
 
-    /// Reads the conditions of a query that may also have the parameters `others`. Forms send unused fields empty.
+    /// Reads the conditions of a query that may also have the parameters `others`. Forms send
+    /// unused fields empty.
     pub(super) fn from_query(query: &Parameters, others: &[&str]) -> Result<Conditions, Problem> {
         query.allow(&[&Conditions::NAMES, others].concat())?;
         let [state, selector, search, reason, origin] = Conditions::NAMES.map(|name| {
@@ -55,6 +56,7 @@ impl Conditions {
                 .filter(|text| !text.trim().is_empty())
                 .cloned()
         });
+
         Ok(Conditions {
             state,
             selector,
@@ -86,6 +88,7 @@ impl Conditions {
         scan.states = states
             .map(|state| keyword("state", state, &STATES))
             .collect::<Result<_, _>>()?;
+
         let reasons: Vec<_> = Reason::VARIANTS
             .iter()
             .map(|reason| (reason.as_str(), reason.as_str()))
@@ -93,6 +96,7 @@ impl Conditions {
         if let Some(reason) = &self.reason {
             scan.reason = Some(keyword("reason", reason, &reasons)?.into());
         }
+
         scan.origin = self.origin;
         let selector = self.selector.as_deref().map(Selector::parse).transpose();
         let selector =
@@ -102,6 +106,7 @@ impl Conditions {
             (None, Some(_)) => PREFIX_BYTES,
             (None, None) => 0,
         };
+
         Ok((
             scan,
             Filter {
@@ -156,6 +161,7 @@ impl Filter {
         let Some(text) = &self.search else {
             return true;
         };
+
         let body = json::body(&message.stored());
         String::from_utf8_lossy(&body).to_lowercase().contains(text)
     }

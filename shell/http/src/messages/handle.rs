@@ -11,7 +11,8 @@ use packhorse_model::{QueueId, Sequence};
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// Sends message commands for one queue as one user. The broker checks the user's rights for each command, so a revocation also stops a long operation.
+/// Sends message commands for one queue as one user. The broker checks the user's rights for each
+/// command, so a revocation also stops a long operation.
 #[derive(Clone)]
 pub(crate) struct QueueHandle {
     pub(crate) app: Arc<App>,
@@ -28,7 +29,8 @@ pub(crate) struct Changed {
 }
 
 impl QueueHandle {
-    /// Checks the user id of a message that is imported or edited. Only an administrator may keep that of another user.
+    /// Checks the user id of a message that is imported or edited. Only an administrator may keep
+    /// that of another user.
     pub(super) fn check_kept_user_id(
         &self,
         message: &NewMessage,
@@ -56,14 +58,11 @@ impl QueueHandle {
             queue: self.name.clone(),
             command,
         });
-        match self
-            .app
-            .ask(Command::As {
-                user: self.user.clone(),
-                command,
-            })
-            .await?
-        {
+        let command = Command::As {
+            user: self.user.clone(),
+            command,
+        };
+        match self.app.ask(command).await? {
             Reply::Messages(reply) => Ok(reply),
             other => Err(refusal(other)),
         }
@@ -103,7 +102,8 @@ impl QueueHandle {
         permits.acquire_owned().await.ok()
     }
 
-    /// Reads a slice and advances `scan` past it. Later slices omit what has arrived since the first.
+    /// Reads a slice and advances `scan` past it. Later slices omit what has arrived since the
+    /// first.
     pub(super) async fn advance(&self, scan: &mut Scan) -> Result<Slice, Problem> {
         let MessageReply::Slice(slice) = self.ask(MessageCommand::Scan(scan.clone())).await? else {
             return Err(Problem::unexpected_reply());

@@ -30,7 +30,8 @@ pub(super) fn has_id(message: &StoredMessage<'_>, wanted: &str) -> bool {
         || id.is_some_and(|id| id == wanted || id["base64"] == wanted)
 }
 
-/// Returns the body as far as it was read: text and binary data as they are, and other values as JSON.
+/// Returns the body as far as it was read: text and binary data as they are, and other values as
+/// JSON.
 pub(super) fn body(message: &StoredMessage<'_>) -> Vec<u8> {
     let message = &*message.as_amqp10();
     let Some(view) = message.view() else {
@@ -43,6 +44,7 @@ pub(super) fn body(message: &StoredMessage<'_>) -> Vec<u8> {
             .unwrap_or_default()
             .into();
     }
+
     join_body(&view, |value| {
         value.as_binary().or(value.as_text().map(str::as_bytes))
     })
@@ -63,7 +65,8 @@ fn join_body(view: &MessageView<'_>, plain: for<'a> fn(Value<'a>) -> Option<&'a 
     body
 }
 
-/// Returns the header, the properties and the annotations, and the body if `with_body` and it is complete.
+/// Returns the header, the properties and the annotations, and the body if `with_body` and it is
+/// complete.
 pub(super) fn fields(message: &StoredMessage<'_>, with_body: bool) -> Object {
     let message = &*message.as_amqp10();
     let encoded = match message.encoded() {
@@ -117,9 +120,11 @@ pub(super) fn export(
             BASE64_STANDARD.encode(message.encoded()?).into(),
         );
     }
+
     if message.head.message_format != 0 {
         object.insert("message_format".into(), message.head.message_format.into());
     }
+
     let states_delay = object
         .get("annotations")
         .is_some_and(|annotations| annotations.get("x-opt-delivery-delay").is_some());
@@ -129,6 +134,7 @@ pub(super) fn export(
         // The delay has passed, and an import must not apply it again.
         object.insert("delay_ms".into(), 0.into());
     }
+
     object.insert("sequence".into(), sequence.to_string().into());
     Some(object.into())
 }
@@ -141,7 +147,8 @@ pub fn message_json(view: &MessageView<'_>) -> serde_json::Map<String, Json> {
 }
 
 fn head_json(view: &MessageView<'_>) -> Object {
-    let (header, properties) = (view.header(), view.properties());
+    let header = view.header();
+    let properties = view.properties();
     let fields = [
         ("durable", json!(header.durable.unwrap_or(false))),
         (
@@ -175,6 +182,7 @@ fn head_json(view: &MessageView<'_>) -> Object {
             json!(view.message_annotations().map(map_json)),
         ),
     ];
+
     fields
         .into_iter()
         .filter(|(_, value)| !value.is_null())
@@ -219,7 +227,8 @@ fn map_json(map: Map<'_>) -> Json {
         .collect()
 }
 
-/// Returns an AMQP 1.0 value as JSON. Integers that JSON readers cannot hold exactly become strings.
+/// Returns an AMQP 1.0 value as JSON. Integers that JSON readers cannot hold exactly become
+/// strings.
 pub fn value_json(value: &Value<'_>) -> Json {
     const EXACT: i128 = 1 << 53;
     if let Some(number) = value.as_integer() {
@@ -229,6 +238,7 @@ pub fn value_json(value: &Value<'_>) -> Json {
             number.to_string().into()
         };
     }
+
     match value.data() {
         Data::Null => Json::Null,
         Data::Boolean(flag) => flag.into(),

@@ -46,7 +46,8 @@ async fn set(app: Shared, request: ApiRequest, paused: bool) -> Answer<Paused> {
 /// Returns those of the queues that are paused.
 pub(crate) async fn among(app: &App, queues: Vec<QueueId>) -> Result<SortedSet<QueueId>, Problem> {
     let mut paused = SortedSet::new();
-    // As in `Caller::command`, a gateway that is embedded without the runtime gets only the plain queue commands.
+    // As in `Caller::command`, a gateway that is embedded without the runtime gets only the plain
+    // queue commands.
     if app.node.accounts().is_some() {
         for reply in app.gateway.ask_each(Command::QueuesPaused(queues)).await? {
             let Reply::Paused(ids) = reply else {

@@ -14,7 +14,9 @@ pub(super) fn describe(
         acknowledged,
     }: Rates,
 ) -> Finding {
-    let (name, depth, growth) = (&queue.name, queue.counters.depth, enqueued - acknowledged);
+    let name = &queue.name;
+    let depth = queue.counters.depth;
+    let growth = enqueued - acknowledged;
     let rates = format!(
         "Queue {} receives {} and its consumers take {}",
         quoted(name),

@@ -71,6 +71,7 @@ impl Circumstances<'_> {
             rates,
             ..
         } = self.diagnosis;
+
         let is_held = |cause: &Cause| matches!(cause, Cause::Held(_));
         let applies = causes.iter().any(|cause| {
             self.is_explained_by_rates(cause) && !(message.is_some() && is_held(cause))
@@ -93,7 +94,8 @@ impl Circumstances<'_> {
         }
     }
 
-    /// Returns whether a delivery has been held no longer than steady consumers need for all that they hold.
+    /// Returns whether a delivery has been held no longer than steady consumers need for all that
+    /// they hold.
     fn is_prefetched(&self, holder: &Holder) -> bool {
         let acquired = self.diagnosis.queue.counters.acquired as f64;
         self.diagnosis.rates.is_some_and(|rates| {
@@ -110,6 +112,7 @@ impl Circumstances<'_> {
         if lane.traffic.backlog == 0 || self.diagnosis.message.is_some() || self.is_paused {
             return None;
         }
+
         let why = format!(
             "{} waiting at peer {}",
             self.subject(lane.traffic.backlog),
@@ -158,8 +161,10 @@ impl Circumstances<'_> {
     }
 
     fn describe(&self, cause: &Cause) -> Finding {
-        let (name, counters) = (&self.diagnosis.queue.name, &self.diagnosis.queue.counters);
-        let (queue, next) = (quoted(name), self.next_message());
+        let name = &self.diagnosis.queue.name;
+        let counters = &self.diagnosis.queue.counters;
+        let queue = quoted(name);
+        let next = self.next_message();
         match cause {
             Cause::Empty if self.has_other_nodes => {
                 let remedy =
@@ -227,7 +232,8 @@ impl Circumstances<'_> {
                     "home",
                     true,
                     why,
-                    "check `packhorse status` for unreachable nodes, and the consumers on the others",
+                    "check `packhorse status` for unreachable nodes, and the consumers on the \
+                     others",
                 )
             }
             Cause::GroupAtPeer(group) => {
@@ -251,7 +257,8 @@ impl Circumstances<'_> {
             Cause::InDoubt(txn) => self.in_doubt(*txn),
             Cause::Moving(lane) => self.moving(lane),
             Cause::TargetFull { target, waiting } => {
-                let (subject, target) = (self.subject(*waiting), quoted(target));
+                let subject = self.subject(*waiting);
+                let target = quoted(target);
                 let why = format!(
                     "{subject} waiting to be dead-lettered, but the target queue {target} is full"
                 );
@@ -268,7 +275,8 @@ impl Circumstances<'_> {
                     "Message {sequence} is damaged: its body failed its checksum or cannot be read"
                 );
                 let remedy = format!(
-                    "restore the data from a backup, or drop it with `packhorse message delete {} {sequence}`",
+                    "restore the data from a backup, or drop it with `packhorse message delete \
+                     {} {sequence}`",
                     shell_quote(name)
                 );
                 finding("damaged", true, why, &remedy)
@@ -289,6 +297,7 @@ impl Circumstances<'_> {
                 self.subject(ready)
             )
         };
+
         let remedy = format!(
             "resume it with `packhorse queue resume {}`",
             shell_quote(name)
@@ -391,7 +400,8 @@ impl Circumstances<'_> {
             return finding("no-consumer", true, why, &remedy);
         }
 
-        // A peer reports only its demand, so a consumer without credit looks like no consumer at all.
+        // A peer reports only its demand, so a consumer without credit looks like no consumer at
+        // all.
         let lacks_demand = |lane: &&LaneReport| {
             lane.stall
                 .as_ref()
@@ -460,6 +470,7 @@ impl Circumstances<'_> {
             );
             return finding("no-credit", true, why, &remedy);
         };
+
         let why = format!(
             "{why}, and {} has held message {sequence} for {}",
             self.consumer(link),
@@ -478,8 +489,10 @@ impl Circumstances<'_> {
         if self.diagnosis.rates.is_some() && self.is_busy() {
             return finding(cause, false, why, PROGRESSING);
         }
+
         let remedy = format!(
-            "that consumer must grant credit, or `packhorse link close {link}` lets another take over"
+            "that consumer must grant credit, or `packhorse link close {link}` lets another take \
+             over"
         );
         finding(
             cause,
@@ -518,6 +531,7 @@ impl Circumstances<'_> {
             self.part_of(),
             whose.unwrap_or_default()
         );
+
         let stuck = view.is_some_and(|view| view.age_ms >= STUCK_MS);
         let remedy = "the client must commit or roll back, or close its connection to roll back";
         finding("in-transaction", stuck, why, remedy)
@@ -532,13 +546,15 @@ impl Circumstances<'_> {
         else {
             return self.describe(&Cause::Delivering);
         };
+
         let why = format!(
             "{} XA branch {xid}, which has been in doubt for {}",
             self.part_of(),
             duration(*age_ms)
         );
         let remedy = format!(
-            "its transaction manager must decide it, or run `packhorse tx commit|rollback {xid} --reason …`"
+            "its transaction manager must decide it, or run `packhorse tx commit|rollback {xid} \
+             --reason …`"
         );
         finding("in-doubt", true, why, &remedy)
     }
@@ -547,6 +563,7 @@ impl Circumstances<'_> {
         let Some(lane) = self.lanes.iter().find(|lane| lane.id == id) else {
             return self.describe(&Cause::Delivering);
         };
+
         let over = lane.bridge.as_ref().map_or(String::new(), |bridge| {
             format!(" over bridge {}", quoted(bridge))
         });
@@ -577,12 +594,14 @@ impl Circumstances<'_> {
     }
 
     fn full(&self) -> Finding {
-        let (queue, limits) = (&self.diagnosis.queue, self.diagnosis.queue.settings.limits);
+        let queue = &self.diagnosis.queue;
+        let limits = self.diagnosis.queue.settings.limits;
         let limit = queue.full.unwrap_or(Limit::Messages);
         let maximum = match limit {
             Limit::Messages => limits.max_messages.unwrap_or_default(),
             Limit::Bytes => limits.max_bytes.unwrap_or_default(),
         };
+
         let effect = if limits.on_full == OnFull::Reject {
             "rejects new messages"
         } else {
@@ -597,10 +616,9 @@ impl Circumstances<'_> {
             "Queue {} is full at {maximum} {unit} and {effect}",
             quoted(&queue.name)
         );
-        let (name, flag) = (
-            shell_quote(&queue.name),
-            format!("--max-{} N", limit.as_str()),
-        );
+
+        let name = shell_quote(&queue.name);
+        let flag = format!("--max-{} N", limit.as_str());
         let arguments = if queue.name.starts_with('-') {
             format!("{flag} {name}")
         } else {
@@ -617,12 +635,14 @@ impl Circumstances<'_> {
 
 pub(super) fn dead_lettered(queue: &str, sequence: Sequence, letter: &DeadLetter) -> Finding {
     let why = format!(
-        "Message {} of queue {} was dead-lettered ({}) and is now message {sequence} of queue {queue}",
+        "Message {} of queue {} was dead-lettered ({}) and is now message {sequence} of queue \
+         {queue}",
         letter.sequence,
         quoted(letter.address.as_str()),
         letter.reason.as_str(),
         queue = quoted(queue)
     );
+
     let remedy = format!(
         "send it back with `packhorse message retry {} {sequence}`",
         shell_quote(queue)
@@ -653,7 +673,8 @@ fn bridge_down(subject: &str, bridge: &BridgeReport) -> Finding {
     finding("bridge-down", true, why, &remedy)
 }
 
-/// Marks text that a user or client chose. It cannot end its own quotes, so it never reads as the broker's words.
+/// Marks text that a user or client chose. It cannot end its own quotes, so it never reads as the
+/// broker's words.
 pub(super) fn quoted(text: &str) -> String {
     format!(
         "\"{}\"",
@@ -668,8 +689,8 @@ fn unmarked(text: &str) -> String {
     text.replace(['`', '"'], "'")
 }
 
-/// Quotes a name for a shell, because operators paste the suggested commands. A name that looks like a flag gets
-/// `--` before it, so no flag may follow.
+/// Quotes a name for a shell, because operators paste the suggested commands. A name that looks
+/// like a flag gets `--` before it, so no flag may follow.
 fn shell_quote(name: &str) -> String {
     let separator = if name.starts_with('-') { "-- " } else { "" };
     if name

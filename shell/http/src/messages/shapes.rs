@@ -27,13 +27,12 @@ pub(super) fn whole(report: &MessageReport, links: &Links) -> Message {
 fn message(report: &MessageReport, links: &Links, max_body_bytes: u64) -> Message {
     let stored = report.stored();
     let readable = stored.as_amqp10();
-    let (mut fields, mut body_prefix) = (
-        json::fields(&readable, readable.bytes <= max_body_bytes),
-        json::body(&readable),
-    );
+    let mut fields = json::fields(&readable, readable.bytes <= max_body_bytes);
+    let mut body_prefix = json::body(&readable);
     fields
         .entry(field!(MessageFields.dead_letter))
         .or_insert(Value::Null);
+
     let read_bytes = report.content.as_ref().map_or(0, |content| content.len());
     let unread_bytes = report.bytes.saturating_sub(read_bytes as u64);
     let binary_bytes = if super::readable::is_binary(&body_prefix, readable.is_complete()) {
@@ -79,7 +78,8 @@ mod tests {
     use super::*;
     use utoipa::PartialSchema;
 
-    /// The module `json` writes and reads these fields by name, so the compiler cannot compare the two.
+    /// The module `json` writes and reads these fields by name, so the compiler cannot compare the
+    /// two.
     #[test]
     fn every_documented_field_of_a_message_is_accepted() {
         let schema = packhorse_api::to_json(&MessageFields::schema());

@@ -53,14 +53,17 @@ impl Subject {
         })
     }
 
-    /// Looks the message up, with up to `content_bytes` of its content if it is named by its sequence number.
+    /// Looks the message up, with up to `content_bytes` of its content if it is named by its
+    /// sequence number.
     pub(super) async fn find(&self, content_bytes: u64) -> Result<Option<Found>, Problem> {
         let Some(sequence) = self.sequence else {
             return self.find_id(&self.queue, Scan::default()).await;
         };
         let mut scan = Scan::default();
-        (scan.from, scan.below) = (sequence, sequence.saturating_add(1));
-        (scan.states, scan.content_bytes) = (MessageState::ALL.into(), content_bytes);
+        scan.from = sequence;
+        scan.below = sequence.saturating_add(1);
+        scan.states = MessageState::ALL.into();
+        scan.content_bytes = content_bytes;
         self.queue.find(scan, |_| true).await
     }
 
@@ -83,7 +86,8 @@ impl Subject {
 
     pub(super) fn not_found(&self) -> Problem {
         let detail = format!(
-            "queue \"{}\" has no message {}: it was consumed, moved or deleted, is in an undecided transaction, or never arrived",
+            "queue \"{}\" has no message {}: it was consumed, moved or deleted, is in an \
+             undecided transaction, or never arrived",
             self.queue.name, self.id
         );
         Problem::not_found("message-not-found", detail)
@@ -139,12 +143,14 @@ pub(crate) async fn get_body(app: Shared, request: ApiRequest) -> Result<Respons
             sequence, bytes, ..
         },
     ) = subject.require(0).await?;
+
     if bytes > MAX_MESSAGE_BYTES {
         let detail = format!(
             "the message has {bytes} bytes; the limit for a download is {MAX_MESSAGE_BYTES}"
         );
         return Err(Problem::bad("message-too-large", detail));
     }
+
     subject.sequence = Some(sequence);
     let permits = subject.queue.app.node.deep_scans.clone();
     let permit = permits.acquire_owned().await;
@@ -152,11 +158,10 @@ pub(crate) async fn get_body(app: Shared, request: ApiRequest) -> Result<Respons
     let stored = message.stored();
     let readable = stored.as_amqp10();
     if !readable.is_complete() {
-        return Err(Problem::conflict(
-            "message-unreadable",
-            format!("message {} cannot be read whole", subject.id),
-        ));
+        let detail = format!("message {} cannot be read whole", subject.id);
+        return Err(Problem::conflict("message-unreadable", detail));
     }
+
     // The permit lasts as long as the copy, however slowly that is read.
     let body = Bytes::from_owner(Download {
         body: json::body(&readable),
@@ -228,6 +233,7 @@ pub(crate) async fn retry_message(
         );
         return Err(Problem::conflict("not-a-dead-letter", detail));
     };
+
     if !changes.is_empty() && message.bytes > PREFIX_BYTES {
         let detail = format!(
             "the message has {} bytes; the limit for editing is {PREFIX_BYTES}",
@@ -235,6 +241,7 @@ pub(crate) async fn retry_message(
         );
         return Err(Problem::bad("message-too-large", detail));
     }
+
     let audit = format!(
         "to {to}, edited: [{}]",
         Vec::from_iter(changes.keys().cloned()).join(", ")
@@ -248,11 +255,13 @@ pub(crate) async fn retry_message(
     if let Some(edited) = &edited {
         let advice = |error| {
             format!(
-                "{error}; to edit another user's message, remove the id with `--set user_id=` or \"user_id\": null"
+                "{error}; to edit another user's message, remove the id with `--set user_id=` or \
+                 \"user_id\": null"
             )
         };
         subject.queue.check_kept_user_id(edited, advice)?;
     }
+
     request.caller.record_change(audit);
     let removal = Removal::Retry {
         to: to.clone(),

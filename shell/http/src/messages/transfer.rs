@@ -75,7 +75,9 @@ pub fn parse_message_line(number: u64, line: &[u8]) -> Result<Option<NewMessage>
 pub(crate) async fn export(app: Shared, request: ApiRequest) -> Result<Response, Problem> {
     let (mut scan, filter) =
         Conditions::from_query(&request.query, &["limit", "after"])?.parse()?;
-    (scan.from, scan.content_bytes) = (page_start(&request.query)?, MAX_MESSAGE_BYTES);
+    scan.from = page_start(&request.query)?;
+    scan.content_bytes = MAX_MESSAGE_BYTES;
+
     let remaining = request.query.whole_number("limit")?.unwrap_or(u64::MAX);
     let queue = open(app, &request)?;
     let mut export = Export {
@@ -86,6 +88,7 @@ pub(crate) async fn export(app: Shared, request: ApiRequest) -> Result<Response,
         remaining,
         omitted: None,
     };
+
     // The first slice is read before the response begins, so that a refusal gets its own status.
     let first = export.next_lines().await?;
     let rest = stream::unfold(export, |mut export| async move {
@@ -98,6 +101,7 @@ pub(crate) async fn export(app: Shared, request: ApiRequest) -> Result<Response,
         });
         Some((lines, export))
     });
+
     let body = Body::from_stream(stream::iter([first]).chain(rest).map(Ok::<_, Infallible>));
     Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], body).into_response())
 }
@@ -120,11 +124,13 @@ struct Omitted {
 
 impl Export {
     async fn next_lines(&mut self) -> Result<String, Problem> {
-        let (slice, mut lines) = (self.queue.advance(&mut self.scan).await?, String::new());
+        let slice = self.queue.advance(&mut self.scan).await?;
+        let mut lines = String::new();
         let matching = slice
             .messages
             .iter()
             .filter(|message| self.filter.matches(message));
+
         for message in matching.take(self.remaining as usize) {
             self.remaining -= 1;
             match json::export(&message.stored(), message.sequence, message.due_in_ms) {
@@ -136,6 +142,7 @@ impl Export {
                 }
             }
         }
+
         if slice.next.is_none() {
             self.remaining = 0;
         }
@@ -148,8 +155,8 @@ impl Export {
                 ("messages were", "they are")
             };
             lines += &error_line(&format!(
-                "{count} {subject} left out, first sequence {first}: {pronoun} damaged, held by an in-doubt branch, \
-                 or larger than {MAX_MESSAGE_BYTES} bytes"
+                "{count} {subject} left out, first sequence {first}: {pronoun} damaged, held by \
+                 an in-doubt branch, or larger than {MAX_MESSAGE_BYTES} bytes"
             ));
         }
         Ok(lines)
@@ -178,7 +185,9 @@ fn error_line(detail: &str) -> String {
     )
 ))]
 pub(crate) async fn import(app: Shared, request: ApiRequest, body: Body) -> Started {
-    let (mut queue, wait) = (open(app, &request)?, Wait::parse(&request.query)?);
+    let mut queue = open(app, &request)?;
+    let wait = Wait::parse(&request.query)?;
+
     // The broker checks this too, but only after the body has been read and parsed.
     crate::api::ready(&queue.app)?;
     queue.name = crate::queues::resolve(&queue.app, &queue.name).await?;
@@ -187,6 +196,7 @@ pub(crate) async fn import(app: Shared, request: ApiRequest, body: Body) -> Star
         .node
         .access()
         .authorize(&queue.user, Right::Send, &queue.name)?;
+
     let (bytes, permit) = upload::read(&queue.app, body, MAX_IMPORT_BYTES).await?;
     let parsing = blocking(move || {
         let lines = (1..).zip(bytes.split(|byte| *byte == b'\n'));
@@ -199,14 +209,17 @@ pub(crate) async fn import(app: Shared, request: ApiRequest, body: Body) -> Star
     let parsed = parsing.await.ok_or_else(Problem::unexpected_reply)?;
     let (messages, permit) =
         parsed.map_err(|problem| invalid_message(format!("{problem}; nothing was imported")))?;
+
     for (number, message) in (1..).zip(&messages) {
         let advice = |error| {
             format!(
-                "message {number}: {error}; only an administrator can import that; nothing was imported"
+                "message {number}: {error}; only an administrator can import that; nothing was \
+                 imported"
             )
         };
         queue.check_kept_user_id(message, advice)?;
     }
+
     let progress = Progress::begin(&queue, OperationKind::Import, None, messages.len() as u64)?;
     let reported = progress.clone();
     let work = async move {
@@ -223,7 +236,8 @@ async fn insert_all(
 ) -> Result<(), Problem> {
     let mut messages = messages.into_iter();
     loop {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while batch.len() < BATCH_MESSAGES
             && bytes < BATCH_BYTES
             && let Some(message) = messages.next()
@@ -231,6 +245,7 @@ async fn insert_all(
             bytes += message.length();
             batch.push(message);
         }
+
         let changed = queue.change(MessageCommand::Insert(batch)).await?;
         progress.update(|operation| {
             operation.messages += changed.messages;

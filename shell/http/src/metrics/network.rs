@@ -1,4 +1,5 @@
-//! Metrics of lanes, bridges and the cluster. Only bridge names become labels, because only operators choose those.
+//! Metrics of lanes, bridges and the cluster. Only bridge names become labels, because only
+//! operators choose those.
 
 use super::{labeled, metric};
 use packhorse_broker::{BridgeReport, ClusterReport, LinkState, Traffic};
@@ -100,6 +101,7 @@ pub(super) fn encode(
         "Number of bridges that this broker defines",
         bridges.len() as u64,
     )?;
+
     let by_bridge = |out: &mut DescriptorEncoder<'_>,
                      name,
                      help: &str,
@@ -109,12 +111,14 @@ pub(super) fn encode(
             &mut bridges.filter_map(|bridge| Some((&*bridge.definition.name, value(bridge)?)));
         labeled(out, &format!("bridge_{name}"), help, "bridge", values)
     };
+
     for (name, help, value) in TRAFFIC {
         metric(out, &format!("lane_{name}"), help, value(&cluster.traffic))?;
         by_bridge(out, name, &format!("{help}, by bridge"), &|bridge| {
             Some(value(&bridge.traffic))
         })?;
     }
+
     by_bridge(out, "up", "1 while the bridge is up", &|bridge| {
         Some((bridge.state == LinkState::Up).into())
     })?;

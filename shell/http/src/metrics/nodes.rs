@@ -1,4 +1,5 @@
-//! The series of every node of the cluster. A node that does not answer has none but `cluster_node_reporting`.
+//! The series of every node of the cluster. A node that does not answer has none but
+//! `cluster_node_reporting`.
 
 use super::labeled;
 use crate::nodes::{self, Nodes};
@@ -58,7 +59,8 @@ impl NodeSeries {
         top: usize,
     ) -> NodeSeries {
         let [depth, ready, bytes, consumers] = of_queue(&report.totals);
-        let (in_doubt, alarms) = (report.transactions.0.in_doubt, report.alarms.len() as u64);
+        let in_doubt = report.transactions.0.in_doubt;
+        let alarms = report.alarms.len() as u64;
         let mut series = NodeSeries {
             nodes: vec![(
                 name.into(),
@@ -83,20 +85,24 @@ impl NodeSeries {
                 })
                 .collect(),
         };
+
         let (statuses, surveys) = tokio::join!(
             nodes::statuses(others),
             nodes::survey::of_others(others, &QueueFilter::Lasting, Some(top))
         );
+
         for ((node, status), survey) in statuses.into_iter().zip(surveys) {
             let (Some(status), Ok(queues)) = (status, survey.queues) else {
                 series.nodes.push((node, None));
                 continue;
             };
+
             // The alarms are a list, whose length is the value.
             let values = BY_NODE.map(|(.., pointer)| {
                 let value = status.pointer(pointer).unwrap_or_default();
                 value.as_u64().unwrap_or(items(value).len() as u64)
             });
+
             for (queue, statistics) in queues {
                 series.queues.push(QueueSeries {
                     queue,
@@ -104,6 +110,7 @@ impl NodeSeries {
                     values: of_queue(&statistics.counters),
                 });
             }
+
             series
                 .dead_letters
                 .push((node.clone(), survey.dead_letters));
@@ -119,6 +126,7 @@ impl NodeSeries {
             .iter()
             .map(|(node, values)| (node.as_str(), u64::from(values.is_some())));
         labeled(out, "cluster_node_reporting", help, "node", reporting)?;
+
         let counts = &mut self
             .dead_letters
             .iter()
@@ -130,6 +138,7 @@ impl NodeSeries {
             "node",
             counts,
         )?;
+
         for (index, (name, help, _)) in BY_NODE.iter().enumerate() {
             let values = &mut self
                 .nodes
@@ -143,11 +152,10 @@ impl NodeSeries {
                 values,
             )?;
         }
+
         for (index, (name, help, _)) in BY_NODE[..4].iter().enumerate() {
-            let (name, help) = (
-                format!("cluster_queue_{name}"),
-                format!("{help}, by queue and cluster node"),
-            );
+            let name = format!("cluster_queue_{name}");
+            let help = format!("{help}, by queue and cluster node");
             let mut family = out.encode_descriptor(&name, &help, None, MetricType::Gauge)?;
             for QueueSeries {
                 queue,

@@ -122,6 +122,7 @@ pub(super) fn encode(out: &mut DescriptorEncoder<'_>, survey: &Survey) -> fmt::R
         "Messages in dead-letter queues",
         survey.dead_letters,
     )?;
+
     let matching = survey.all.matching;
     metric(
         out,
@@ -147,6 +148,7 @@ pub(super) fn encode(out: &mut DescriptorEncoder<'_>, survey: &Survey) -> fmt::R
         "Messages replaced in last-value queues",
         matching.superseded_total,
     )?;
+
     for (name, help, ms) in AGES {
         metric(
             out,
@@ -158,11 +160,13 @@ pub(super) fn encode(out: &mut DescriptorEncoder<'_>, survey: &Survey) -> fmt::R
             out.encode_gauge(&seconds(ms(&queue.figures)))
         })?;
     }
+
     for (name, help, value) in GAUGES {
         by_queue(survey, out, name, help, MetricType::Gauge, |out, queue| {
             out.encode_gauge(&value(&queue.figures))
         })?;
     }
+
     for (name, help, value) in COUNTERS {
         by_queue(
             survey,
@@ -173,8 +177,10 @@ pub(super) fn encode(out: &mut DescriptorEncoder<'_>, survey: &Survey) -> fmt::R
             |out, queue| out.encode_counter::<NoLabelSet, _, f64>(&value(&queue.figures), None),
         )?;
     }
+
     for (name, help, value) in HISTOGRAMS {
-        let (sum_name, sum_help) = (format!("queue_{name}"), format!("{help}, over all queues"));
+        let sum_name = format!("queue_{name}");
+        let sum_help = format!("{help}, over all queues");
         let mut sum = out.encode_descriptor(&sum_name, &sum_help, None, MetricType::Histogram)?;
         histogram(&mut sum, &value(&survey.latency))?;
         by_queue(
@@ -197,7 +203,8 @@ fn by_queue(
     kind: MetricType,
     encode: impl Fn(&mut MetricEncoder<'_>, &SurveyedQueue) -> fmt::Result,
 ) -> fmt::Result {
-    let (name, help) = (format!("queue_detail_{name}"), format!("{help}, by queue"));
+    let name = format!("queue_detail_{name}");
+    let help = format!("{help}, by queue");
     let mut family = out.encode_descriptor(&name, &help, None, kind)?;
     for queue in &survey.queues {
         let role = if queue.figures.dead_letters {

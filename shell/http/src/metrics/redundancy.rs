@@ -18,6 +18,7 @@ pub(super) fn encode(
         "address",
         &mut redundancy.holder.iter().map(|address| (&**address, 1)),
     )?;
+
     let help = "The setting store.replication as a label; the value is always 1";
     labeled(
         out,
@@ -26,6 +27,7 @@ pub(super) fn encode(
         "mode",
         &mut [(mode, 1)].into_iter(),
     )?;
+
     for (name, help, value) in [
         (
             "standbys",
@@ -55,6 +57,7 @@ pub(super) fn encode(
     ] {
         metric(out, name, help, value)?;
     }
+
     for (name, help, ms) in [
         (
             "lease_duration_seconds",
@@ -74,6 +77,7 @@ pub(super) fn encode(
     ] {
         metric(out, name, help, ms as f64 / 1e3)?;
     }
+
     let help = "Write-ahead log that the slowest replica has not flushed, in bytes";
     if let Some(lag) = redundancy.replication_lag_bytes {
         metric(out, "database_replication_lag_bytes", help, lag)?;

@@ -49,14 +49,8 @@ impl Topics {
     pub(crate) async fn gather(app: &App) -> Option<Topics> {
         // A gateway that is embedded without the runtime may not know topics.
         app.node.accounts()?;
-        match app
-            .gateway
-            .ask(
-                ShardId(0),
-                Command::Topics(TopicCommand::Totals(MAX_LABELED)),
-            )
-            .await
-        {
+        let command = Command::Topics(TopicCommand::Totals(MAX_LABELED));
+        match app.gateway.ask(ShardId(0), command).await {
             Ok(Reply::Topics(TopicReply::Totals(totals))) => Some(Topics(totals)),
             _ => None,
         }
@@ -89,6 +83,7 @@ pub(super) fn encode(out: &mut DescriptorEncoder<'_>, Topics(totals): &Topics) -
         "Unacknowledged messages in subscriptions",
         totals.subscription_messages,
     )?;
+
     for (name, help, value) in BY_TOPIC {
         labeled(
             out,

@@ -32,15 +32,14 @@ impl Arguments for BridgeArguments {
 
 /// Applies the defaults and checks the result.
 pub(super) fn into_bridge(arguments: BridgeArguments, name: &str) -> Result<Bridge, String> {
-    let (max_hops, window) = (
-        number("max_hops", arguments.max_hops)?,
-        number("window", arguments.window)?,
-    );
+    let max_hops = number("max_hops", arguments.max_hops)?;
+    let window = number("window", arguments.window)?;
     if let Some(other) = arguments.name.as_ref().filter(|other| *other != name) {
         return Err(format!(
             "name = {other:?}: must match the name in the path, {name:?}"
         ));
     }
+
     let url = arguments
         .peer
         .as_deref()
@@ -48,11 +47,13 @@ pub(super) fn into_bridge(arguments: BridgeArguments, name: &str) -> Result<Brid
     let url = PeerUrl::parse(url).map_err(|rule| format!("peer: {rule}"))?;
     let mut bridge = Bridge::new(name, url.address());
     let mut tls = DialTls::default();
-    (tls.ca_file, tls.cert_file, tls.key_file) =
-        (arguments.ca_file, arguments.cert_file, arguments.key_file);
+    tls.ca_file = arguments.ca_file;
+    tls.cert_file = arguments.cert_file;
+    tls.key_file = arguments.key_file;
     if !url.tls && tls != DialTls::default() {
         return Err("peer must start with amqps:// if a certificate or key is given".into());
     }
+
     bridge.tls = url.tls.then_some(tls);
     bridge.user = arguments.user.or(url.user);
     bridge.password = arguments.password.map(Secret::new).or(url.password);
@@ -71,6 +72,7 @@ pub(super) fn into_bridge(arguments: BridgeArguments, name: &str) -> Result<Brid
     bridge.window = window.unwrap_or(bridge.window);
     bridge.prefer_local = arguments.prefer_local.unwrap_or(bridge.prefer_local);
     bridge.address_prefix = arguments.address_prefix;
+
     // A virtual host in the URL is RabbitMQ's convention, and so is this way to select it.
     bridge.hostname = arguments
         .hostname

@@ -31,6 +31,7 @@ pub(super) fn bridge(report: BridgeReport) -> Bridge {
     } else {
         "amqp"
     };
+
     let tls = definition.tls.unwrap_or_default();
     Bridge {
         name: definition.name,
@@ -73,6 +74,7 @@ pub(super) fn lane(report: LaneReport) -> Lane {
         traffic,
         ..
     } = report;
+
     let direction = if outgoing { "out" } else { "in" }.into();
     Lane {
         id,
@@ -98,6 +100,7 @@ pub(super) fn cluster(report: ClusterReport) -> Cluster {
         peers,
         ..
     } = report;
+
     let advertise = advertise.map(|address| address.to_string());
     let peers = peers.into_iter().map(peer).collect();
     Cluster {

@@ -38,11 +38,14 @@ impl PeerUrl {
             "amqps" | "amqp+ssl" | "ssl" | "tls" => true,
             _ => return Err("the scheme must be amqp:// or amqps://, with the peer's AMQP port"),
         };
-        // Splitting at the last `@` accepts passwords whose special characters are not percent-encoded.
+
+        // Splitting at the last `@` accepts passwords whose special characters are not
+        // percent-encoded.
         let (credentials, location) = rest.rsplit_once('@').unwrap_or(("", rest));
         if location.contains('?') {
             return Err("options after ? are not supported");
         }
+
         let (authority, path) = location.split_once('/').unwrap_or((location, ""));
         let (host, port) = host_and_port(authority)?;
         let decode = |part| percent_decode_str(part).decode_utf8_lossy().into_owned();
@@ -78,12 +81,14 @@ fn host_and_port(text: &str) -> Result<(String, Option<u16>), &'static str> {
     if let Ok(port) = text.strip_prefix(':').unwrap_or(text).parse::<u64>() {
         return host_and_port(&format!("127.0.0.1:{port}"));
     }
+
     let authority: Authority = text.parse().map_err(|_| HOST)?;
     let host = authority.host().trim_matches(['[', ']']);
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:%".contains(&byte);
     if host.is_empty() || !host.bytes().all(is_allowed) {
         return Err(HOST);
     }
+
     let port = authority.port_u16().filter(|port| *port > 0);
     if port.is_none() && authority.host() != text {
         return Err("the port must be 1 to 65535");
@@ -125,6 +130,7 @@ mod tests {
                 login.map(|(user, password)| (user.into(), Secret::new(password)))
             );
         }
+
         for text in [
             "",
             "amqp://",

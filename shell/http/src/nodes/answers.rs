@@ -1,4 +1,5 @@
-//! The answer of one node, and the sums over several. In a list of answers, this node's is the first.
+//! The answer of one node, and the sums over several. In a list of answers, this node's is the
+//! first.
 
 use crate::problem::Problem;
 use axum::Json;
@@ -74,7 +75,8 @@ impl NodeAnswer {
         (200..300).contains(&self.status)
     }
 
-    /// Returns whether the answer leaves open what the node has: it is neither a success nor "not found".
+    /// Returns whether the answer leaves open what the node has: it is neither a success nor "not
+    /// found".
     pub(super) fn is_unknown(&self) -> bool {
         !self.is_ok() && (self.status != 404 || self.body["code"] == "unknown-path")
     }
@@ -118,7 +120,8 @@ impl NodeAnswer {
         self
     }
 
-    /// Returns this node's entry in `cluster.nodes`. `subject` is its copy of the requested object, if it has one.
+    /// Returns this node's entry in `cluster.nodes`. `subject` is its copy of the requested object,
+    /// if it has one.
     pub(super) fn entry(&self, subject: Option<&Value>, fields: &[&str]) -> Value {
         let Some(subject) = subject else {
             if self.is_unknown() {
@@ -126,10 +129,11 @@ impl NodeAnswer {
             }
             return json!({ NODE: self.node, "outcome": "absent" });
         };
+
         let mut entry = json!({ NODE: self.node, "outcome": "ok" });
-        fields
-            .iter()
-            .for_each(|&field| entry[field] = subject[field].clone());
+        for &field in fields.iter() {
+            entry[field] = subject[field].clone();
+        }
         entry
     }
 
@@ -159,7 +163,8 @@ pub(super) fn label(item: &mut Value, node: &str) {
 
 /// Appends `@NODE` to every id within `json` that is valid only on that node.
 fn qualify(json: &mut Value, node: &str) {
-    // These fields mark a queue, a transaction and a lane. No request takes the id of the first two, and that of a lane is unique in the cluster.
+    // These fields mark a queue, a transaction and a lane. No request takes the id of the first
+    // two, and that of a lane is unique in the cluster.
     let keeps_id = ["shard", "xid", "epoch"]
         .iter()
         .any(|field| json.get(field).is_some());
@@ -207,6 +212,7 @@ pub(super) fn failure(answers: &[NodeAnswer]) -> Option<NodeAnswer> {
     let Some(other) = answers.iter().find(|answer| answer.is_unknown()) else {
         return Some(here.clone());
     };
+
     let detail = format!(
         "cannot tell whether it exists: the nodes that answered lack it, but {}",
         other.error()
@@ -238,17 +244,18 @@ pub(super) fn sum(answers: Vec<NodeAnswer>, statistics: &[&str]) -> NodeAnswer {
     NodeAnswer::combined(sum_copies(&answers, copies, statistics))
 }
 
-/// Returns this node's copy of an object, with the sums over all nodes in its field `cluster`. `copies` has one entry for each answer.
+/// Returns this node's copy of an object, with the sums over all nodes in its field `cluster`.
+/// `copies` has one entry for each answer.
 pub(super) fn sum_copies(
     answers: &[NodeAnswer],
     copies: Vec<Option<Value>>,
     statistics: &[&str],
 ) -> Value {
     let mut sums = Map::new();
-    copies
-        .iter()
-        .flatten()
-        .for_each(|copy| add(&mut sums, copy));
+    for copy in copies.iter().flatten() {
+        add(&mut sums, copy);
+    }
+
     let entries = answers
         .iter()
         .zip(&copies)
@@ -268,6 +275,7 @@ pub(super) fn sum_copies(
             };
         }
     }
+
     sums.insert(
         "complete".into(),
         (!answers.iter().any(NodeAnswer::is_unknown)).into(),
@@ -297,17 +305,17 @@ fn add(sums: &mut Map<String, Value>, object: &Value) {
 pub(super) fn status(answers: Vec<NodeAnswer>) -> NodeAnswer {
     let groups = ["totals", "transactions", "discarded"].map(|group| {
         let mut sums = Map::new();
-        answers
-            .iter()
-            .filter_map(NodeAnswer::found)
-            .for_each(|status| add(&mut sums, &status[group]));
+        for status in answers.iter().filter_map(NodeAnswer::found) {
+            add(&mut sums, &status[group]);
+        }
         (group, sums)
     });
+
     let mut answer = sum(answers, STATUS);
     if answer.is_ok() {
-        groups
-            .into_iter()
-            .for_each(|(group, sums)| answer.body[CLUSTER][group] = sums.into());
+        for (group, sums) in groups {
+            answer.body[CLUSTER][group] = sums.into();
+        }
     }
     answer
 }

@@ -19,7 +19,8 @@ use std::time::Duration;
 const READ_TIMEOUT_MS: u64 = 2_000;
 /// The timeout for requests that read messages.
 const SCAN_TIMEOUT_MS: u64 = 8_000;
-/// The timeout for changes: above the longest wait for an operation, and below the time limit of a request.
+/// The timeout for changes: above the longest wait for an operation, and below the time limit of a
+/// request.
 const CHANGE_TIMEOUT_MS: u64 = 25_000;
 /// How long a read waits for a sign of life from a node that did not answer the last one.
 const SILENT_TIMEOUT: Duration = Duration::from_millis(250);
@@ -120,16 +121,19 @@ impl Nodes {
     }
 
     pub(super) fn ask(&self, node: &str, call: &Call) -> BoxFuture<'static, NodeAnswer> {
-        let (app, node, is_read) = (
-            Arc::clone(&self.app),
-            node.to_owned(),
-            call.method.is_safe(),
-        );
+        let app = Arc::clone(&self.app);
+        let node = node.to_owned();
+        let is_read = call.method.is_safe();
         let request = json!({
-            "method": call.method.as_str(), "uri": call.uri, "content_type": call.content_type, "body": call.body,
-            "node": app.node.name, "user": self.principal.for_other_node(),
+            "method": call.method.as_str(),
+            "uri": call.uri,
+            "content_type": call.content_type,
+            "body": call.body,
+            "node": app.node.name,
+            "user": self.principal.for_other_node(),
             "account": account_digest(&app.node.access(), &self.principal),
         });
+
         let timeout_ms = call.timeout_ms();
         let is_silent = is_read && app.node.silent.lock().contains(&node);
 
@@ -185,7 +189,8 @@ fn read_answer(node: String, result: Result<Bytes, NoResponse>, is_read: bool) -
     NodeAnswer::unavailable(&node, format!("node {node} {why}"))
 }
 
-/// Returns whether a node promptly answers an empty request. The request continues after the wait, so that a slow node also stops counting as silent.
+/// Returns whether a node promptly answers an empty request. The request continues after the wait,
+/// so that a slow node also stops counting as silent.
 async fn probe(app: &Arc<App>, node: &str) -> bool {
     let task = tokio::spawn(exchange(
         Arc::clone(app),
@@ -240,7 +245,8 @@ fn decode(payload: &[u8]) -> Option<(u16, Value)> {
     ))
 }
 
-/// Identifies a user's role and credentials. Until a conflict is resolved, one name can mean different people on two nodes.
+/// Identifies a user's role and credentials. Until a conflict is resolved, one name can mean
+/// different people on two nodes.
 pub(super) fn account_digest(access: &Access, principal: &Principal) -> Option<String> {
     let hex = |bytes: &[u8]| {
         bytes
@@ -252,6 +258,7 @@ pub(super) fn account_digest(access: &Access, principal: &Principal) -> Option<S
         .password
         .as_ref()
         .map_or("", |password| &password.argon2id);
+
     let tokens = String::from_iter(user.tokens.values().map(|token| hex(&token.digest)));
     let account = format!("{} {password} {tokens}", user.role);
     Some(hex(&Token::digest(&account)))

@@ -18,16 +18,19 @@ pub(super) fn on_this_node(mut answer: NodeAnswer) -> Response {
     answer.labeled().into_response()
 }
 
-/// Refuses a selection that would take other messages on each node, and makes a long purge answer in time.
+/// Refuses a selection that would take other messages on each node, and makes a long purge answer
+/// in time.
 pub(super) fn prepare(route: &str, call: &mut Call) -> Result<(), Problem> {
     let arguments: Value = serde_json::from_str(&call.body).unwrap_or_default();
     if names_sequence(route, &call.uri)
         || !arguments["sequences"].is_null()
         || !arguments["limit"].is_null()
     {
-        let detail = "sequence numbers and a limit apply to one node; name it with --node instead of --cluster";
+        let detail = "sequence numbers and a limit apply to one node; name it with --node \
+                      instead of --cluster";
         return Err(Problem::bad("invalid-argument", detail));
     }
+
     if route.ends_with("/messages") && parameter(&call.uri, "wait").is_none() {
         call.uri = with_parameter(&call.uri, "wait", Some("20000"));
     }
@@ -42,8 +45,11 @@ pub(super) fn combine(mut answers: Vec<NodeAnswer>, call: &Call) -> NodeAnswer {
     {
         return answers.swap_remove(0);
     }
-    let (mut entries, mut errors, mut done, mut messages) =
-        (Vec::new(), Vec::new(), Vec::new(), 0_u64);
+
+    let mut entries = Vec::new();
+    let mut errors = Vec::new();
+    let mut done = Vec::new();
+    let mut messages = 0_u64;
     for answer in &answers {
         let outcome = outcome(answer, call);
         let mut entry = json!({ NODE: answer.node, "outcome": outcome, "result": answer.found() });
@@ -56,6 +62,7 @@ pub(super) fn combine(mut answers: Vec<NodeAnswer>, call: &Call) -> NodeAnswer {
         messages = messages.saturating_add(answer.body["messages"].as_u64().unwrap_or(0));
         entries.push(entry);
     }
+
     let mut combined = if errors.is_empty() {
         let running = answers.iter().position(|answer| answer.status == 202);
         let succeeded = answers.iter().position(NodeAnswer::is_ok);
@@ -107,7 +114,8 @@ fn incomplete(answers: &[NodeAnswer], done: &[&str], errors: &[String]) -> Probl
     Problem::new(status, "cluster-incomplete", detail)
 }
 
-/// Returns whether a 404 means that the node has nothing to change. A move or a retry also gets 404 if its destination is missing, and has then left messages behind.
+/// Returns whether a 404 means that the node has nothing to change. A move or a retry also gets 404
+/// if its destination is missing, and has then left messages behind.
 fn lacks_subject(answer: &NodeAnswer, call: &Call) -> bool {
     let (_, address) = segment("/api/v1/queues/{name}", &call.uri, "{name}").unwrap_or_default();
     let name = if let Ok(Address::Queue(name)) = Address::parse(&address) {

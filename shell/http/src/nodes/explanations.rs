@@ -21,6 +21,7 @@ pub(super) fn combine(mut answers: Vec<NodeAnswer>) -> NodeAnswer {
     if let Some(refusal) = failure(&answers) {
         return refusal;
     }
+
     let mut cluster_view = cluster(&answers, &FINDING);
     let mut findings = collect_findings(&answers);
 
@@ -31,21 +32,33 @@ pub(super) fn combine(mut answers: Vec<NodeAnswer>) -> NodeAnswer {
         .unwrap_or_default();
     let empty = |place: &str| {
         let explanation = format!("Queue {queue} is empty on {place}.");
-        json!({ "queue": queue, "cause": "empty", "stuck": false, "explanation": explanation, "also": [], "message": null })
+        json!({
+            "queue": queue,
+            "cause": "empty",
+            "stuck": false,
+            "explanation": explanation,
+            "also": [],
+            "message": null,
+        })
     };
+
     let main = if findings.is_empty() {
         empty("all nodes")
     } else {
         findings.remove(0)
     };
-    FINDING
-        .iter()
-        .for_each(|&field| cluster_view[field] = main[field].clone());
+
+    for &field in FINDING.iter() {
+        cluster_view[field] = main[field].clone();
+    }
+
     cluster_view["also"] = findings.into();
     let mut here = answers.swap_remove(0);
     if !here.is_ok() {
-        (here.status, here.body) = (200, empty("this node"));
+        here.status = 200;
+        here.body = empty("this node");
     }
+
     here.body[CLUSTER] = cluster_view;
     here
 }
@@ -70,7 +83,12 @@ fn collect_findings(answers: &[NodeAnswer]) -> Vec<Value> {
                 answer.node,
                 answer.error()
             );
-            findings.push(json!({ "cause": "node-unknown", "stuck": true, "explanation": explanation, NODE: answer.node }));
+            findings.push(json!({
+                "cause": "node-unknown",
+                "stuck": true,
+                "explanation": explanation,
+                NODE: answer.node,
+            }));
         }
     }
 

@@ -11,7 +11,8 @@ use packhorse_api::nodes::{CLUSTER, items};
 use packhorse_model::{SortedMap, SortedSet};
 use serde_json::{Value, json};
 
-/// Merges the nodes' pages by key. The result ends at the lowest of their cursors, because that node may have more items from there on.
+/// Merges the nodes' pages by key. The result ends at the lowest of their cursors, because that
+/// node may have more items from there on.
 pub(super) fn merge(
     mut answers: Vec<NodeAnswer>,
     list: List,
@@ -21,15 +22,14 @@ pub(super) fn merge(
     if let Some(refusal) = failure(&answers) {
         return refusal;
     }
+
     let mut next = answers
         .iter()
         .filter_map(|answer| answer.body["next"].as_str())
         .min()
         .map(str::to_owned);
-    let (mut copies, count) = (
-        SortedMap::<String, Vec<Option<Value>>>::new(),
-        answers.len(),
-    );
+    let mut copies = SortedMap::<String, Vec<Option<Value>>>::new();
+    let count = answers.len();
     for (index, answer) in answers.iter_mut().enumerate() {
         for item in answer.body[list.field].as_array_mut().into_iter().flatten() {
             if let Some(key) = item[list.key].as_str()
@@ -42,9 +42,11 @@ pub(super) fn merge(
             }
         }
     }
+
     if copies.len() > limit {
         next = copies.keys().nth(limit - 1).cloned();
     }
+
     let mut body = json!({ "next": next, CLUSTER: cluster(&answers, &[]) });
     body[list.field] = copies
         .into_values()
@@ -70,7 +72,8 @@ pub(super) fn unite(mut answers: Vec<NodeAnswer>) -> NodeAnswer {
     answers.swap_remove(0)
 }
 
-/// Lists this node's items, and then those of the others by name. The cursor `AFTER@NODE` continues on another node.
+/// Lists this node's items, and then those of the others by name. The cursor `AFTER@NODE` continues
+/// on another node.
 pub(super) async fn chain(
     nodes: &Nodes,
     local: BoxFuture<'_, NodeAnswer>,
@@ -93,10 +96,12 @@ pub(super) async fn chain(
     if first.is_unknown() && (cursor.is_none() || first.status == 400) {
         return Ok(first);
     }
+
     let mut body = json!({ list.field: [], "next": null });
     if first.is_ok() && cursor.is_none() {
         body = first.body.clone();
     }
+
     // In the middle of one node's items, the other nodes have nothing to add.
     let needs_others = query.given("after").is_none() || first.body["next"].is_null();
     let mut answers = vec![first];
@@ -109,6 +114,7 @@ pub(super) async fn chain(
     {
         return Ok(refusal);
     }
+
     let limit = if list.key.is_empty() {
         usize::MAX
     } else {
@@ -123,6 +129,7 @@ pub(super) async fn chain(
         body["more"] = has_more_here.into();
         cluster_view["more"] = page.has_more.into();
     }
+
     body[CLUSTER] = cluster_view;
     Ok(NodeAnswer::combined(body))
 }
@@ -138,14 +145,17 @@ struct ChainedPage {
 /// Joins the nodes' pages, up to `limit` items or up to the first node that has a further page.
 fn concatenate(answers: Vec<NodeAnswer>, here: &str, list: List, limit: usize) -> ChainedPage {
     let cursor = |after: &Value, node: &str| {
-        let (after, suffix) = (after.as_str()?, format!("@{node}"));
+        let after = after.as_str()?;
+        let suffix = format!("@{node}");
         Some(if node == here || after.ends_with(&suffix) {
             after.into()
         } else {
             format!("{after}{suffix}")
         })
     };
-    let (mut page, mut last) = (Vec::new(), None);
+
+    let mut page = Vec::new();
+    let mut last = None;
     for NodeAnswer { node, mut body, .. } in answers {
         for item in body[list.field].as_array_mut().into_iter().flatten() {
             if page.len() == limit {
@@ -159,6 +169,7 @@ fn concatenate(answers: Vec<NodeAnswer>, here: &str, list: List, limit: usize) -
             label(item, &node);
             page.push(item.take());
         }
+
         if body["next"].is_string() || body["more"] == true {
             return ChainedPage {
                 items: page,
@@ -167,6 +178,7 @@ fn concatenate(answers: Vec<NodeAnswer>, here: &str, list: List, limit: usize) -
             };
         }
     }
+
     ChainedPage {
         items: page,
         next: None,

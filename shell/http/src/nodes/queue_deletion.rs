@@ -14,7 +14,8 @@ use serde_json::Value;
 
 const ROUTE: &str = "/api/v1/queues/{name}";
 
-/// Returns this node's view of the queue that a request deletes, if that is one which all nodes share.
+/// Returns this node's view of the queue that a request deletes, if that is one which all nodes
+/// share.
 pub(super) async fn find(nodes: &Nodes, method: &Method, route: &str, uri: &str) -> Option<Value> {
     if method != Method::DELETE || route != ROUTE {
         return None;
@@ -37,7 +38,8 @@ pub(super) async fn find(nodes: &Nodes, method: &Method, route: &str, uri: &str)
 }
 
 impl Deletion {
-    /// Deletes a queue on all nodes, unless one of them would refuse. `queue` is the result of [`find`].
+    /// Deletes a queue on all nodes, unless one of them would refuse. `queue` is the result of
+    /// [`find`].
     pub(super) async fn delete_queue(
         self,
         nodes: &Nodes,
@@ -70,8 +72,8 @@ impl Deletion {
         let may_roll_back = self.is_forced && parameter(&call.uri, "reason").is_some();
         if count("prepared_in") + count("prepared_out") > 0 && !may_roll_back {
             let detail = format!(
-                "queue {name} holds work of branches in doubt on node {node}; decide them first, or force it and give \
-                 a reason, which rolls back their work in this queue"
+                "queue {name} holds work of branches in doubt on node {node}; decide them first, \
+                 or force it and give a reason, which rolls back their work in this queue"
             );
             return Some(Problem::new(StatusCode::CONFLICT, "queue-in-doubt", detail));
         }
@@ -80,8 +82,8 @@ impl Deletion {
         let consumers = count("consumers");
         if messages + consumers > 0 && !self.is_forced {
             let detail = format!(
-                "queue {name} holds {messages} messages and has {consumers} consumers on node {node}; delete with force \
-                 to lose them"
+                "queue {name} holds {messages} messages and has {consumers} consumers on node \
+                 {node}; delete with force to lose them"
             );
             return Some(Problem::new(StatusCode::CONFLICT, "queue-in-use", detail));
         }

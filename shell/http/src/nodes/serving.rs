@@ -42,7 +42,8 @@ async fn respond(app: Arc<App>, service: Service, number: u64, payload: Bytes) {
         let limit = page_size(&uri);
         if limit <= 1 || request["method"] != "GET" {
             let detail = format!(
-                "the response has {} bytes, and the limit between nodes is {MAX_MANAGEMENT_BYTES}; ask node {} directly",
+                "the response has {} bytes, and the limit between nodes is \
+                 {MAX_MANAGEMENT_BYTES}; ask node {} directly",
                 response.len(),
                 app.node.name
             );
@@ -50,6 +51,7 @@ async fn respond(app: Arc<App>, service: Service, number: u64, payload: Bytes) {
         }
         uri = with_parameter(&uri, "limit", Some(&(limit / 8).max(1).to_string()));
     };
+
     let respond = ManagementCommand::Respond(number, response.into());
     command(&app, respond, Duration::ZERO).await;
 }
@@ -85,6 +87,7 @@ async fn run(
     if uri.starts_with(survey::PATH) {
         return survey::answer(app, &principal, uri).await;
     }
+
     let request = Request::builder()
         .method(text("method"))
         .uri(uri)
@@ -96,7 +99,8 @@ async fn run(
         .await)
 }
 
-/// Returns the user of a forwarded request, who must have the same role and credentials on this node.
+/// Returns the user of a forwarded request, who must have the same role and credentials on this
+/// node.
 fn identify(access: &Access, request: &Value) -> Result<Principal, Problem> {
     let is_same =
         |user: &Principal| account_digest(access, user).as_deref() == request["account"].as_str();

@@ -1,4 +1,5 @@
-//! Deletes subscriptions, alone or with their topic. Their messages wait on the publishers' nodes, so all nodes count.
+//! Deletes subscriptions, alone or with their topic. Their messages wait on the publishers' nodes,
+//! so all nodes count.
 
 use super::answers::NodeAnswer;
 use super::calls::{Call, Nodes};
@@ -18,7 +19,8 @@ pub(super) fn deletes_subscriptions(method: &Method, route: &str) -> bool {
 /// The options for deleting a queue, a topic or a subscription in a cluster.
 pub(super) struct Deletion {
     pub(super) is_forced: bool,
-    /// Whether an unavailable node fails the request. If not, that node later restores what was deleted if it has messages for it.
+    /// Whether an unavailable node fails the request. If not, that node later restores what was
+    /// deleted if it has messages for it.
     pub(super) needs_all: bool,
 }
 
@@ -34,7 +36,8 @@ impl Deletion {
         if route == SUBSCRIPTION {
             let path = call.uri.split('?').next().unwrap_or_default();
             let others = nodes.ask_others("", &Call::get(path)).await;
-            // The queue of a non-durable subscription can have the name of an unrelated one on another node.
+            // The queue of a non-durable subscription can have the name of an unrelated one on
+            // another node.
             let mut durable = others
                 .iter()
                 .filter(|answer| answer.is_ok() && answer.body["durable"] == true);
@@ -46,6 +49,7 @@ impl Deletion {
                 return in_use(holder);
             }
         }
+
         if !spans_nodes && !self.needs_all {
             return local.await;
         }
@@ -70,6 +74,7 @@ impl Deletion {
             entries.extend(missing.iter().map(|answer| answer.entry(None, &[])));
             combined.body[CLUSTER]["complete"] = false.into();
         }
+
         if combined.is_ok() && !self.needs_all {
             combined.body["messages"] = combined.body[CLUSTER]["messages"].clone();
         }

@@ -26,7 +26,8 @@ pub(crate) struct NodeSurvey {
     pub(crate) dead_letters: u64,
 }
 
-/// Asks for the `top` lasting queues that most need attention, or else for all that pass `filter` and are not idle.
+/// Asks for the `top` lasting queues that most need attention, or else for all that pass `filter`
+/// and are not idle.
 pub(crate) async fn of_others(
     nodes: &Nodes,
     filter: &QueueFilter,
@@ -64,6 +65,7 @@ pub(super) async fn answer(
             "a survey needs the role viewer or admin",
         ));
     };
+
     let all = |filter| SurveyQuery::new(filter, QueueOrder::Name, usize::MAX);
     let mut query = match (
         parameter(uri, "top").and_then(|top| top.parse().ok()),
@@ -76,6 +78,7 @@ pub(super) async fn answer(
         )),
     };
     query.hides_temporary = role == Role::Viewer;
+
     let omits_idle = matches!(query.filter, QueueFilter::Containing(_));
     let survey = survey(app, query).await?;
 
@@ -116,6 +119,7 @@ fn columns(statistics: &mut QueueFigures) -> [&mut u64; 17] {
         oldest_unacknowledged_ms,
         ..
     } = statistics;
+
     [
         &mut counters.depth,
         &mut counters.ready,
@@ -143,12 +147,13 @@ fn number(value: &Value) -> u64 {
 }
 
 fn decode(row: &Value) -> (String, QueueFigures) {
-    let (mut statistics, flags) = (QueueFigures::default(), number(&row[1]));
-    (statistics.full, statistics.paused, statistics.dead_letters) =
-        (flags & 1 != 0, flags & 2 != 0, flags & 4 != 0);
-    columns(&mut statistics)
-        .into_iter()
-        .zip(2_usize..)
-        .for_each(|(column, index)| *column = number(&row[index]));
+    let mut statistics = QueueFigures::default();
+    let flags = number(&row[1]);
+    statistics.full = flags & 1 != 0;
+    statistics.paused = flags & 2 != 0;
+    statistics.dead_letters = flags & 4 != 0;
+    for (column, index) in columns(&mut statistics).into_iter().zip(2_usize..) {
+        *column = number(&row[index]);
+    }
     (row[0].as_str().unwrap_or_default().into(), statistics)
 }

@@ -1,4 +1,5 @@
-//! One request to RabbitMQ's API, and the calls to the management service that it makes as its user.
+//! One request to RabbitMQ's API, and the calls to the management service that it makes as its
+//! user.
 
 use super::Server;
 use crate::access::Caller;
@@ -36,12 +37,11 @@ impl Call {
         let body = match bytes.trim_ascii() {
             [] => Map::new(),
             text => serde_json::from_slice(text).map_err(|error| {
-                Problem::bad(
-                    "invalid-body",
-                    format!("the body is not a JSON object: {error}"),
-                )
+                let detail = format!("the body is not a JSON object: {error}");
+                Problem::bad("invalid-body", detail)
             })?,
         };
+
         let reason = head
             .headers
             .get("x-reason")
@@ -74,10 +74,8 @@ impl Call {
 
         let given = value.as_bool().or_else(|| value.as_str()?.parse().ok());
         given.ok_or_else(|| {
-            Problem::bad(
-                "invalid-argument",
-                format!("{field} = {value}: must be true or false"),
-            )
+            let detail = format!("{field} = {value}: must be true or false");
+            Problem::bad("invalid-argument", detail)
         })
     }
 
@@ -88,18 +86,18 @@ impl Call {
             .unwrap_or_default()
     }
 
-    /// Returns the full name for a name in a virtual host, which must exist and be open to the user.
+    /// Returns the full name for a name in a virtual host, which must exist and be open to the
+    /// user.
     pub(super) async fn qualify(&self, host: &str, name: &str) -> Result<String, Problem> {
-        let (prefix, full) = (host_prefix(host), host_prefix(host) + name);
+        let prefix = host_prefix(host);
+        let full = host_prefix(host) + name;
         self.app()
             .node
             .access()
             .authorize_host(self.caller.principal(), &prefix)?;
         if split_host(&full).0 != prefix || !self.has_vhost(host).await? {
-            return Err(Problem::not_found(
-                "vhost-not-found",
-                format!("there is no virtual host {host:?} with the name {name:?}"),
-            ));
+            let detail = format!("there is no virtual host {host:?} with the name {name:?}");
+            return Err(Problem::not_found("vhost-not-found", detail));
         }
         Ok(full)
     }
@@ -131,7 +129,8 @@ impl Call {
         request: service::Request<P>,
         prefix: &str,
     ) -> Result<Vec<P::Item>, Problem> {
-        let (mut items, mut next) = (Vec::new(), Some(prefix.to_owned()));
+        let mut items = Vec::new();
+        let mut next = Some(prefix.to_owned());
         while let Some(after) = next
             && after.starts_with(prefix)
         {

@@ -36,8 +36,12 @@ fn show(exchange: &Exchange) -> Value {
     }
 
     json!({
-        "name": split_host(name).1, "vhost": host_of(name), "type": if *delayed { "x-delayed-message" } else { kind },
-        "durable": durable, "auto_delete": auto_delete, "internal": internal,
+        "name": split_host(name).1,
+        "vhost": host_of(name),
+        "type": if *delayed { "x-delayed-message" } else { kind },
+        "durable": durable,
+        "auto_delete": auto_delete,
+        "internal": internal,
         "arguments": arguments,
     })
 }
@@ -83,6 +87,7 @@ pub(super) async fn declare(call: &Call, name: &str) -> Result<StatusCode, Probl
         alternate,
         ..
     } = new.map_err(|why| Problem::bad("invalid-exchange", why))?;
+
     let body = ExchangeArguments {
         kind: Some(kind),
         delayed: Some(delayed),
@@ -98,10 +103,8 @@ pub(super) async fn declare(call: &Call, name: &str) -> Result<StatusCode, Probl
 
 pub(super) async fn delete(call: &Call, name: &str) -> Result<StatusCode, Problem> {
     if call.query.flag("if-unused")? && !bindings_from(call, name.into()).await?.is_empty() {
-        return Err(Problem::bad(
-            "exchange-in-use",
-            format!("exchange {name:?} has bindings"),
-        ));
+        let detail = format!("exchange {name:?} has bindings");
+        return Err(Problem::bad("exchange-in-use", detail));
     }
     call.client.execute(routes::delete_exchange(name)).await
 }
@@ -121,16 +124,21 @@ fn properties_key(BindingDefinition { key, arguments, .. }: &BindingDefinition) 
 
 pub(super) fn show_binding(binding: &BindingDefinition) -> Value {
     json!({
-        "source": split_host(&binding.source).1, "vhost": host_of(&binding.destination), "destination": split_host(&binding.destination).1,
-        "destination_type": if binding.to_exchange { "exchange" } else { "queue" }, "routing_key": binding.key,
-        "arguments": show_arguments(&binding.arguments), "properties_key": properties_key(binding),
+        "source": split_host(&binding.source).1,
+        "vhost": host_of(&binding.destination),
+        "destination": split_host(&binding.destination).1,
+        "destination_type": if binding.to_exchange { "exchange" } else { "queue" },
+        "routing_key": binding.key,
+        "arguments": show_arguments(&binding.arguments),
+        "properties_key": properties_key(binding),
     })
 }
 
 /// Returns the binding that every queue has from the default exchange.
 fn implicit_binding(queue: String) -> BindingDefinition {
     let mut binding = BindingDefinition::default();
-    (binding.key, binding.destination) = (split_host(&queue).1.into(), queue);
+    binding.key = split_host(&queue).1.into();
+    binding.destination = queue;
     binding
 }
 
@@ -153,6 +161,7 @@ pub(super) async fn all_bindings(call: &Call, host: Option<&str>) -> Result<Vec<
             .into_iter()
             .map(|queue| implicit_binding(queue.name)),
     );
+
     for exchange in fetch(call, prefix.as_deref()).await? {
         all.extend(exchanges::bindings_from(call.app(), &exchange.name).await?);
     }
@@ -195,10 +204,9 @@ pub(super) async fn bind(
     call: &Call,
     [host, from, kind, to]: Ends<'_>,
 ) -> Result<StatusCode, Problem> {
-    let (from, to) = (
-        call.qualify(host, from).await?,
-        call.qualify(host, to).await?,
-    );
+    let from = call.qualify(host, from).await?;
+    let to = call.qualify(host, to).await?;
+
     // The routing key stays JSON, so that the service reports one of the wrong type.
     let body = Value::from_iter([
         (field!(Binding.destination), to.into()),
@@ -210,7 +218,8 @@ pub(super) async fn bind(
     Ok(StatusCode::CREATED)
 }
 
-/// Removes the binding with this [`properties_key`]. Some clients give the unescaped routing key instead.
+/// Removes the binding with this [`properties_key`]. Some clients give the unescaped routing key
+/// instead.
 pub(super) async fn unbind(call: &Call, ends: Ends<'_>, key: &str) -> Result<StatusCode, Problem> {
     let found = between(call, ends).await?.into_iter().find(|binding| {
         properties_key(binding) == key || (binding.key == key && binding.arguments.is_empty())

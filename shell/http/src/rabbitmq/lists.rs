@@ -42,6 +42,7 @@ pub(super) fn select(mut items: Vec<Value>, query: &Parameters) -> Result<Value,
     let Some(page) = query.whole_number("page")? else {
         return Ok(items.into());
     };
+
     let size = query.whole_number("page_size")?.unwrap_or(100);
     paginate(items, total, page, size)
 }
@@ -102,9 +103,15 @@ fn paginate(items: Vec<Value>, total: usize, page: u64, size: u64) -> Result<Val
 
     let start = ((page - 1) * size) as usize;
     let items: Vec<_> = items.into_iter().skip(start).take(size as usize).collect();
-    Ok(
-        json!({ "total_count": total, "filtered_count": filtered, "item_count": items.len(), "page": page, "page_size": size, "page_count": pages, "items": items }),
-    )
+    Ok(json!({
+        "total_count": total,
+        "filtered_count": filtered,
+        "item_count": items.len(),
+        "page": page,
+        "page_size": size,
+        "page_count": pages,
+        "items": items,
+    }))
 }
 
 fn check_range(key: &str, value: u64, max: u64) -> Result<(), Problem> {

@@ -1,4 +1,5 @@
-//! `publish` below an exchange and `get` below a queue, which tests and scripts use instead of a client.
+//! `publish` below an exchange and `get` below a queue, which tests and scripts use instead of a
+//! client.
 
 use super::Call;
 use crate::exchanges::{self, read_arguments};
@@ -29,10 +30,8 @@ const FIELDS: [(&str, &str); 9] = [
 ];
 
 fn invalid(field: &str, value: &Value, rule: &str) -> Problem {
-    Problem::bad(
-        "invalid-argument",
-        format!("{field:.100} = {:.100}: {rule}", value.to_string()),
-    )
+    let detail = format!("{field:.100} = {:.100}: {rule}", value.to_string());
+    Problem::bad("invalid-argument", detail)
 }
 
 fn number(value: &Value) -> Option<u64> {
@@ -59,11 +58,13 @@ fn compose(body: &Value, exchange: &str, key: &str) -> Result<Value, Problem> {
             ));
         }
     };
+
     let annotations = json!({ "x-exchange": exchange, "x-routing-key": key });
     let mut message = Value::from_iter([
         (field!(MessageFields.body), json!({ "base64": payload })),
         (field!(MessageFields.annotations), annotations),
     ]);
+
     for (name, value) in body["properties"].as_object().into_iter().flatten() {
         let (field, value) = match (name.as_str(), number(value)) {
             ("delivery_mode", Some(mode @ (1 | 2))) => {
@@ -81,6 +82,7 @@ fn compose(body: &Value, exchange: &str, key: &str) -> Result<Value, Problem> {
         };
         message[field] = value;
     }
+
     let headers = &body["properties"]["headers"];
     match ["CC", "BCC", "x-delay"]
         .into_iter()
@@ -93,14 +95,12 @@ fn compose(body: &Value, exchange: &str, key: &str) -> Result<Value, Problem> {
 
 /// Routes a message, and stores its copies one by one. After an error, some queues may have it.
 pub(super) async fn publish(call: &Call, host: &str, exchange: &str) -> Result<Value, Problem> {
-    let (exchange, key) = (
-        if exchange == "amq.default" {
-            ""
-        } else {
-            exchange
-        },
-        text(&call.body, "routing_key")?,
-    );
+    let exchange = if exchange == "amq.default" {
+        ""
+    } else {
+        exchange
+    };
+    let key = text(&call.body, "routing_key")?;
     if key.len() > usize::from(u8::MAX) {
         return Err(invalid(
             "routing_key",
@@ -108,6 +108,7 @@ pub(super) async fn publish(call: &Call, host: &str, exchange: &str) -> Result<V
             "must have at most 255 bytes",
         ));
     }
+
     let message = compose(&call.body, exchange, key)?;
     let name = call
         .qualify(host, if exchange.is_empty() { key } else { exchange })
@@ -136,6 +137,7 @@ pub(super) async fn publish(call: &Call, host: &str, exchange: &str) -> Result<V
             .unwrap_or_default();
         exchanges::route(call.app(), name, key.into(), read_arguments(headers)?).await?
     };
+
     let mut routed = false;
     for queue in queues {
         let send = async {
@@ -169,12 +171,14 @@ fn show(request: &Value, queue: &str, message: Message) -> Result<Value, Problem
         );
         Problem::bad("message-too-large", detail)
     })?;
+
     let bytes = if message.bytes > MAX_BODY_BYTES {
         message.bytes
     } else {
         payload.len() as u64
     };
     payload.truncate(limit.try_into().unwrap_or(usize::MAX));
+
     let (encoding, payload) = match str::from_utf8(&payload) {
         Ok(text) if request["encoding"] != "base64" => ("string", text.to_owned()),
         _ => ("base64", BASE64_STANDARD.encode(&payload)),
@@ -184,8 +188,12 @@ fn show(request: &Value, queue: &str, message: Message) -> Result<Value, Problem
     let annotation = |name: &str| fields[field!(MessageFields.annotations)][name].as_str();
     let is_redelivered = fields[field!(MessageFields.delivery_count)] != 0;
     Ok(json!({
-        "payload": payload, "payload_encoding": encoding, "payload_bytes": bytes, "properties": properties,
-        "exchange": annotation("x-exchange").unwrap_or_default(), "redelivered": is_redelivered,
+        "payload": payload,
+        "payload_encoding": encoding,
+        "payload_bytes": bytes,
+        "properties": properties,
+        "exchange": annotation("x-exchange").unwrap_or_default(),
+        "redelivered": is_redelivered,
         "routing_key": annotation("x-routing-key").unwrap_or(split_host(queue).1),
     }))
 }
@@ -223,6 +231,7 @@ pub(super) async fn get(call: &Call, queue: &str) -> Result<Value, Problem> {
             ));
         }
     };
+
     let count = number(&call.body["count"]).filter(|count| (1..=MAX_COUNT).contains(count));
     let count = count.ok_or_else(|| {
         invalid(
@@ -231,6 +240,7 @@ pub(super) async fn get(call: &Call, queue: &str) -> Result<Value, Problem> {
             &format!("must be 1 to {MAX_COUNT}"),
         )
     })?;
+
     let mut messages = Vec::new();
     for (message, sequence) in read_ready(call, queue, count).await? {
         if removes {

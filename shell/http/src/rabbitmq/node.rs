@@ -17,18 +17,31 @@ pub(super) async fn overview(call: &Call) -> Result<Value, Problem> {
         tokio::time::sleep(MIN_INTERVAL).await;
         status = call.get(routes::status()).await?;
     }
+
     let exchanges = crate::exchanges::all(call.app()).await?.len()
         + crate::vhosts::all(call.app()).await?.len();
     let exchange_types = ["direct", "fanout", "topic", "headers", "x-delayed-message"]
         .map(|name| json!({ "name": name, "enabled": true }));
 
-    let overview = json!({ "product_name": "Packhorse", "product_version": status.version, "rabbitmq_version": RABBITMQ_VERSION,
-        "management_version": RABBITMQ_VERSION, "node": status.name, "cluster_name": status.name, "rates_mode": "basic",
+    let overview = json!({
+        "product_name": "Packhorse",
+        "product_version": status.version,
+        "rabbitmq_version": RABBITMQ_VERSION,
+        "management_version": RABBITMQ_VERSION,
+        "node": status.name,
+        "cluster_name": status.name,
+        "rates_mode": "basic",
         "exchange_types": exchange_types,
-        "message_stats": call.server.rates.show("", &status.totals), "queue_totals": queues::depths(&status.totals),
+        "message_stats": call.server.rates.show("", &status.totals),
+        "queue_totals": queues::depths(&status.totals),
         "object_totals": {
-            "connections": status.connections, "channels": status.sessions, "consumers": status.totals.consumers,
-            "queues": status.queues, "exchanges": exchanges } });
+            "connections": status.connections,
+            "channels": status.sessions,
+            "consumers": status.totals.consumers,
+            "queues": status.queues,
+            "exchanges": exchanges,
+        },
+    });
     Ok(overview)
 }
 
@@ -49,7 +62,8 @@ pub(super) async fn hosts(call: &Call) -> Result<Vec<Value>, Problem> {
         .collect())
 }
 
-/// Creates a virtual host. An existing one keeps its limits, which the service would otherwise lift.
+/// Creates a virtual host. An existing one keeps its limits, which the service would otherwise
+/// lift.
 pub(super) async fn put_host(call: &Call, name: &str) -> Result<StatusCode, Problem> {
     let old = crate::vhosts::all(call.app())
         .await?
@@ -83,12 +97,29 @@ fn show_connection(call: &Call, connection: &Connection) -> Value {
         Some((_, node)) => node,
         None => &call.app().node.name,
     };
+
     let protocol = match connection.protocol.as_str() {
         "amqp-0-9-1" => "AMQP 0-9-1",
         other => other,
     };
 
-    json!({ "name": format!("{} -> {id}", client.peer), "id": id, "node": node, "vhost": connection.vhost.as_deref().unwrap_or("/"), "user": client.user, "peer_host": host, "peer_port": port.parse::<u16>().ok(), "protocol": protocol, "ssl": connection.encrypted, "type": "network", "channels": connection.sessions, "state": if connection.blocked.blocked { "blocked" } else { "running" }, "connected_at": crate::node::wall_ms().saturating_sub_unsigned(connection.age_ms), "user_provided_name": client.container, "client_properties": connection.properties })
+    json!({
+        "name": format!("{} -> {id}", client.peer),
+        "id": id,
+        "node": node,
+        "vhost": connection.vhost.as_deref().unwrap_or("/"),
+        "user": client.user,
+        "peer_host": host,
+        "peer_port": port.parse::<u16>().ok(),
+        "protocol": protocol,
+        "ssl": connection.encrypted,
+        "type": "network",
+        "channels": connection.sessions,
+        "state": if connection.blocked.blocked { "blocked" } else { "running" },
+        "connected_at": crate::node::wall_ms().saturating_sub_unsigned(connection.age_ms),
+        "user_provided_name": client.container,
+        "client_properties": connection.properties,
+    })
 }
 
 pub(super) async fn close_connection(call: &Call, name: &str) -> Result<StatusCode, Problem> {

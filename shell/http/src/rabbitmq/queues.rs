@@ -12,11 +12,16 @@ use packhorse_broker::{QueueDeclaration, RoutingCommand};
 use packhorse_model::{host_of, is_system_queue, split_host};
 use serde_json::{Map, Value, json};
 
-/// Returns RabbitMQ's message counts. They omit delayed messages, which RabbitMQ keeps outside the queue.
+/// Returns RabbitMQ's message counts. They omit delayed messages, which RabbitMQ keeps outside the
+/// queue.
 pub(super) fn depths(counts: &Counts) -> Value {
     let ready = counts.ready + counts.moving;
     let unacknowledged = counts.acquired + counts.removing;
-    json!({ "messages": ready + unacknowledged, "messages_ready": ready, "messages_unacknowledged": unacknowledged })
+    json!({
+        "messages": ready + unacknowledged,
+        "messages_ready": ready,
+        "messages_unacknowledged": unacknowledged,
+    })
 }
 
 pub(super) async fn fetch_one(call: &Call, name: &str) -> Result<Queue, Problem> {
@@ -44,21 +49,29 @@ fn show(call: &Call, queue: &Queue, declared: Option<&QueueDeclaration>) -> Valu
         .or(all.get("queue-type"))
         .cloned()
         .unwrap_or("classic".into());
+
     let (arguments, policy): (Map<_, _>, Map<_, _>) = all
         .into_iter()
         .partition(|(name, _)| name.starts_with("x-"));
     let mut shown = json!({
-        "name": split_host(&queue.name).1, "vhost": host_of(&queue.name), "node": call.app().node.name, "type": kind,
-        "durable": declared.is_none_or(|declaration| declaration.durable), "auto_delete": declared.is_some_and(|declaration| declaration.auto_delete),
-        "exclusive": declared.is_some_and(|declaration| declaration.exclusive), "arguments": arguments, "effective_policy_definition": policy,
-        "state": if queue.counts.blocked_producers > 0 { "flow" } else { "running" }, "consumers": queue.counts.consumers,
-        "message_bytes": queue.counts.bytes, "message_stats": call.server.rates.show(&queue.name, &queue.counts),
+        "name": split_host(&queue.name).1,
+        "vhost": host_of(&queue.name),
+        "node": call.app().node.name,
+        "type": kind,
+        "durable": declared.is_none_or(|declaration| declaration.durable),
+        "auto_delete": declared.is_some_and(|declaration| declaration.auto_delete),
+        "exclusive": declared.is_some_and(|declaration| declaration.exclusive),
+        "arguments": arguments,
+        "effective_policy_definition": policy,
+        "state": if queue.counts.blocked_producers > 0 { "flow" } else { "running" },
+        "consumers": queue.counts.consumers,
+        "message_bytes": queue.counts.bytes,
+        "message_stats": call.server.rates.show(&queue.name, &queue.counts),
     });
-    depths(&queue.counts)
-        .as_object()
-        .into_iter()
-        .flatten()
-        .for_each(|(key, count)| shown[key] = count.clone());
+
+    for (key, count) in depths(&queue.counts).as_object().into_iter().flatten() {
+        shown[key] = count.clone();
+    }
     shown
 }
 
@@ -95,17 +108,20 @@ pub(super) async fn get(call: &Call, name: &str) -> Result<Value, Problem> {
     Ok(show_all(call, &[queue]).await?.remove(0))
 }
 
-/// Returns the full name of a queue, unless the queue is exclusive. As in RabbitMQ, that applies to administrators too.
+/// Returns the full name of a queue, unless the queue is exclusive. As in RabbitMQ, that applies to
+/// administrators too.
 pub(super) async fn qualify_shared(call: &Call, host: &str, name: &str) -> Result<String, Problem> {
     let full_name = call.qualify(host, name).await?;
 
-    // A user without any right on the queue learns nothing about it, and is refused by the operation itself.
+    // A user without any right on the queue learns nothing about it, and is refused by the
+    // operation itself.
     let is_visible = !call
         .app()
         .node
         .access()
         .rights(call.caller.principal(), &full_name)
         .is_empty();
+
     let declared = declarations(call.app(), vec![full_name.clone()]).await?;
     if is_visible && declared.iter().flatten().any(|queue| queue.exclusive) {
         let detail =
@@ -126,6 +142,7 @@ pub(super) async fn declare(call: &Call, name: String) -> Result<StatusCode, Pro
         auto_delete: call.flag("auto_delete", false)?,
         arguments,
     };
+
     let status = fetch_one(call, &name)
         .await
         .map_or(StatusCode::CREATED, |_| StatusCode::OK);
@@ -135,7 +152,8 @@ pub(super) async fn declare(call: &Call, name: String) -> Result<StatusCode, Pro
 }
 
 pub(super) async fn delete(call: &Call, name: String) -> Result<StatusCode, Problem> {
-    let (if_unused, if_empty) = (call.query.flag("if-unused")?, call.query.flag("if-empty")?);
+    let if_unused = call.query.flag("if-unused")?;
+    let if_empty = call.query.flag("if-empty")?;
     fetch_one(call, &name).await?;
 
     let command = RoutingCommand::QueueDelete {

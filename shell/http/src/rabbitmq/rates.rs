@@ -39,13 +39,16 @@ impl Rates {
             .unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// Takes the first sample of each used queue that has none. Returns whether there was such a queue.
+    /// Takes the first sample of each used queue that has none. Returns whether there was such a
+    /// queue.
     pub(super) fn begin<'a>(
         &self,
         queues: impl IntoIterator<Item = (&'a str, &'a Counts)>,
     ) -> bool {
-        let (mut samples, at) = (self.samples(), Instant::now());
+        let mut samples = self.samples();
+        let at = Instant::now();
         samples.retain(|_, sample| at - sample.at < MAX_AGE);
+
         let known = samples.len();
         for (name, counts) in queues
             .into_iter()
@@ -62,7 +65,9 @@ impl Rates {
 
     /// Returns `message_stats`.
     pub(super) fn show(&self, name: &str, counts: &Counts) -> Map<String, Value> {
-        let (mut samples, at, totals) = (self.samples(), Instant::now(), totals(counts));
+        let mut samples = self.samples();
+        let at = Instant::now();
+        let totals = totals(counts);
         if let Some(old) = samples.get_mut(name)
             && at - old.at >= MIN_INTERVAL
         {
@@ -75,6 +80,7 @@ impl Rates {
                 rates: std::array::from_fn(|index| (rate(index) * 10.0).round() / 10.0),
             };
         }
+
         let rates = samples.get(name).map_or([0.0; 4], |sample| sample.rates);
         let mut statistics = Map::new();
         for (index, name) in NAMES.into_iter().enumerate() {

@@ -15,6 +15,7 @@ pub(super) fn topic(report: TopicReport) -> Topic {
         forwarding,
         ..
     } = report;
+
     Topic {
         name,
         subscriptions,
@@ -35,6 +36,7 @@ pub(super) fn subscription(report: SubscriptionReport) -> Subscription {
         bytes,
         ..
     } = report;
+
     let configured = !definition.is_client_defined;
     let SubscriptionDefinition {
         topic,
@@ -45,6 +47,7 @@ pub(super) fn subscription(report: SubscriptionReport) -> Subscription {
         no_local,
         ..
     } = definition;
+
     Subscription {
         queue,
         topic,
@@ -83,6 +86,7 @@ pub(crate) fn subscription_definition(
             "a subscription must have a topic and a name",
         ));
     }
+
     let mut definition = SubscriptionDefinition::default();
     definition.topic = arguments.topic;
     definition.name = Some(arguments.name);

@@ -40,6 +40,7 @@ impl TraceCollector {
             "https" => (true, 443),
             _ => return Err(URL_RULE.into()),
         };
+
         if rest.contains(['@', '?']) {
             return Err(URL_RULE.into());
         }
@@ -81,7 +82,8 @@ impl TraceCollector {
         })
     }
 
-    /// Adds headers in the notation of `OTEL_EXPORTER_OTLP_HEADERS`. Returns `None` if one is invalid.
+    /// Adds headers in the notation of `OTEL_EXPORTER_OTLP_HEADERS`. Returns `None` if one is
+    /// invalid.
     pub fn with_headers(mut self, list: &str) -> Option<TraceCollector> {
         for pair in list.split(',').filter(|pair| !pair.trim().is_empty()) {
             let (name, value) = pair.split_once('=')?;
@@ -104,10 +106,12 @@ impl TraceCollector {
             Some(tls) => Box::new(tls.connect(server_name(&self.host)?, stream).await?),
             None => Box::new(stream),
         };
+
         let mut request = Request::post(&self.path).body(Full::new(body))?;
         request.headers_mut().clone_from(&self.headers);
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+
         // Dropping the sender ends the connection, whose errors also fail the request.
         let status = async move {
             sender
@@ -137,6 +141,7 @@ mod tests {
             } = parse(url).unwrap();
             assert_eq!(format!("{host} {port} {path}"), expected);
         }
+
         for url in [
             "grpc://otel",
             "http://",

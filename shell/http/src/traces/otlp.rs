@@ -1,4 +1,5 @@
-//! The JSON encoding of an OTLP `ExportTraceServiceRequest`. Ids are hexadecimal, and 64-bit numbers are strings.
+//! The JSON encoding of an OTLP `ExportTraceServiceRequest`. Ids are hexadecimal, and 64-bit
+//! numbers are strings.
 
 use bytes::Bytes;
 use packhorse_broker::{Span, SpanEvent};
@@ -16,7 +17,11 @@ pub(super) fn encode(broker: &str, spans: &[Span]) -> Bytes {
         text("service.instance.id", broker),
         text("service.version", version),
     ];
-    let scope = json!({ "scope": { "name": "packhorse" }, "spans": Value::from_iter(spans.iter().map(span)) });
+
+    let scope = json!({
+        "scope": { "name": "packhorse" },
+        "spans": Value::from_iter(spans.iter().map(span)),
+    });
     json!({ "resourceSpans": [{ "resource": { "attributes": service }, "scopeSpans": [scope] }] })
         .to_string()
         .into()
@@ -42,6 +47,7 @@ fn span(span: &Span) -> Value {
     } else {
         ("enqueue", KIND_CONSUMER)
     };
+
     attributes.push(text("messaging.operation.name", operation));
     let end_ms = u64::try_from(span.end_unix_ms).unwrap_or(0);
     let nanos = |ms: u64| ms.saturating_mul(1_000_000).to_string();

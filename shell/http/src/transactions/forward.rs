@@ -1,4 +1,5 @@
-//! Extends the transaction routes to the other nodes of a database, so that a branch can be decided at any of them.
+//! Extends the transaction routes to the other nodes of a database, so that a branch can be decided
+//! at any of them.
 
 use super::{shapes, xid};
 use crate::access::Caller;
@@ -82,13 +83,11 @@ pub(crate) async fn include_other_nodes(
     if asked.query.get("kind").is_some_and(|kind| kind == "local") {
         return Ok(next.run(request).await);
     }
+
     let (head, body) = request.into_parts();
     let too_large = |_| {
-        Problem::new(
-            StatusCode::PAYLOAD_TOO_LARGE,
-            "body-too-large",
-            format!("the limit is {BODY_BYTES} bytes"),
-        )
+        let detail = format!("the limit is {BODY_BYTES} bytes");
+        Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body-too-large", detail)
     };
     let body = to_bytes(body, BODY_BYTES).await.map_err(too_large)?;
     let forwarded = json!(Forwarded {
@@ -98,6 +97,7 @@ pub(crate) async fn include_other_nodes(
         user: asked.caller.principal().for_other_node(),
         node: app.node.name.clone(),
     });
+
     let local = next.run(Request::from_parts(head, body.into())).await;
     let unavailable = |detail| Problem::unavailable("node-unavailable", detail);
     let ask = async |xid| {
@@ -114,7 +114,8 @@ pub(crate) async fn include_other_nodes(
             match Answer::parse(answer) {
                 Some(answer) => Ok(answer.into_response()),
                 None => Err(unavailable(format!(
-                    "node {node:?} has the branch and does not answer; try again when it is back or adopted"
+                    "node {node:?} has the branch and does not answer; try again when it is back \
+                     or adopted"
                 ))),
             }
         }
@@ -132,9 +133,11 @@ pub(crate) async fn include_other_nodes(
     }
 }
 
-/// Merges the nodes' pages by XID. The result ends at the lowest of their cursors, because that node may have more branches from there on.
+/// Merges the nodes' pages by XID. The result ends at the lowest of their cursors, because that
+/// node may have more branches from there on.
 fn merge(local: Value, others: Vec<(String, Option<String>)>, limit: usize) -> Value {
-    let (mut pages, mut unavailable) = (vec![local], Vec::new());
+    let mut pages = vec![local];
+    let mut unavailable = Vec::new();
     for (node, answer) in others {
         match Answer::parse(answer) {
             Some(Answer {
@@ -151,6 +154,7 @@ fn merge(local: Value, others: Vec<(String, Option<String>)>, limit: usize) -> V
             _ => unavailable.push(node),
         }
     }
+
     let parse = |xid: &Value| Xid::parse(xid.as_str()?).ok();
     let mut next = pages
         .iter()
@@ -169,6 +173,7 @@ fn merge(local: Value, others: Vec<(String, Option<String>)>, limit: usize) -> V
             .last()
             .and_then(|last| parse(&last[field!(Transaction.xid)]));
     }
+
     let unavailable_nodes = if unavailable.is_empty() {
         None
     } else {
@@ -178,6 +183,7 @@ fn merge(local: Value, others: Vec<(String, Option<String>)>, limit: usize) -> V
         unavailable_nodes,
         ..shapes::page(Vec::new(), next)
     });
+
     // The branches stay JSON, because a newer node may report fields that this one does not know.
     page[field!(TransactionPage.transactions)] = branches.into_iter().cloned().collect();
     page
@@ -196,6 +202,7 @@ pub async fn answer_forwarded(
         user,
         node: origin,
     } = serde_json::from_str(request).ok()?;
+
     let request = Request::builder()
         .method(&*method)
         .uri(uri)
@@ -205,12 +212,14 @@ pub async fn answer_forwarded(
         Some(name) => node.access().principal_from_node(&name)?,
         None => Principal::Guest(None),
     };
+
     let channel = Channel {
         peer: format!("node {origin}").into(),
         ..Channel::default()
     };
     let caller = Caller::new(principal, node.accounts(), &channel, &head);
     head.extensions.insert(caller);
+
     let router: axum::Router =
         crate::routes::transactions().with_state(Arc::new(App { gateway, node }));
     let Ok(response) = TowerToHyperService::new(router)

@@ -85,7 +85,8 @@ pub(super) fn transaction(report: TxReport) -> Transaction {
 
 pub(super) fn page(reports: Vec<TxReport>, next: Option<Xid>) -> TransactionPage {
     let transactions = reports.into_iter().map(transaction).collect();
-    let (more, next) = (next.is_some(), next.map(|xid| xid.to_string()));
+    let more = next.is_some();
+    let next = next.map(|xid| xid.to_string());
     TransactionPage {
         transactions,
         next,

@@ -103,6 +103,7 @@ pub(crate) async fn revoke(request: ApiRequest) -> Answer<User> {
         .map_or("all", String::as_str)
         .parse()?;
     request.caller.record_change(format!("revoke {rights}"));
+
     edit_user(request.caller, name, move |user| {
         for pattern in shapes::patterns(&pattern)? {
             user.revoke(&pattern, rights)?;

@@ -82,6 +82,7 @@ pub(crate) fn apply(
             }
         }
     }
+
     user.limits.connections = arguments.max_connections.unwrap_or(user.limits.connections);
     user.limits.links = arguments.max_links.unwrap_or(user.limits.links);
     user.limits.queues = arguments.max_queues.unwrap_or(user.limits.queues);

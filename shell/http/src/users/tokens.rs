@@ -41,22 +41,23 @@ pub(crate) async fn list_tokens(request: ApiRequest) -> Answer<TokenList> {
     responses((status = 201, body = NewToken, description = "The token is durable"))
 ))]
 pub(crate) async fn create_token(request: ApiRequest, body: Body) -> StatusAnswer<NewToken> {
-    let ([user], TokenArguments { name, ttl_ms }) =
-        (names(&request, &[])?, TokenArguments::parse(body)?);
+    let [user] = names(&request, &[])?;
+    let TokenArguments { name, ttl_ms } = TokenArguments::parse(body)?;
     if ttl_ms == Some(0) {
         let rule = TokenArguments::rule("ttl_ms").unwrap_or_default();
-        return Err(Problem::bad(
-            "invalid-argument",
-            format!("ttl_ms = 0: must be {rule}"),
-        ));
+        let detail = format!("ttl_ms = 0: must be {rule}");
+        return Err(Problem::bad("invalid-argument", detail));
     }
-    let (token, now_ms) = (packhorse_auth::new_token(), wall_ms());
+
+    let token = packhorse_auth::new_token();
+    let now_ms = wall_ms();
     let digest = StoredToken::digest(&token);
     let expires_ms = ttl_ms.map(|ttl| now_ms.saturating_add_unsigned(ttl));
     let name = name.unwrap_or_else(|| default_name(digest));
     request
         .caller
         .record_change(format!("create token {name:.255}"));
+
     edit(request.caller, move |users| {
         let user = users.get_mut(&user)?;
         user.tokens

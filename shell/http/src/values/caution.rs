@@ -7,7 +7,8 @@ use packhorse_model::{PolicySetting, SettingKind};
 pub fn duration_caution(text: &str) -> Option<String> {
     let number = parse_count(text).filter(|number| *number > 0)?;
     Some(format!(
-        "a number without a unit is milliseconds, so this is {number} ms; add a unit, as in {number}s or {number}ms"
+        "a number without a unit is milliseconds, so this is {number} ms; add a unit, as in \
+         {number}s or {number}ms"
     ))
 }
 
@@ -25,12 +26,15 @@ pub fn name_caution(text: &str) -> Option<String> {
     ))
 }
 
-/// Says how a doubtful value of an address setting is understood. `key` is the name as it was written.
+/// Says how a doubtful value of an address setting is understood. `key` is the name as it was
+/// written.
 pub fn setting_caution(setting: &PolicySetting, key: &str, text: &str) -> Option<String> {
     let is_zero = parse_address_setting(setting, text).ok()? == "0";
     match setting.kind {
         SettingKind::Count | SettingKind::Bytes if is_zero => Some(
-            "a limit of 0 makes the queue always full, so it has room for no message; write none for no limit".into(),
+            "a limit of 0 makes the queue always full, so it has room for no message; write none \
+             for no limit"
+                .into(),
         ),
         SettingKind::Millis if is_zero && setting.name == "max_redelivery_delay_ms" => {
             Some("a maximum of 0 turns the redelivery delay off; it does not mean no limit".into())

@@ -5,8 +5,8 @@ use std::time::Duration;
 /// The digits of `u64::MAX`. Both parsing crates have unchecked overflows on longer input.
 const MAX_DIGITS: usize = 20;
 
-/// Parses a size in bytes: `4096`, `10MB`, `1.5 GiB`. Units are case-insensitive; `kB`, `MB` and `GB` are powers of
-/// 1000, and `KiB`, `MiB` and `GiB` are powers of 1024.
+/// Parses a size in bytes: `4096`, `10MB`, `1.5 GiB`. Units are case-insensitive; `kB`, `MB` and
+/// `GB` are powers of 1000, and `KiB`, `MiB` and `GiB` are powers of 1024.
 ///
 /// # Errors
 /// The rule that `text` breaks, starting with "must".
@@ -19,10 +19,12 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
         .strip_suffix("bytes")
         .or_else(|| text.strip_suffix("byte"))
         .unwrap_or(text);
+
     // Without a multiplier, "1.000" is more likely one thousand than one byte.
     if text.contains('.') && !text.contains(['k', 'm', 'g', 't', 'p', 'e']) {
         return Err(RULE.into());
     }
+
     parse_size::parse_size(text).map_err(|error| match error {
         parse_size::Error::PosOverflow => format!("must be at most {} bytes", u64::MAX),
         _ => RULE.into(),
@@ -94,6 +96,7 @@ mod tests {
         ] {
             assert_eq!(parse_size(text), Ok(bytes), "{text}");
         }
+
         for text in [
             "", "MB", "-1", "1.000", "1.5 B", "1,5GB", "10 s", "10ms", "99EiB", "10%", "1€",
         ] {
@@ -123,6 +126,7 @@ mod tests {
         ] {
             assert_eq!(parse_millis(text), Ok(millis), "{text}");
         }
+
         for text in [
             "",
             "s",

@@ -35,6 +35,7 @@ fn play(shard: ShardId, command: Command) -> Reply {
         oldest_age_ms: Some(5),
         full: Some(Limit::Bytes),
     };
+
     let not_found = |name: &str| {
         Reply::Refused(Refusal {
             kind: RefusalKind::NotFound,
@@ -109,8 +110,11 @@ fn start(limits: HttpLimits) -> Broker {
     let address = listener.local_addr().unwrap();
     let node = Arc::new(Node::new(
         "test".into(),
-        json!({ "settings": [{ "name": "a.b", "value": 1, "origin": "file", "from": "f:1", "help": "h" }] }),
+        json!({
+            "settings": [{ "name": "a.b", "value": 1, "origin": "file", "from": "f:1", "help": "h" }],
+        }),
     ));
+
     let cell: Arc<OnceLock<Arc<Gateway>>> = Arc::default();
     let back = Arc::clone(&cell);
     let gateway = Arc::new(Gateway::new(
@@ -122,6 +126,7 @@ fn start(limits: HttpLimits) -> Broker {
     ));
     cell.set(Arc::clone(&gateway)).ok().unwrap();
     node.enter(Phase::Ready);
+
     let server = Server::start(listener, gateway, Arc::clone(&node), limits).unwrap();
     Broker {
         server,
@@ -159,6 +164,7 @@ impl Broker {
         } else {
             serde_json::from_str(body).unwrap()
         };
+
         if status >= 400 {
             assert!(
                 head.contains("content-type: application/problem+json"),
@@ -196,7 +202,9 @@ fn problem(status: u16, code: &str) -> (u16, String) {
 #[test]
 fn pages_are_merged_over_shards_in_the_order_of_names() {
     let broker = start(HttpLimits::default());
-    let (mut after, mut names, mut pages) = (String::new(), Vec::new(), 0);
+    let mut after = String::new();
+    let mut names = Vec::new();
+    let mut pages = 0;
     loop {
         let (status, page) =
             broker.ask("GET", &format!("/api/v1/queues?limit=3&after={after}"), "");
@@ -214,6 +222,7 @@ fn pages_are_merged_over_shards_in_the_order_of_names() {
             None => break,
         }
     }
+
     assert_eq!(names, (0..10).map(|n| format!("q{n}")).collect::<Vec<_>>());
     assert_eq!(pages, 4);
     assert_eq!(
@@ -236,6 +245,7 @@ fn status_sums_shards() {
     assert_eq!(status["version"], env!("CARGO_PKG_VERSION"));
     broker.node.set_broker_id("b-1".into());
     broker.node.enter(Phase::Stopping);
+
     let (_, status) = broker.ask("GET", "/api/v1/status", "");
     assert_eq!(
         (&status["state"], &status["broker_id"]),
@@ -250,6 +260,7 @@ fn queues_are_created_shown_and_deleted() {
     let body = r#"{"max_deliveries": 3, "default_durable": false, "dead_letter": "graves", "max_messages": 7, "full": "reject"}"#;
     let (status, queue) = broker.ask("PUT", "/api/v1/queues/new", body);
     assert_eq!(status, 201);
+
     let settings = json!({
         "max_deliveries": 3, "default_durable": false, "dead_letter": "graves",
         "max_messages": 7, "max_bytes": null, "full": "reject",
@@ -264,6 +275,7 @@ fn queues_are_created_shown_and_deleted() {
         201,
         "no body = defaults"
     );
+
     // The settings that a queue reports are valid in a request.
     assert_eq!(
         broker
@@ -288,6 +300,7 @@ fn queues_are_created_shown_and_deleted() {
         broker.ask("DELETE", "/api/v1/queues/q1?force", ""),
         (200, json!({ "name": "q1", "messages": 7 }))
     );
+
     let (status, _) = broker.ask("DELETE", "/api/v1/queues/q2?force&reason=moved%20house", "");
     assert_eq!(status, 200, "who and why go to the shard");
     let purged =
@@ -503,6 +516,7 @@ fn health_is_told_in_every_phase() {
     broker
         .node
         .enter(Phase::Failed("fsync of 3.log: EIO".into()));
+
     let (status, body) = broker.ask("GET", "/healthz", "");
     assert_eq!((status, &body["code"]), (503, &json!("store-failed")));
     assert!(
@@ -523,6 +537,7 @@ fn a_foreign_host_name_is_not_answered() {
                 .as_bytes(),
         )
     };
+
     for host in [
         "127.0.0.1:8672",
         "localhost",
@@ -532,6 +547,7 @@ fn a_foreign_host_name_is_not_answered() {
     ] {
         assert!(with(host).starts_with("HTTP/1.1 200 "), "{host}");
     }
+
     for host in [
         "evil.example",
         "evil.example:8672",
@@ -552,9 +568,11 @@ fn slow_and_greedy_requests_are_ended() {
     let broker = start(limits);
     let slow_head = broker.raw(b"GET /healthz HTT");
     assert!(!slow_head.starts_with("HTTP/1.1 200"), "{slow_head}");
+
     let slow_body =
         broker.raw(b"PUT /api/v1/queues/a HTTP/1.1\r\nhost: [::1]\r\ncontent-length: 5\r\n\r\n{");
     assert!(slow_body.starts_with("HTTP/1.1 408 "), "{slow_body}");
+
     let large_head = broker.raw(
         format!(
             "GET /healthz HTTP/1.1\r\nx: {}\r\n\r\n",
@@ -582,9 +600,11 @@ fn connections_above_the_cap_are_sent_away_until_there_is_room() {
     let idle: Vec<_> = (0..4)
         .map(|_| TcpStream::connect(broker.address).unwrap())
         .collect();
+
     // The fifth connection is refused before it sends a request.
     assert!(broker.raw(b"").starts_with("HTTP/1.1 503 "));
     drop(idle);
+
     let ask =
         || broker.raw(b"GET /healthz HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");
     assert!(
@@ -600,6 +620,7 @@ fn stopping_ends_idle_connections() {
     let mut idle = TcpStream::connect(broker.address).unwrap();
     idle.write_all(b"GET /healthz HTTP/1.1\r\nhost: localhost\r\n\r\n")
         .unwrap();
+
     let mut first = [0; 12];
     idle.read_exact(&mut first).unwrap();
     assert_eq!(&first, b"HTTP/1.1 200");
@@ -616,17 +637,20 @@ fn properties(document: &Value, schema: &Value) -> BTreeSet<String> {
             .unwrap_or_else(|| panic!("{reference}"));
         return properties(document, found);
     }
+
     let mut names: BTreeSet<String> = schema["properties"]
         .as_object()
         .map(|properties| properties.keys().cloned().collect())
         .unwrap_or_default();
+
     for part in schema["allOf"].as_array().into_iter().flatten() {
         names.extend(properties(document, part));
     }
     names
 }
 
-/// These need real messages or clients. The repair tests of the binary compare them with the document.
+/// These need real messages or clients. The repair tests of the binary compare them with the
+/// document.
 fn needs_messages(method: &str, path: &str) -> bool {
     let resources = [
         "/queues/{name}/",
@@ -649,24 +673,29 @@ fn the_document_describes_what_is_served() {
     broker
         .node
         .set_reloader(|request| request.finish(Ok(Vec::new())));
+
     let (status, document) = broker.ask("GET", "/api/v1/openapi.json", "");
     assert_eq!((status, &document), (200, &packhorse_http::openapi()));
     assert_eq!(document["info"]["version"], env!("CARGO_PKG_VERSION"));
+
     let mut asked = 0;
     for (path, operations) in document["paths"].as_object().unwrap() {
         // These need a user store. The access matrix of the binary compares them with the document.
         if path.starts_with("/api/v1/users") || path.starts_with("/api/v1/permissions") {
             continue;
         }
+
         // Their answers come only from a real broker, so the tests of the binary cover them.
         if path.starts_with("/api/v1/addresses") || path == "/api/v1/backup" {
             continue;
         }
+
         for method in ["get", "put", "delete", "post"] {
             let operation = &operations[method];
             if !operation.is_null() && needs_messages(method, path) {
                 continue;
             }
+
             let url = match method {
                 "delete" if path.ends_with("queues/{name}") => path.replace("{name}", "q1?force"),
                 "delete" => path.replace("{name}", "q1"),
@@ -676,10 +705,8 @@ fn the_document_describes_what_is_served() {
             };
             let url = url.replace("{bridge}", "n000").replace("{id}", "n000");
             if path == "/metrics" {
-                let (kind, asked_for) = (
-                    "content-type: text/plain; version=0.0.4",
-                    !operation.is_null(),
-                );
+                let kind = "content-type: text/plain; version=0.0.4";
+                let asked_for = !operation.is_null();
                 assert_eq!(
                     broker.text(&method.to_uppercase(), path).contains(kind),
                     asked_for,
@@ -688,6 +715,7 @@ fn the_document_describes_what_is_served() {
                 asked += usize::from(asked_for);
                 continue;
             }
+
             let body = if method == "post" && path.contains("/transactions/") {
                 r#"{"reason": "r"}"#
             } else {
@@ -700,6 +728,7 @@ fn the_document_describes_what_is_served() {
                     .or(routing::body(method, path))
                     .unwrap_or(body),
             );
+
             if operation.is_null() {
                 assert!(
                     [405, 501].contains(&status),
@@ -707,12 +736,14 @@ fn the_document_describes_what_is_served() {
                 );
                 continue;
             }
+
             let schema = &operation["responses"][status.to_string()]["content"]["application/json"]
                 ["schema"];
             assert!(
                 schema.is_object(),
                 "{method} {path} gives {status}, which is not described"
             );
+
             let mut described = properties(&document, schema);
             // Only a node that shares its database can have these fields.
             if path.contains("/transactions") {
@@ -720,6 +751,7 @@ fn the_document_describes_what_is_served() {
                     !["unavailable_nodes", "other_nodes_error"].contains(&&**field)
                 });
             }
+
             if !described.is_empty() {
                 let given: BTreeSet<String> = body.as_object().unwrap().keys().cloned().collect();
                 // A cluster adds these fields.
@@ -731,6 +763,7 @@ fn the_document_describes_what_is_served() {
             asked += 1;
         }
     }
+
     assert_eq!(asked, 48, "operations");
     let (_, body) = broker.ask("GET", "/nothing", "");
     let given: BTreeSet<String> = body.as_object().unwrap().keys().cloned().collect();
@@ -738,6 +771,7 @@ fn the_document_describes_what_is_served() {
         given,
         properties(&document, &document["components"]["schemas"]["Problem"])
     );
+
     let (_, status) = broker.ask("GET", "/api/v1/status", "");
     for (part, schema) in [
         ("store", "Store"),

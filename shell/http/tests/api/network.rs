@@ -9,7 +9,8 @@ pub(crate) fn play(command: NetworkCommand) -> NetworkReply {
     let names = (0..150).map(|n| format!("n{n:03}"));
     let bridge = |name| {
         let mut report = BridgeReport::default();
-        (report.definition.name, report.traffic.sent_total) = (name, 7);
+        report.definition.name = name;
+        report.traffic.sent_total = 7;
         report
     };
     match command {
@@ -91,10 +92,12 @@ fn lists_are_paged_and_metric_labels_are_bounded() {
             );
         }
     }
+
     assert_eq!(
         broker.ask("GET", "/api/v1/lanes/other", "").1["code"],
         "lane-not-found"
     );
+
     let metrics = broker.text("GET", "/metrics");
     assert!(
         metrics.contains("\npackhorse_bridge_sent_total{bridge=\"n000\"} 7\n"),
@@ -144,6 +147,7 @@ fn a_definition_is_checked_and_its_password_is_never_shown() {
             "{body}: {answer}"
         );
     }
+
     for (method, path, body) in [
         (
             "PUT",

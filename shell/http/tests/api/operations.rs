@@ -20,11 +20,11 @@ impl SteppedShard {
             Duration::from_secs(120),
             move |_, id, command| sender.send((id, command)).unwrap(),
         ));
-        let (listener, node) = (
-            TcpListener::bind("127.0.0.1:0").unwrap(),
-            Arc::new(Node::new("test".into(), Value::Null)),
-        );
+
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let node = Arc::new(Node::new("test".into(), Value::Null));
         node.enter(Phase::Ready);
+
         let address = listener.local_addr().unwrap();
         let server = Server::start(
             listener,
@@ -33,6 +33,7 @@ impl SteppedShard {
             HttpLimits::default(),
         )
         .unwrap();
+
         let memory = Memory::new(1, true);
         let mut shard = Shard::new(
             Config {
@@ -44,7 +45,9 @@ impl SteppedShard {
             Seed::fixed(1),
             memory.handle(ShardId(0)),
         );
+
         while !shard.recover_step(Now::default()).done {}
+
         (
             Broker {
                 server,
@@ -69,9 +72,11 @@ impl SteppedShard {
         let mut effects = Vec::new();
         self.shard
             .handle(Input::Admin { id, command }, Now::default(), &mut effects);
+
         for _ in 0..100 {
             self.shard.end_turn(Now::default(), &mut effects);
         }
+
         for effect in effects {
             if let Effect::AdminReply { id, reply } = effect {
                 self.gateway.reply(id, *reply);
@@ -87,7 +92,9 @@ impl SteppedShard {
     ) -> (u16, Value) {
         std::thread::scope(|scope| {
             let response = scope.spawn(request);
-            (0..commands).for_each(|_| self.answer(self.next()));
+            for _ in 0..commands {
+                self.answer(self.next());
+            }
             response.join().unwrap()
         })
     }
@@ -103,6 +110,7 @@ fn a_move_shows_progress_lets_other_commands_through_and_can_be_canceled() {
             &"{\"body\": 1}\n".repeat(3000),
         )
     });
+
     // Two commands check the request, and two move each slice.
     let (status, _) = shard.serve(2, || {
         broker.ask(
@@ -111,8 +119,12 @@ fn a_move_shows_progress_lets_other_commands_through_and_can_be_canceled() {
             r#"{"to": "to"}"#,
         )
     });
+
     assert_eq!(status, 202);
-    (0..2).for_each(|_| shard.answer(shard.next()));
+    for _ in 0..2 {
+        shard.answer(shard.next());
+    }
+
     let second_slice = shard.next();
     let progress = |(_, operation): (u16, Value)| {
         json!([
@@ -158,18 +170,25 @@ fn a_slow_purge_becomes_an_operation_and_can_be_canceled() {
             &"{\"body\": 1}\n".repeat(10),
         )
     });
+
     let (status, operation) = broker.ask("DELETE", "/api/v1/queues/q/messages?wait=0", "");
     assert_eq!((status, &operation["kind"]), (202, &json!("purge")));
-    let ((id, command), first_poll) = (shard.next(), shard.next());
+    let (id, command) = shard.next();
+    let first_poll = shard.next();
     broker.ask("DELETE", "/api/v1/operations/2?wait=0", "");
     shard.answer(first_poll);
+
     // The cancellation reaches the shard before the first slice.
     shard.shard.handle(
         Input::Admin { id, command },
         Now::default(),
         &mut Vec::new(),
     );
-    (0..2).for_each(|_| shard.answer(shard.next()));
+
+    for _ in 0..2 {
+        shard.answer(shard.next());
+    }
+
     let (_, operation) = broker.ask("GET", "/api/v1/operations/2?wait=20000", "");
     assert_eq!(
         json!([

@@ -28,6 +28,7 @@ fn report(n: u8, state: TxState) -> TxReport {
         )
     };
     let parts = [part(4, 3, 2), part(9, 0, 150)];
+
     TxReport {
         view: View {
             txn: TxnId {
@@ -201,7 +202,8 @@ fn xids(page: &Value) -> Vec<String> {
 #[test]
 fn branches_are_listed_in_pages_and_by_state() {
     let broker = start(HttpLimits::default());
-    let (mut after, mut found) = (String::new(), Vec::new());
+    let mut after = String::new();
+    let mut found = Vec::new();
     loop {
         let (status, page) = broker.ask(
             "GET",
@@ -216,6 +218,7 @@ fn branches_are_listed_in_pages_and_by_state() {
             None => break,
         }
     }
+
     assert_eq!(
         found,
         (0..10).map(|n| xid(n).to_string()).collect::<Vec<_>>()
@@ -250,6 +253,7 @@ fn branches_are_listed_in_pages_and_by_state() {
 
     let (_, page) = broker.ask("GET", "/api/v1/transactions?state=heuristic,prepared", "");
     assert_eq!(xids(&page).len(), 10);
+
     // The cursor may be an XID in any notation.
     let after = "X%27aa08%27,X%2701%27,7";
     let (_, page) = broker.ask("GET", &format!("/api/v1/transactions?after={after}"), "");
@@ -275,7 +279,10 @@ fn branches_are_listed_in_pages_and_by_state() {
 #[test]
 fn what_a_branch_holds_is_shown_by_queue_in_pages() {
     let broker = start(HttpLimits::default());
-    let (mut after, mut orders, mut other, mut pages) = (String::new(), Vec::new(), 0, 0);
+    let mut after = String::new();
+    let mut orders = Vec::new();
+    let mut other = 0;
+    let mut pages = 0;
     loop {
         let (status, shown) = broker.ask(
             "GET",
@@ -283,6 +290,7 @@ fn what_a_branch_holds_is_shown_by_queue_in_pages() {
             "",
         );
         assert_eq!((status, &shown["xid"]), (200, &json!(XID)));
+
         for contents in shown["contents"].as_array().unwrap() {
             let messages = contents["messages"].as_array().unwrap();
             match contents["queue"].as_str() {
@@ -293,12 +301,14 @@ fn what_a_branch_holds_is_shown_by_queue_in_pages() {
                 None => other += messages.len(),
             }
         }
+
         pages += 1;
         match shown["next"].as_str() {
             Some(next) => after = next.into(),
             None => break,
         }
     }
+
     assert_eq!((orders.len(), other, pages), (5, 150, 39));
     let add =
         json!({ "does": "add", "sequence": null, "bytes": 11, "priority": 4, "persistent": false });
@@ -317,6 +327,7 @@ fn what_a_branch_holds_is_shown_by_queue_in_pages() {
         (shown["contents"].as_array().unwrap().len(), &shown["next"]),
         (1, &Value::Null)
     );
+
     // A decided branch has only its statistics left.
     let (_, shown) = broker.ask("GET", "/api/v1/transactions/7:aa01:01", "");
     assert_eq!(
@@ -335,6 +346,7 @@ fn a_decision_says_who_and_why() {
         xid(0).base64().replace('=', "%3D"),
         "X%27aa00%27,X%2701%27,7".to_string(),
     ];
+
     for name in &notations {
         let path = format!("/api/v1/transactions/{name}/commit");
         let (status, answer) = broker.ask(
@@ -348,9 +360,11 @@ fn a_decision_says_who_and_why() {
         assert_eq!(answer["transaction"]["decision"], decision);
         assert_eq!(answer["transaction"]["state"], "heuristically-committed");
     }
+
     let path = format!("/api/v1/transactions/{XID}/rollback");
     let (_, answer) = broker.ask("POST", &path, r#"{"reason": "lost"}"#);
     assert_eq!(answer["transaction"]["decision"]["who"], "local operator");
+
     let (status, answer) = broker.ask("POST", &format!("/api/v1/transactions/{XID}/forget"), "");
     assert_eq!(
         (status, answer),
@@ -397,6 +411,7 @@ fn a_decision_says_who_and_why() {
             "{what} {body}"
         );
     }
+
     let reason = r#"{"reason": "r"}"#;
     // A form or a foreign page can send this content type without a CORS preflight.
     for kind in [
@@ -414,6 +429,7 @@ fn a_decision_says_who_and_why() {
             "{answer}"
         );
     }
+
     for (method, path, body, expected) in [
         (
             "POST",

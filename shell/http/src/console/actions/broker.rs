@@ -16,8 +16,9 @@ pub(super) fn on_branch(
 ) -> Action {
     Action {
         title: format!("{button} the branch {}?", query.get("xid")),
-        consequence: "This cannot be undone. If the transaction manager decided otherwise, messages are lost or \
-                      duplicated, so check its log and the transaction's other resources first."
+        consequence: "This cannot be undone. If the transaction manager decided otherwise, \
+                      messages are lost or duplicated, so check its log and the transaction's \
+                      other resources first."
             .into(),
         button,
         destructive: true,
@@ -98,7 +99,8 @@ pub(super) fn cancel(query: &Fields) -> Action {
 pub(super) fn reload() -> Action {
     Action {
         title: "Reload the configuration?".into(),
-        consequence: "The broker reads its configuration file and certificates again. After an error, nothing changes."
+        consequence: "The broker reads its configuration file and certificates again. After an \
+                      error, nothing changes."
             .into(),
         button: "Reload",
         done: "Configuration reloaded",

@@ -35,7 +35,8 @@ pub(super) fn import() -> Action {
     }
 }
 
-/// Applies a document that was previewed, and previews any other. Returns whether it was applied, and its changes.
+/// Applies a document that was previewed, and previews any other. Returns whether it was applied,
+/// and its changes.
 pub(super) async fn submit(visit: &Visit, form: &Fields) -> Result<(bool, Preview), Problem> {
     let document = form.get("document").replace("\r\n", "\n");
     let digest = format!(

@@ -1,4 +1,5 @@
-//! Undoes what a browser does to the text of a form: it submits every line ending as CRLF, and replaces NUL.
+//! Undoes what a browser does to the text of a form: it submits every line ending as CRLF, and
+//! replaces NUL.
 
 use similar::{Algorithm, DiffTag, capture_diff_slices_deadline};
 use std::time::{Duration, Instant};
@@ -27,9 +28,11 @@ fn characters(mut text: &str) -> (Vec<char>, Vec<&str>) {
     (shown, spellings)
 }
 
-/// Returns `typed` with the bytes of `original` wherever it was not edited. New lines get the most frequent ending.
+/// Returns `typed` with the bytes of `original` wherever it was not edited. New lines get the most
+/// frequent ending.
 pub(super) fn restore(original: &str, typed: &str) -> String {
-    let ((old, spellings), (new, _)) = (characters(original), characters(typed));
+    let (old, spellings) = characters(original);
+    let (new, _) = characters(typed);
     let frequency = |ending: &&str| {
         spellings
             .iter()
@@ -40,6 +43,7 @@ pub(super) fn restore(original: &str, typed: &str) -> String {
         .into_iter()
         .max_by_key(frequency)
         .unwrap_or("\n");
+
     let mut restored = String::with_capacity(typed.len());
     let deadline = Instant::now() + DIFF_TIME;
     for operation in capture_diff_slices_deadline(Algorithm::Myers, &old, &new, Some(deadline)) {

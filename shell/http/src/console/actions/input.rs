@@ -90,6 +90,7 @@ impl Input {
         if !self.required && text == self.value {
             return Ok(None);
         }
+
         let word = text.trim();
         if self.required && word.is_empty() {
             return Err("not be empty".into());

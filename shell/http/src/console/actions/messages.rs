@@ -137,6 +137,7 @@ pub(super) async fn edit_and_retry(visit: &Visit) -> Result<Action, Problem> {
         .dead_letter
         .as_ref()
         .map_or("its original queue", |letter| &letter.origin);
+
     let (note, inputs) = if message.truncated {
         ("It is too large to edit.", Vec::new())
     } else {
@@ -149,6 +150,7 @@ pub(super) async fn edit_and_retry(visit: &Visit) -> Result<Action, Problem> {
             ],
         )
     };
+
     Ok(Action {
         title: format!("Edit and retry message {}", message.sequence),
         consequence: format!(
@@ -191,6 +193,7 @@ fn bulk(query: &Fields, verb: &'static str, route: fn(&str) -> Request<Operation
             .map(|(name, value)| format!(" with {name} “{value}”")),
     )
     .join(" and");
+
     let queue = query.get("name");
     let sequence = query.get("sequence");
     let (number, node) = packhorse_api::nodes::split_id(sequence).unwrap_or((sequence, ""));
@@ -230,7 +233,8 @@ pub(super) fn retry(query: &Fields) -> Action {
 
 pub(super) fn relocate(query: &Fields) -> Action {
     Action {
-        consequence: "Messages go to the end of the target queue. Those that a consumer or transaction holds stay."
+        consequence: "Messages go to the end of the target queue. Those that a consumer or \
+                      transaction holds stay."
             .into(),
         inputs: vec![Input::new(field!(BulkArguments.to), "Target queue", Kind::Text).required()],
         done: "Moved",

@@ -13,7 +13,8 @@ use packhorse_api::settings::{AddressSettings, Settings};
 use packhorse_api::topics::SubscriptionArguments;
 use packhorse_model::{PolicySetting, SettingKind};
 
-const SETTINGS_HINT: &str = "An empty setting follows the address patterns or the default. Sizes and times take units, as in 500 MiB or 30s.";
+const SETTINGS_HINT: &str = "An empty setting follows the address patterns or the default. Sizes \
+                             and times take units, as in 500 MiB or 30s.";
 
 /// Begins an action on the queue that the query names. `route` gets the name of that queue.
 pub(super) fn on_queue<T>(query: &Fields, route: impl FnOnce(&str) -> Request<T>) -> Action {
@@ -31,7 +32,8 @@ fn name() -> Input {
     Input::new("name", "Name", Kind::Parameter).required()
 }
 
-/// Returns a field for each setting of a queue. Those that are neither common nor set are folded away.
+/// Returns a field for each setting of a queue. Those that are neither common nor set are folded
+/// away.
 fn settings(own: &Settings) -> impl Iterator<Item = Input> {
     const COMMON: [&str; 6] = [
         "max_messages",
@@ -41,6 +43,7 @@ fn settings(own: &Settings) -> impl Iterator<Item = Input> {
         "dead_letter",
         "ttl_ms",
     ];
+
     PolicySetting::ALL.iter().map(|setting| {
         let kind = match setting.kind {
             SettingKind::Flag => Kind::Choice(&["", "true", "false"]),
@@ -115,7 +118,8 @@ pub(super) async fn limit(visit: &Visit) -> Result<Action, Problem> {
 pub(super) fn pause(query: &Fields) -> Action {
     Action {
         title: format!("Pause {}?", query.get("name")),
-        consequence: "The queue still accepts messages, but delivers none until it is resumed, even after a restart."
+        consequence: "The queue still accepts messages, but delivers none until it is resumed, \
+                      even after a restart."
             .into(),
         button: "Pause",
         done: "Queue paused",
@@ -139,6 +143,7 @@ pub(super) async fn purge(visit: &Visit) -> Result<Action, Problem> {
         counts: Counts { depth, .. },
         ..
     } = current(visit).await?;
+
     Ok(Action {
         title: format!("Purge {name}?"),
         consequence: format!(
@@ -162,7 +167,9 @@ pub(super) async fn delete(visit: &Visit) -> Result<Action, Problem> {
         },
         ..
     } = current(visit).await?;
-    let (messages, consumers) = (depth.of("message"), consumers.of("consumer"));
+
+    let messages = depth.of("message");
+    let consumers = consumers.of("consumer");
     Ok(Action {
         title: format!("Delete the queue {name}?"),
         consequence: format!("This permanently deletes {messages} and detaches {consumers}."),

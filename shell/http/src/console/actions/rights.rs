@@ -1,4 +1,5 @@
-//! The grid in which a user's permissions are edited: a row for each pattern, and a check box for each right.
+//! The grid in which a user's permissions are edited: a row for each pattern, and a check box for
+//! each right.
 
 use crate::console::form::Fields;
 use packhorse_api::users::Permission;
@@ -67,6 +68,7 @@ impl Grid {
                 .map(|(right, _)| right.into())
                 .collect(),
         };
+
         self.0
             .iter()
             .map(permission)

@@ -29,7 +29,8 @@ fn create<T>(
     }
 }
 
-/// Fills the form that creates a definition with its `current` fields. The request replaces it, so it repeats them all.
+/// Fills the form that creates a definition with its `current` fields. The request replaces it, so
+/// it repeats them all.
 fn edit(what: &str, mut action: Action, current: &Value) -> Action {
     action.inputs.retain(|input| input.kind != Kind::Parameter);
     for input in &mut action.inputs {
@@ -44,6 +45,7 @@ fn edit(what: &str, mut action: Action, current: &Value) -> Action {
         };
         action.body[input.name] = current[input.name].clone();
     }
+
     let title = format!(
         "Edit the {what} {}",
         current["name"].as_str().unwrap_or_default()
@@ -87,6 +89,7 @@ pub(super) fn create_vhost(form: &Fields) -> Action {
         )
         .hint("Empty for none."),
     ];
+
     Action {
         done: "Virtual host saved",
         ..create("a virtual host", routes::put_vhost, form, inputs)
@@ -128,6 +131,7 @@ pub(super) fn create_exchange(form: &Fields) -> Action {
         )
         .hint("What clients must declare. Every exchange is stored."),
     ];
+
     Action {
         done: "Exchange created",
         ..create("an exchange", routes::put_exchange, form, inputs)
@@ -199,6 +203,7 @@ pub(super) fn create_forward(form: &Fields) -> Action {
         Input::new(field!(ForwardArguments.redirect), "Redirect", FLAG)
             .hint("With no, the source keeps a copy."),
     ];
+
     Action {
         consequence: "It replaces a rule of the same name.".into(),
         done: "Rule saved",
@@ -208,22 +213,19 @@ pub(super) fn create_forward(form: &Fields) -> Action {
 }
 
 pub(super) async fn edit_forward(visit: &Visit) -> Result<Action, Problem> {
-    let (name, rules) = (
-        visit.query.get("name"),
-        visit
-            .list_all(routes::list_forwards().largest_pages())
-            .await?,
-    );
+    let name = visit.query.get("name");
+    let rules = visit
+        .list_all(routes::list_forwards().largest_pages())
+        .await?;
     let missing = || {
-        Problem::not_found(
-            "unknown-path",
-            format!("there is no forwarding rule {name:?}"),
-        )
+        let detail = format!("there is no forwarding rule {name:?}");
+        Problem::not_found("unknown-path", detail)
     };
     let rule = rules
         .iter()
         .find(|rule| rule.name == name)
         .ok_or_else(missing)?;
+
     let action = Action {
         request: routes::put_forward(name).untyped(),
         ..create_forward(&visit.query)
@@ -272,6 +274,7 @@ pub(super) fn create_bridge(form: &Fields) -> Action {
         Input::new(field!(BridgeArguments.user), "User", Kind::Text),
         Input::new(field!(BridgeArguments.password), "Password", Kind::Password),
     ];
+
     let advanced = [
         Input::new(field!(BridgeArguments.exclude), "Exclude", Kind::List),
         Input::new(
@@ -321,6 +324,7 @@ pub(super) fn create_bridge(form: &Fields) -> Action {
             Kind::Choice(&["yes", "no"]),
         ),
     ];
+
     Action {
         consequence: "It replaces a bridge of the same name.".into(),
         done: "Bridge saved",
@@ -341,6 +345,7 @@ pub(super) async fn edit_bridge(visit: &Visit, form: &Fields) -> Result<Action, 
         request: routes::put_bridge(name).untyped(),
         ..create_bridge(&visit.query)
     };
+
     // Reusing the stored password would send it to any peer that the form names.
     for password in action
         .inputs

@@ -26,6 +26,7 @@ pub(super) async fn offer(
     if !has_choice {
         return Ok(());
     }
+
     let nodes = Nodes::list(&visit.console.app, &visit.principal).await?;
     if nodes.is_alone() {
         return Ok(());

@@ -29,6 +29,7 @@ fn with_access(mut action: Action, user: Option<User>, form: &Fields) -> Action 
         (field!(UserArguments.max_links), "Link limit"),
         (field!(UserArguments.max_queues), "Queue limit"),
     ];
+
     for ((name, label), limit) in limits.into_iter().zip(current) {
         let value = limit.map(|limit| limit.to_string()).unwrap_or_default();
         action.inputs.push(
@@ -38,13 +39,15 @@ fn with_access(mut action: Action, user: Option<User>, form: &Fields) -> Action 
                 .advanced(),
         );
     }
+
     let is_new = user.is_none();
-    let (stored, typed) = (
-        user.filter(|user| user.role == "user")
-            .map(|user| Grid::new(user.permissions)),
-        Grid::read(form),
-    );
-    // An unchanged grid is not sent. A new user then keeps the default permissions, which a later grant replaces.
+    let stored = user
+        .filter(|user| user.role == "user")
+        .map(|user| Grid::new(user.permissions));
+    let typed = Grid::read(form);
+
+    // An unchanged grid is not sent. A new user then keeps the default permissions, which a later
+    // grant replaces.
     let is_default = is_new && typed == Some(Grid::of_new_user());
     if form.get(field!(UserArguments.role)) == "user" && typed != stored && !is_default {
         action.body = to_json(&UserArguments {
@@ -52,6 +55,7 @@ fn with_access(mut action: Action, user: Option<User>, form: &Fields) -> Action 
             ..UserArguments::default()
         });
     }
+
     Action {
         rights: typed.or(stored).unwrap_or_else(Grid::of_new_user),
         ..action
@@ -64,14 +68,17 @@ pub(super) fn add(visit: &Visit, form: &Fields) -> Action {
     let (roles, consequence) = if is_first {
         (
             &["admin"][..],
-            "Once a user exists, the console and all clients must log in. Clients without an account are disconnected.",
+            "Once a user exists, the console and all clients must log in. Clients without an \
+             account are disconnected.",
         )
     } else {
         (
             ROLES,
-            "A user sends and receives, a viewer can only look, and an admin can change everything.",
+            "A user sends and receives, a viewer can only look, and an admin can change \
+             everything.",
         )
     };
+
     let password = Input::new(field!(UserArguments.password), "Password", Kind::Password);
     let action = Action {
         title: "Add a user".into(),
@@ -89,6 +96,7 @@ pub(super) fn add(visit: &Visit, form: &Fields) -> Action {
         done: "User added",
         ..on_user(routes::put_user(form.get("name").trim()).query("exists", "false"))
     };
+
     if is_first {
         action
     } else {

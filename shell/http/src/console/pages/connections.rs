@@ -47,6 +47,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     if table.sort == "name" {
         sort_by(&mut all, |a, b| a.client.container.cmp(&b.client.container));
     }
+
     let rates = Vec::from_iter(all.iter().map(|connection| rates(visit, connection)));
     let connections = table.sorted_page(
         all.into_iter().zip(rates).collect(),
@@ -57,14 +58,12 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
             _ => meters::rank(*rates, column),
         },
     );
-    Ok(Page::new(
-        "Connections",
-        &Connections {
-            visit,
-            connections,
-            table,
-        },
-    ))
+    let content = Connections {
+        visit,
+        connections,
+        table,
+    };
+    Ok(Page::new("Connections", &content))
 }
 
 fn rates(visit: &Visit, connection: &Connection) -> Rates {
@@ -96,20 +95,17 @@ pub(super) async fn links(
 }
 
 pub(super) async fn show(visit: &Visit) -> Result<Page, Problem> {
-    let (id, mut table) = (visit.query.get("id"), Table::new(visit));
+    let id = visit.query.get("id");
+    let mut table = Table::new(visit);
     let connection = visit.get(routes::get_connection(id)).await?;
-    let (rates, links) = (
-        amounts(&rates(visit, &connection)),
-        links(visit, &mut table, "connection", id).await?,
-    );
-    Ok(Page::new(
-        &format!("Connection {id}"),
-        &Detail {
-            visit,
-            connection,
-            rates,
-            links,
-            table,
-        },
-    ))
+    let rates = amounts(&rates(visit, &connection));
+    let links = links(visit, &mut table, "connection", id).await?;
+    let content = Detail {
+        visit,
+        connection,
+        rates,
+        links,
+        table,
+    };
+    Ok(Page::new(&format!("Connection {id}"), &content))
 }

@@ -1,4 +1,5 @@
-//! Dead letters by reason and original queue. Counting visits every dead letter, so this page is not live.
+//! Dead letters by reason and original queue. Counting visits every dead letter, so this page is
+//! not live.
 
 use super::table::{ROWS, Table};
 use crate::console::form::url;
@@ -43,12 +44,14 @@ struct DeadLetters<'a> {
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
-    let (mut table, mut reasons) = (Table::new(visit), Vec::new());
+    let mut table = Table::new(visit);
+    let mut reasons = Vec::new();
     let queues = visit.get(routes::list_dead_letter_queues()).await?.queues;
     for queue in table.page(queues) {
         let groups = visit.list_all(routes::count_dead_letters(&queue)).await?;
         reasons.extend(by_reason(&queue, groups));
     }
+
     for reason in &mut reasons {
         if table.sort == "age" {
             sort_by_key(&mut reason.origins, |group| Reverse(group.oldest_age_ms));
@@ -57,18 +60,18 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
             reason.origins.reverse();
         }
     }
+
     sort_by_key(&mut reasons, |reason| Reverse(reason.messages));
-    Ok(Page::new(
-        "Dead letters",
-        &DeadLetters {
-            visit,
-            table,
-            reasons,
-        },
-    ))
+    let content = DeadLetters {
+        visit,
+        table,
+        reasons,
+    };
+    Ok(Page::new("Dead letters", &content))
 }
 
-/// Groups dead letters by reason, and sums them by origin. Each page of the API counts a part of the queue, so a group can occur several times.
+/// Groups dead letters by reason, and sums them by origin. Each page of the API counts a part of
+/// the queue, so a group can occur several times.
 fn by_reason(queue: &str, groups: Vec<Group>) -> impl Iterator<Item = Reason> {
     let mut reasons: SortedMap<String, SortedMap<String, Group>> = SortedMap::new();
     for group in groups {
@@ -83,6 +86,7 @@ fn by_reason(queue: &str, groups: Vec<Group>) -> impl Iterator<Item = Reason> {
             .and_modify(merge)
             .or_insert(group);
     }
+
     reasons.into_iter().map(move |(name, origins)| {
         let mut origins = Vec::from_iter(origins.into_values());
         sort_by_key(&mut origins, |group| Reverse(group.messages));

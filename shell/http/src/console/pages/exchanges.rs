@@ -47,19 +47,19 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
         .list_all(routes::list_exchanges().largest_pages())
         .await?;
     exchanges.retain(|exchange| table.matches(&[&exchange.name]));
+
     let mut hosts = visit
         .list_all(routes::list_vhosts().largest_pages())
         .await?;
     hosts.retain(|host| table.matches(&[&host.name, &host.prefix]));
-    Ok(Page::new(
-        "Exchanges",
-        &Exchanges {
-            visit,
-            exchanges: table.page(exchanges),
-            hosts,
-            table,
-        },
-    ))
+
+    let content = Exchanges {
+        visit,
+        exchanges: table.page(exchanges),
+        hosts,
+        table,
+    };
+    Ok(Page::new("Exchanges", &content))
 }
 
 pub(super) async fn show(visit: &Visit) -> Result<Page, Problem> {
@@ -76,13 +76,11 @@ pub(super) async fn show(visit: &Visit) -> Result<Page, Problem> {
         let request = routes::explain_route(name).query("key", key);
         Some(visit.get(request).await?)
     };
-    Ok(Page::new(
-        &exchange.name,
-        &Detail {
-            visit,
-            exchange: &exchange,
-            bindings,
-            route,
-        },
-    ))
+    let content = Detail {
+        visit,
+        exchange: &exchange,
+        bindings,
+        route,
+    };
+    Ok(Page::new(&exchange.name, &content))
 }

@@ -17,21 +17,18 @@ struct Forwards<'a> {
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
-    let (mut table, mut rules) = (
-        Table::new(visit),
-        visit
-            .list_all(routes::list_forwards().largest_pages())
-            .await?,
-    );
+    let mut table = Table::new(visit);
+    let mut rules = visit
+        .list_all(routes::list_forwards().largest_pages())
+        .await?;
     rules.retain(|rule| {
         table.matches(&[&rule.name, &rule.from]) || rule.to.iter().any(|to| table.matches(&[to]))
     });
-    Ok(Page::new(
-        "Forwarding",
-        &Forwards {
-            visit,
-            rules: table.page(rules),
-            table,
-        },
-    ))
+
+    let content = Forwards {
+        visit,
+        rules: table.page(rules),
+        table,
+    };
+    Ok(Page::new("Forwarding", &content))
 }

@@ -59,7 +59,8 @@ impl<'a> Body<'a> {
     }
 }
 
-/// Returns the fields that have no place of their own on the page: the header and the standard properties.
+/// Returns the fields that have no place of their own on the page: the header and the standard
+/// properties.
 fn facts(message: &Message) -> Map<String, Value> {
     const SHOWN_ELSEWHERE: [&str; 5] = [
         field!(MessageFields.annotations),
@@ -68,6 +69,7 @@ fn facts(message: &Message) -> Map<String, Value> {
         field!(MessageFields.delivery_count),
         field!(MessageFields.properties),
     ];
+
     let others = message
         .fields
         .iter()
@@ -99,7 +101,8 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let request = routes::explain_message(visit.query.get("name"), visit.query.get("sequence"));
     let why = visit.find(request).await?;
 
-    let (raw, text) = (body.raw(), body.text());
+    let raw = body.raw();
+    let text = body.text();
     let json = text.as_deref().and_then(indent_json);
     let (view, content) = match visit.query.get("view") {
         "json" => ("json", json),
@@ -108,17 +111,20 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
         "text" => ("text", Some(String::from_utf8_lossy(&raw).into())),
         _ => ("hex", Some(hex_dump(&raw[..raw.len().min(HEX_BYTES)]))),
     };
+
     let is_partial = message.truncated || (view == "hex" && raw.len() > HEX_BYTES);
+    let content = Detail {
+        visit,
+        message: &message,
+        fields: &fields,
+        why,
+        view,
+        content,
+        is_partial,
+    };
+
     Ok(Page::new(
         &format!("Message {}", message.sequence),
-        &Detail {
-            visit,
-            message: &message,
-            fields: &fields,
-            why,
-            view,
-            content,
-            is_partial,
-        },
+        &content,
     ))
 }

@@ -40,7 +40,8 @@ impl Badge for Progress {
     }
 }
 
-/// Adds a lane's statistics to a sum. The sum keeps its state, because lanes that are not up come first.
+/// Adds a lane's statistics to a sum. The sum keeps its state, because lanes that are not up come
+/// first.
 fn add(sum: &mut Progress, lane: &Progress) {
     sum.lanes += lane.lanes;
     sum.backlog += lane.backlog;
@@ -80,7 +81,8 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
 
     let mut lanes = visit.list_all(routes::list_lanes().largest_pages()).await?;
     sort_by_key(&mut lanes, |lane| lane.progress.label() == "up");
-    let (mut table, neighbors) = (Table::new(visit), neighbors(&cluster, &bridges, &lanes));
+    let mut table = Table::new(visit);
+    let neighbors = neighbors(&cluster, &bridges, &lanes);
     let matching = lanes
         .iter()
         .filter(|lane| table.matches(&[&lane.queue, &lane.peer]))
@@ -95,17 +97,16 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
             _ => 0,
         },
     );
-    Ok(Page::new(
-        "Network",
-        &Network {
-            visit,
-            cluster: &cluster,
-            elsewhere,
-            neighbors,
-            lanes,
-            table,
-        },
-    ))
+
+    let content = Network {
+        visit,
+        cluster: &cluster,
+        elsewhere,
+        neighbors,
+        lanes,
+        table,
+    };
+    Ok(Page::new("Network", &content))
 }
 
 /// Returns the bridges that other nodes run, each with the name of its node.
@@ -139,12 +140,14 @@ fn neighbors<'a>(
         bridge: None,
         progress: node.progress.clone(),
     });
+
     let own = bridges.iter().map(|bridge| Neighbor {
         name: bridge.peer_name.as_ref().unwrap_or(&bridge.peer),
         connection: format!("bridge {}, {}", bridge.name, bridge.direction),
         bridge: Some(bridge),
         progress: bridge.progress.clone(),
     });
+
     // Bridges that other brokers define are known only through their lanes.
     let mut foreign: SortedMap<(&str, &str), Progress> = SortedMap::new();
     for lane in lanes {
@@ -157,6 +160,7 @@ fn neighbors<'a>(
                 .or_insert_with(|| lane.progress.clone());
         }
     }
+
     let foreign = foreign
         .into_iter()
         .map(|((name, bridge), progress)| Neighbor {

@@ -21,18 +21,17 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let OperationList { mut operations } = visit.get(routes::list_operations()).await?;
     let mut table = Table::new(visit);
     operations.retain(|operation| table.matches(&[&operation.queue, &operation.user]));
+
     let operations = table.sorted_page(operations, |operation, column| match column {
         "messages" => operation.messages,
         "skipped" => operation.skipped,
         "time" => operation.elapsed_ms,
         _ => 0,
     });
-    Ok(Page::new(
-        "Operations",
-        &Operations {
-            visit,
-            operations,
-            table,
-        },
-    ))
+    let content = Operations {
+        visit,
+        operations,
+        table,
+    };
+    Ok(Page::new("Operations", &content))
 }

@@ -142,20 +142,18 @@ impl Overview<'_> {
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
-    let (node, snapshot) = (
-        &visit.console.app.node,
-        &*visit.console.snapshots.get(visit).await?,
-    );
-    let (nodes, findings, config) = (
-        match &snapshot.cluster {
-            Some(reply) => parts(reply.json()),
-            None => Vec::new(),
-        },
-        findings(snapshot),
-        node.current_config(),
-    );
+    let node = &visit.console.app.node;
+    let snapshot = &*visit.console.snapshots.get(visit).await?;
+    let nodes = match &snapshot.cluster {
+        Some(reply) => parts(reply.json()),
+        None => Vec::new(),
+    };
+
+    let findings = findings(snapshot);
+    let config = node.current_config();
     let explanations = join_all(findings.iter().map(|finding| explain(visit, finding.worst))).await;
-    let (mut blocked, mut alarms) = (blocked(snapshot, &nodes), alarms(snapshot, &nodes));
+    let mut blocked = blocked(snapshot, &nodes);
+    let mut alarms = alarms(snapshot, &nodes);
     if !visit.is_admin {
         for alarm in &mut alarms {
             alarm.text = hide_temporary_names(&alarm.text);
@@ -164,6 +162,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
             *destination = hide_temporary_names(destination);
         }
     }
+
     let budget = items(&config[field!(Config.settings)])
         .iter()
         .find(|setting| setting[field!(Setting.name)] == "limits.memory_bytes");
@@ -219,6 +218,7 @@ fn blocked(snapshot: &Snapshot, nodes: &[NodePart<'_>]) -> Vec<(String, u64)> {
             all.push((full, producers.unwrap_or(0)));
         }
     }
+
     sort_by_key(&mut all, |(_, producers)| Reverse(*producers));
     all
 }
@@ -235,11 +235,11 @@ fn alarms<'a>(snapshot: &'a Snapshot, nodes: &[NodePart<'a>]) -> Vec<Alarms<'a>>
                 count: 1,
             }),
         };
-    snapshot
-        .status
-        .alarms
-        .iter()
-        .for_each(|alarm| add(None, alarm.code, &alarm.text));
+
+    for alarm in snapshot.status.alarms.iter() {
+        add(None, alarm.code, &alarm.text);
+    }
+
     for node in nodes.iter().skip(1) {
         for alarm in items(&node.json[field!(Status.alarms)]) {
             let code = alarm[field!(AlarmLine.code)].as_str().unwrap_or_default();
@@ -247,6 +247,7 @@ fn alarms<'a>(snapshot: &'a Snapshot, nodes: &[NodePart<'a>]) -> Vec<Alarms<'a>>
             add(Some(node.name), code, text);
         }
     }
+
     // An alarm without a page of its own concerns the store, and so all queues.
     sort_by_key(&mut all, |alarms| page_of(alarms.code).is_some());
     all

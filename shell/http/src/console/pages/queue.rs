@@ -44,6 +44,7 @@ pub(super) fn unexplained(problem: &Problem) -> Explanation {
         stuck: true,
         explanation,
     };
+
     Explanation {
         queue: String::new(),
         main,
@@ -64,7 +65,8 @@ struct Queue<'a> {
     charts: [Chart; 2],
     links: List<Link>,
     table: Table<'a>,
-    /// An invalid selector fails only this part. A refresh omits it, so that searches are not repeated.
+    /// An invalid selector fails only this part. A refresh omits it, so that searches are not
+    /// repeated.
     messages: Option<Result<List<Message>, Problem>>,
 }
 
@@ -86,7 +88,8 @@ impl Queue<'_> {
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
-    let (console, query) = (&visit.console, &visit.query);
+    let console = &visit.console;
+    let query = &visit.query;
     let address = query.get("name");
     let reply = visit.call(routes::get_queue(address)).await?;
     let queues::Queue { name, settings, .. } = reply.body()?;
@@ -102,6 +105,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     // The parameter `after` pages the messages.
     let mut table = Table::new(visit);
     table.skip = 0;
+
     let page = Queue {
         visit,
         queue,

@@ -19,12 +19,14 @@ struct Queues<'a> {
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
-    let (mut table, snapshot) = (Table::new(visit), visit.console.snapshots.get(visit).await?);
+    let mut table = Table::new(visit);
+    let snapshot = visit.console.snapshots.get(visit).await?;
     let symptom = visit.query.get("symptom");
     let is_listed = |queue: &&QueueRow| {
         (symptom.is_empty() || queue.symptom == Some(symptom)) && table.matches(&[&queue.name])
     };
     let listed = snapshot.queues.iter().filter(is_listed).collect();
+
     // The column is matched once and not for each row, because there may be very many rows.
     let sort_key: fn(&QueueRow) -> u64 = match table.sort {
         "" => |queue| queue.figures.counters.blocked_producers.min(1),
@@ -40,14 +42,13 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
         "out" => |queue| meters::rank(queue.rates, "out"),
         _ => |_| 0,
     };
+
     let queues = table.sorted_page(listed, |queue, _| sort_key(queue));
-    Ok(Page::new(
-        "Queues",
-        &Queues {
-            visit,
-            table,
-            snapshot: &snapshot,
-            queues,
-        },
-    ))
+    let content = Queues {
+        visit,
+        table,
+        snapshot: &snapshot,
+        queues,
+    };
+    Ok(Page::new("Queues", &content))
 }

@@ -10,7 +10,8 @@ pub(super) const ROWS: usize = 100;
 pub(super) struct Table<'a> {
     visit: &'a Visit,
     filter: NameFilter,
-    /// The column, or nothing for the order of urgency. `name` ascends and the others descend, unless `reverse` is set.
+    /// The column, or nothing for the order of urgency. `name` ascends and the others descend,
+    /// unless `reverse` is set.
     pub(super) sort: &'a str,
     pub(super) reverse: bool,
     pub(super) skip: usize,
@@ -44,7 +45,8 @@ impl Table<'_> {
         rows.into_iter().skip(self.skip).take(ROWS).collect()
     }
 
-    /// Sorts rows that are in name order, and returns this page. `value` gives a row's value in a column.
+    /// Sorts rows that are in name order, and returns this page. `value` gives a row's value in a
+    /// column.
     pub(super) fn sorted_page<T>(
         &mut self,
         rows: Vec<T>,
@@ -73,6 +75,7 @@ impl Table<'_> {
             keys.select_nth_unstable(self.skip + ROWS);
             keys.truncate(self.skip + ROWS);
         }
+
         keys.sort_unstable();
         keys.into_iter()
             .skip(self.skip)

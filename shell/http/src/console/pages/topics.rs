@@ -32,6 +32,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
         .list_all(routes::list_topics().largest_pages())
         .await?;
     topics.retain(|topic| table.matches(&[&topic.name]));
+
     let topics = table.sorted_page(topics, |topic, column| match column {
         "subscriptions" => topic.subscriptions,
         "published" => topic.published_total,
@@ -39,14 +40,12 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
         "pending" => topic.pending,
         _ => 0,
     });
-    Ok(Page::new(
-        "Topics",
-        &Topics {
-            visit,
-            topics,
-            table,
-        },
-    ))
+    let content = Topics {
+        visit,
+        topics,
+        table,
+    };
+    Ok(Page::new("Topics", &content))
 }
 
 pub(super) async fn show(visit: &Visit) -> Result<Page, Problem> {
@@ -60,18 +59,17 @@ pub(super) async fn show(visit: &Visit) -> Result<Page, Problem> {
         .optional("topic", &topic.name);
     let mut all = visit.list_all(request).await?;
     all.retain(|subscription| table.matches(&[&subscription.queue]));
+
     let subscriptions = table.sorted_page(all, |subscription, column| match column {
         "consumers" => subscription.consumers,
         "messages" => subscription.messages,
         _ => 0,
     });
-    Ok(Page::new(
-        &topic.name,
-        &Detail {
-            visit,
-            topic: &topic,
-            subscriptions,
-            table,
-        },
-    ))
+    let content = Detail {
+        visit,
+        topic: &topic,
+        subscriptions,
+        table,
+    };
+    Ok(Page::new(&topic.name, &content))
 }

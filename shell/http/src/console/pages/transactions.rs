@@ -46,6 +46,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
         branches.unavailable_nodes = branches.unavailable_nodes.or(page.unavailable_nodes);
         branches.other_nodes_error = branches.other_nodes_error.or(page.other_nodes_error);
     }
+
     let mut table = Table::new(visit);
     branches.transactions.retain(|branch| {
         let queues = branch.queues.iter().flat_map(|part| &part.queue);
@@ -60,13 +61,12 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
             "work" => branch.adds + branch.removes,
             _ => 0,
         });
-    Ok(Page::new(
-        "Transactions",
-        &Transactions {
-            visit,
-            shows_all,
-            branches,
-            table,
-        },
-    ))
+
+    let content = Transactions {
+        visit,
+        shows_all,
+        branches,
+        table,
+    };
+    Ok(Page::new("Transactions", &content))
 }

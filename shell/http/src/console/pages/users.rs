@@ -17,19 +17,15 @@ struct Users<'a> {
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
-    let (mut table, mut users) = (
-        Table::new(visit),
-        visit.list_all(routes::list_users().largest_pages()).await?,
-    );
+    let mut table = Table::new(visit);
+    let mut users = visit.list_all(routes::list_users().largest_pages()).await?;
     users.retain(|user| table.matches(&[&user.name]));
-    Ok(Page::new(
-        "Users",
-        &Users {
-            visit,
-            users: table.page(users),
-            table,
-        },
-    ))
+    let content = Users {
+        visit,
+        users: table.page(users),
+        table,
+    };
+    Ok(Page::new("Users", &content))
 }
 
 fn date(ms: &i64) -> String {

@@ -1,6 +1,7 @@
 //! Builds a message from JSON (`docs/reference/message-json.md`).
 //!
-//! JSON has fewer types than AMQP. If there is an original, whatever still reads the same is copied from it.
+//! JSON has fewer types than AMQP. If there is an original, whatever still reads the same is copied
+//! from it.
 
 use super::{DEFAULT_PRIORITY, Object, body_json, head_json, key_text, value_json};
 use crate::values::parse_millis;
@@ -55,7 +56,8 @@ const DESCRIPTIVE: [&str; 11] = [
 /// The original of a message that has none: a header with `durable` set.
 const BLANK: &[u8] = b"\x00\x53\x70\xc0\x02\x01\x41";
 
-/// Builds a message from the fields of an export. An error names the field, its value and the rule that it breaks.
+/// Builds a message from the fields of an export. An error names the field, its value and the rule
+/// that it breaks.
 pub(crate) fn parse(object: Object) -> Result<NewMessage, String> {
     let mut fields = Fields::new(object)?;
     let base64 = |key| {
@@ -63,12 +65,15 @@ pub(crate) fn parse(object: Object) -> Result<NewMessage, String> {
             BASE64_STANDARD.decode(json.as_str()?).ok()
         })
     };
-    let (amqp, mut originals) = (base64("amqp")?, Vec::new());
+    let amqp = base64("amqp")?;
+
+    let mut originals = Vec::new();
     for original in Original::ALL {
         if let Some(bytes) = base64(original.field)? {
             originals.push((original, bytes));
         }
     }
+
     let message_format = fields
         .number("message_format", None, u32::MAX)?
         .unwrap_or(0);
@@ -79,6 +84,7 @@ pub(crate) fn parse(object: Object) -> Result<NewMessage, String> {
     if amqp.is_some() {
         given.push("amqp");
     }
+
     given.extend(originals.iter().map(|(original, _)| original.field));
     if given.len() > 1 {
         return Err(format!(
@@ -117,8 +123,10 @@ pub(crate) fn edit(stored: &StoredMessage<'_>, changes: Object) -> Result<NewMes
             return Err(why.into());
         }
     };
+
     let mut fields = Fields::new(changes)?;
     let mut message = NewMessage::new(fields.apply_to(&original)?, 0)?;
+
     // The message has served its original delay.
     message.delay_ms = fields.number("delay_ms", None, u64::MAX)?.or(Some(0));
     Ok(message)
@@ -183,7 +191,8 @@ impl Fields {
         )
     }
 
-    /// Returns the original if the fields agree with it, and otherwise an edited copy of its AMQP form.
+    /// Returns the original if the fields agree with it, and otherwise an edited copy of its AMQP
+    /// form.
     fn apply_to_original(&mut self, original: NewMessage) -> Result<NewMessage, String> {
         let Some(converted) = original.to_amqp10() else {
             return Ok(original);
@@ -200,17 +209,19 @@ impl Fields {
     fn apply_to(&mut self, original: &[u8]) -> Result<Vec<u8>, String> {
         let view = MessageView::parse(original, &lenient_limits())
             .map_err(|error| format!("amqp is not a message: {error}"))?;
+
         // A field that reads as in the original keeps the original's bytes, and thereby its type.
         let unchanged = head_json(&view);
         self.0
             .retain(|key, value| unchanged.get(key) != Some(&*value));
-        let (layout, mut out) = (view.layout(), Vec::new());
+
+        let layout = view.layout();
+        let mut out = Vec::new();
         self.header(view.header())?.encode(&mut out);
         self.put_section(&mut out, Section::MessageAnnotations, &view)?;
-        let (properties, application) = (
-            self.properties(view.properties())?,
-            layout.application_properties(),
-        );
+
+        let properties = self.properties(view.properties())?;
+        let application = layout.application_properties();
         if properties == view.properties() {
             out.extend_from_slice(
                 &original[layout.bare_start()..layout.body_start() - application.len()],
@@ -218,6 +229,7 @@ impl Fields {
         } else {
             properties.encode(&mut out);
         }
+
         self.put_section(&mut out, Section::ApplicationProperties, &view)?;
         match self.0.get("body").filter(|body| **body != body_json(&view)) {
             Some(body) => put_body(&mut out, body, view.body().next())?,
@@ -245,6 +257,7 @@ impl Fields {
                 json.as_str().filter(|text| text.is_ascii())
             })
         };
+
         let parse_id = |json: &'a Json| {
             json.as_str()
                 .map(MessageId::String)
@@ -294,6 +307,7 @@ impl Fields {
                 &view.bytes()[view.layout().application_properties()],
             )
         };
+
         if !self.0.contains_key(key) {
             out.extend_from_slice(encoded);
         } else if let Some(object) = self
@@ -359,6 +373,7 @@ fn put_body(
         .transpose()
         .map_err(|error| format!("body.base64: {error}"))?;
     let text = || body.as_str().map_or_else(|| body.to_string(), Into::into);
+
     // Editors show a map or a list as JSON text.
     let structure = || {
         serde_json::from_str::<Json>(&text())
@@ -395,9 +410,9 @@ fn put_items<'a>(
     items: &[Json],
     mut originals: impl Iterator<Item = Value<'a>>,
 ) {
-    items
-        .iter()
-        .for_each(|item| put_value(list.next(), item, originals.next()));
+    for item in items.iter() {
+        put_value(list.next(), item, originals.next());
+    }
 }
 
 fn put_map(
@@ -431,10 +446,12 @@ fn put_value(out: &mut Vec<u8>, json: &Json, original: Option<Value<'_>>) {
     if let Some(Ok(bytes)) = binary(json) {
         return codec::put_binary(out, &bytes);
     }
+
     let original = original.unwrap_or(Value::NULL);
     if put_like(out, json, original.data()).is_some() {
         return;
     }
+
     match json {
         Json::Null => codec::put_null(out),
         Json::Bool(flag) => codec::put_boolean(out, *flag),
@@ -462,7 +479,8 @@ fn put_value(out: &mut Vec<u8>, json: &Json, original: Option<Value<'_>>) {
     }
 }
 
-/// Writes a scalar with the type of `model`, unless it does not fit. A number may be given as a string.
+/// Writes a scalar with the type of `model`, unless it does not fit. A number may be given as a
+/// string.
 fn put_like(out: &mut Vec<u8>, json: &Json, model: Data<'_>) -> Option<()> {
     let text = match json {
         Json::String(text) => text,

@@ -9,12 +9,14 @@ use packhorse_model::Head;
 
 type Parsed<'a> = Result<MessageView<'a>, DecodeError>;
 
-/// Returns an encoded message as a JSON object. For a malformed one, that has the error and the bytes.
+/// Returns an encoded message as a JSON object. For a malformed one, that has the error and the
+/// bytes.
 pub fn document(encoded: &[u8]) -> Object {
     fields(encoded, MessageView::parse(encoded, &lenient_limits()))
 }
 
-/// Returns the body of an encoded message: data sections and a string as they are, and other values as JSON.
+/// Returns the body of an encoded message: data sections and a string as they are, and other values
+/// as JSON.
 pub fn body_line(encoded: &[u8]) -> Vec<u8> {
     match MessageView::parse(encoded, &lenient_limits()) {
         Ok(view) => join_body(&view, |value| value.as_str().map(str::as_bytes)),
