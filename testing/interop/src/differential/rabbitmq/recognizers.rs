@@ -280,6 +280,37 @@ pub(super) fn flags_after_purge(script: &Script, difference: &Difference) -> boo
             .all(|(peer, ours)| *peer || !ours)
 }
 
+/// Recognizes a higher `x-delivery-count` on RabbitMQ after a restart with several consumers of a
+/// quorum queue. While it stops, it delivers the messages of one closed channel to the next.
+pub(super) fn counts_fewer_deliveries(script: &Script, difference: &Difference) -> bool {
+    let Some(history) = History::new(script, difference).before_restart() else {
+        return false;
+    };
+    let has_several_holders = |queue: &Queue| {
+        let holds = history.holds().filter(|step| step["queue"] == queue.name);
+        queue.is_quorum() && holds.count() > 1
+    };
+    if !history.queues().iter().any(has_several_holders) {
+        return false;
+    }
+
+    let (peer, peer_counts) = take_delivery_counts(&difference.peer);
+    let (ours, our_counts) = take_delivery_counts(&difference.ours);
+    let mut counts = peer_counts.into_iter().zip(our_counts);
+    peer == ours && counts.all(|(peer, ours)| peer >= ours)
+}
+
+/// Returns an observation with null for each `x-delivery-count`, and the values that these had.
+fn take_delivery_counts(observation: &Json) -> (Json, Vec<u64>) {
+    let mut counts = Vec::new();
+    let rest = map_messages(observation, |message| {
+        if let Some(count) = message.pointer_mut("/headers/x-delivery-count") {
+            counts.extend(count.take().as_u64());
+        }
+    });
+    (rest, counts)
+}
+
 /// Returns an observation without `redelivered`, and whether each message had it.
 fn take_flags(observation: &Json) -> (Json, Vec<bool>) {
     let mut flags = Vec::new();

@@ -7,6 +7,7 @@ use serde_json::Value as Json;
 use super::super::compare::Difference;
 use super::super::script::Script;
 use super::history::History;
+use super::recognizers::counts_fewer_deliveries;
 use super::topology::Queue;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -18,7 +19,7 @@ enum Cause {
 }
 
 pub(super) fn spares_an_attempt(script: &Script, difference: &Difference) -> bool {
-    has_cause(script, difference, Cause::Attempt)
+    has_cause(script, difference, Cause::Attempt) || counts_fewer_deliveries(script, difference)
 }
 
 pub(super) fn keeps_transient_letters(script: &Script, difference: &Difference) -> bool {
