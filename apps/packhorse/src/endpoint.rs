@@ -132,10 +132,8 @@ fn parse(
     let mut credentials = credentials
         .splitn(2, ':')
         .map(|part| percent_decode_str(part).decode_utf8_lossy().into_owned());
-    let (user, password) = (
-        credentials.next().filter(|user| !user.is_empty()),
-        credentials.next(),
-    );
+    let user = credentials.next().filter(|user| !user.is_empty());
+    let password = credentials.next();
     Ok((
         Endpoint {
             host,

@@ -72,7 +72,8 @@ pub(crate) fn progress() -> impl FnMut(Progress) {
 
 pub(crate) fn run(verb: &Verb) -> CommandResult {
     let (Verb::Verify(source) | Verb::Dump { source, .. } | Verb::Salvage { source, .. }) = verb;
-    let (dir, json) = (expand(&source.dir), source.json);
+    let dir = expand(&source.dir);
+    let json = source.json;
     if !dir.is_dir() {
         return Err(End::Usage(format!(
             "{} is not a directory; name the data directory of a broker",

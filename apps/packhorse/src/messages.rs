@@ -311,15 +311,14 @@ impl Bulk {
             limit: self.limit,
             all,
         };
-        let (online, path) = (
-            &self.queue.online,
-            self.queue.path(&format!("messages/{action}")),
-        );
+        let online = &self.queue.online;
+        let path = self.queue.path(&format!("messages/{action}"));
         let reply = operation::begin(online, Method::POST, &path, &body(&arguments))?;
         if reply.json[CLUSTER].is_object() {
             return nodes::conclude(online, reply.json, !self.no_wait);
         }
-        let (node, mut operation) = (reply.json.get(NODE).cloned(), reply.decode()?);
+        let node = reply.json.get(NODE).cloned();
+        let mut operation = reply.decode()?;
         if !self.no_wait {
             operation = operation::follow(online, operation, &mut operation::Meter::new())?;
         }

@@ -285,14 +285,14 @@ pub(crate) fn print_reach(json: &Value) {
 
 /// Follows the operations that `--cluster` has started, and prints each node's result.
 pub(crate) fn conclude(online: &Online, mut json: Value, waits: bool) -> CommandResult {
-    let (silent, shown) = (
-        Online {
-            json: false,
-            ..online.clone()
-        },
-        json[NODE].clone(),
-    );
-    let (mut cluster, mut failed, mut messages) = (json[CLUSTER].take(), Vec::new(), 0);
+    let silent = Online {
+        json: false,
+        ..online.clone()
+    };
+    let shown = json[NODE].clone();
+    let mut cluster = json[CLUSTER].take();
+    let mut failed = Vec::new();
+    let mut messages = 0;
     for entry in cluster
         .get_mut(NODES)
         .and_then(Value::as_array_mut)
@@ -321,11 +321,13 @@ pub(crate) fn conclude(online: &Online, mut json: Value, waits: bool) -> Command
             if entry[NODE] == shown {
                 entries(&result).for_each(|(field, value)| json[field] = value.clone());
             }
-            (entry["outcome"], entry["result"]) = (outcome.into(), result);
+            entry["outcome"] = outcome.into();
+            entry["result"] = result;
         }
         messages += entry["result"]["messages"].as_u64().unwrap_or(0);
     }
-    (cluster["messages"], cluster["complete"]) = (messages.into(), failed.is_empty().into());
+    cluster["messages"] = messages.into();
+    cluster["complete"] = failed.is_empty().into();
     json[CLUSTER] = cluster;
     if online.json {
         outln!("{json}");

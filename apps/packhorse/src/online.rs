@@ -18,10 +18,8 @@ pub(crate) fn status(online: &Online) -> CommandResult {
     get(online, "/api/v1/status", |status: Answer<Status>| {
         let mut table = Table::new(&["STATUS", &verdict(&status)]);
         for cause in &status.blocked {
-            let (producers, full) = (
-                blocked_producers(cause.producers),
-                cause.address.as_deref().unwrap_or("the data disk"),
-            );
+            let producers = blocked_producers(cause.producers);
+            let full = cause.address.as_deref().unwrap_or("the data disk");
             let ids = cause.connections.join(", ");
             table.row(cells![
                 "BLOCKED",
@@ -84,7 +82,8 @@ pub(crate) fn status(online: &Online) -> CommandResult {
 
 /// Says in one line whether the broker, or any node of its cluster, needs an operator.
 fn verdict(status: &Answer<Status>) -> String {
-    let (nodes, mut concerns) = (parts(&status.json), Vec::new());
+    let nodes = parts(&status.json);
+    let mut concerns = Vec::new();
     let all = Vec::from_iter(
         [&status.json]
             .into_iter()

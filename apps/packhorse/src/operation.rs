@@ -97,7 +97,8 @@ fn print(operations: &[Operation]) {
         ..
     } in operations
     {
-        let (kind, state) = (kind.as_str(), state.as_str());
+        let kind = kind.as_str();
+        let state = state.as_str();
         table.row(cells![
             id, kind, queue, target, user, state, scanned, total, messages, skipped, detail
         ]);
@@ -153,7 +154,8 @@ pub(crate) fn follow(
     meter: &mut Meter,
 ) -> Result<Answer<Operation>, End> {
     while operation.state == OperationState::Running {
-        let (id, Operation { scanned, total, .. }) = (escape(&operation.id), &*operation);
+        let id = escape(&operation.id);
+        let Operation { scanned, total, .. } = &*operation;
         meter.show(|| {
             format!(
                 "operation {id}: {scanned} of {total} scanned, {}",
@@ -173,10 +175,8 @@ pub(crate) fn follow(
 
 /// Prints the result of an operation. One that has failed or was canceled fails the command.
 pub(crate) fn conclude(online: &Online, operation: &Answer<Operation>) -> CommandResult {
-    let (id, detail) = (
-        escape(&operation.id),
-        escape(operation.detail.as_deref().unwrap_or_default()),
-    );
+    let id = escape(&operation.id);
+    let detail = escape(operation.detail.as_deref().unwrap_or_default());
     match operation.state {
         _ if online.json => outln!("{}", operation.json),
         OperationState::Running => {

@@ -120,8 +120,10 @@ pub(crate) fn run(args: &QueueList) -> CommandResult {
 }
 
 fn print(args: &QueueList) -> CommandResult {
-    let (online, is_sorted) = (&args.online, args.sort.is_some() || args.reverse);
-    let (mut queues, mut nodes) = (Vec::new(), NodeColumn::default());
+    let online = &args.online;
+    let is_sorted = args.sort.is_some() || args.reverse;
+    let mut queues = Vec::new();
+    let mut nodes = NodeColumn::default();
     if is_sorted || args.filter.is_some() {
         let selected = select(args)?;
         if online.json {
@@ -179,7 +181,8 @@ fn print(args: &QueueList) -> CommandResult {
 /// Reads all pages, and returns the chosen queues as one page.
 fn select(args: &QueueList) -> Result<Reply, End> {
     let filter = NameFilter::new(args.filter.as_deref().unwrap_or_default());
-    let (mut queues, mut after) = (Vec::new(), args.after.clone());
+    let mut queues = Vec::new();
+    let mut after = args.after.clone();
     let mut last = loop {
         let query = query(&[("limit", Some("1000")), ("after", after.as_deref())]);
         let mut page = call(&args.online, Method::GET, &format!("{PATH}{query}"), "")?;

@@ -170,7 +170,8 @@ impl<'a> Receiver<'a> {
         limit: Duration,
         future: impl Future<Output = T>,
     ) -> Result<Option<T>, Stop> {
-        let (mut future, mut last_progress) = (pin!(future), Instant::now());
+        let mut future = pin!(future);
+        let mut last_progress = Instant::now();
         while let Some(left) = limit.checked_sub(last_progress.elapsed()) {
             if let Ok(output) = timeout(left.min(POLL_INTERVAL), &mut future).await {
                 return Ok(Some(output));

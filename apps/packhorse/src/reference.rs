@@ -47,7 +47,8 @@ fn commands() {
         .disable_help_subcommand(true)
         .disable_help_flag(true);
     root.build();
-    let (commands, mut uses) = (leaves(&root), BTreeMap::new());
+    let commands = leaves(&root);
+    let mut uses = BTreeMap::new();
     for argument in commands
         .iter()
         .flat_map(|command| arguments(command))
@@ -224,7 +225,8 @@ fn metrics() {
 }
 
 fn routes() {
-    let (document, mut sections) = (packhorse_http::openapi(), BTreeMap::<_, Vec<_>>::new());
+    let document = packhorse_http::openapi();
+    let mut sections = BTreeMap::<_, Vec<_>>::new();
     for (path, methods) in entries(&document["paths"]) {
         let section = path
             .strip_prefix("/api/v1/")
@@ -239,7 +241,8 @@ fn routes() {
             let query = Vec::from_iter(
                 query.filter_map(|parameter| Some(format!("`{}`", parameter["name"].as_str()?))),
             );
-            let (method, meaning) = (method.to_uppercase(), format!("{summary}. {details}"));
+            let method = method.to_uppercase();
+            let meaning = format!("{summary}. {details}");
             let row = format!(
                 "| `{method} {path}` | {access} | {} | {} |",
                 query.join(" "),

@@ -43,8 +43,9 @@ pub(crate) fn run(args: &Request) -> CommandResult {
     let properties = pairs("property", "KEY=VALUE", &args.property)?;
     let body = send::read_body(args.text.as_deref(), args.file.as_deref())?;
     let mut draft = send::draft(&body, args.raw);
-    (draft.durable, draft.ttl_ms, draft.application) =
-        (Some(true), Some(args.timeout), &properties);
+    draft.durable = Some(true);
+    draft.ttl_ms = Some(args.timeout);
+    draft.application = &properties;
     draft.properties.content_type = args.content_type.as_deref();
     let message = amqp::encode(&draft)?;
     amqp::run(

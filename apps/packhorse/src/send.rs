@@ -38,7 +38,8 @@ struct Progress {
 }
 
 pub(crate) fn run(args: &Send) -> Result<(), End> {
-    let (message, mut progress) = (message(args)?, Progress::default());
+    let message = message(args)?;
+    let mut progress = Progress::default();
     amqp::run(
         &args.amqp,
         Some(amqp::container_id("send")),

@@ -106,18 +106,18 @@ fn accept_rewind(target: &Target) -> Result<(), Error> {
 }
 
 fn migrate(args: &Migrate) -> Result<(), Error> {
-    let (from, to) = (
-        location("--from", &args.from, &args.node)?,
-        location("--to", &args.to, &args.node)?,
-    );
+    let from = location("--from", &args.from, &args.node)?;
+    let to = location("--to", &args.to, &args.node)?;
     if from.to_string() == to.to_string() {
         return Err(ErrorKind::Config.error("--from and --to must be different stores"));
     }
-    let (mut last_step, mut last_line) = (None, Instant::now());
+    let mut last_step = None;
+    let mut last_line = Instant::now();
     let copied = packhorse_migrate::migrate(&from, &to, &mut |progress| {
         let step = Some(discriminant(&progress));
         if step != last_step || last_line.elapsed() >= PROGRESS_INTERVAL {
-            (last_step, last_line) = (step, Instant::now());
+            last_step = step;
+            last_line = Instant::now();
             errln!("{}", describe(progress));
         }
     })?;

@@ -66,24 +66,23 @@ fn list(
     online: &Online,
 ) -> CommandResult {
     let name = if local { "TRANSACTION" } else { "XID" };
-    let (header, mut rows) = (
-        [
-            name,
-            "STATE",
-            "AGE",
-            "CLIENT",
-            "ADDS",
-            "REMOVES",
-            "DECIDED BY",
-        ],
-        Vec::new(),
-    );
+    let header = [
+        name,
+        "STATE",
+        "AGE",
+        "CLIENT",
+        "ADDS",
+        "REMOVES",
+        "DECIDED BY",
+    ];
+    let mut rows = Vec::new();
     let state = state.map(str::to_ascii_lowercase);
     let filters = [
         ("kind", local.then_some("local")),
         ("state", state.as_deref()),
     ];
-    let (mut next, mut more) = (None, false);
+    let mut next = None;
+    let mut more = false;
     let nodes = get_node_pages(
         online,
         "/api/v1/transactions",
@@ -92,10 +91,8 @@ fn list(
         after,
         |page: TransactionPage| {
             for tx in page.transactions {
-                let (name, who) = (
-                    if local { Some(tx.id) } else { tx.xid },
-                    tx.decision.map(|decision| decision.who),
-                );
+                let name = if local { Some(tx.id) } else { tx.xid };
+                let who = tx.decision.map(|decision| decision.who);
                 rows.push((
                     cells![
                         name,
@@ -109,7 +106,8 @@ fn list(
                     None,
                 ));
             }
-            (next, more) = (page.next, page.more);
+            next = page.next;
+            more = page.more;
             for node in page
                 .unavailable_nodes
                 .into_iter()
@@ -167,10 +165,8 @@ fn show(
         for contents in &shown.contents {
             for message in &contents.messages {
                 let queue = place(contents.queue.as_deref(), &contents.queue_id);
-                let (does, persistent) = (
-                    message.does.as_str(),
-                    if message.persistent { "yes" } else { "no" },
-                );
+                let does = message.does.as_str();
+                let persistent = if message.persistent { "yes" } else { "no" };
                 table.row(cells![
                     queue,
                     does,
@@ -261,10 +257,8 @@ fn decide(what: &str, decision: &Decision) -> CommandResult {
         &path,
         &body,
         |answer: Answer<Decided>| {
-            let (xid, state) = (
-                escape(&answer.xid),
-                escape(answer.transaction.as_ref().map_or("null", |tx| &tx.state)),
-            );
+            let xid = escape(&answer.xid);
+            let state = escape(answer.transaction.as_ref().map_or("null", |tx| &tx.state));
             outln!(
                 "branch {xid} is {state}, and the decision is durable; it stays listed until its transaction manager \
              forgets it or you run: packhorse tx forget {}",

@@ -156,10 +156,8 @@ impl UserSettings {
             max_links,
             max_queues,
         } = *self;
-        let (role, permissions) = (
-            role.map(|role| role.to_string()),
-            (no_permissions || !allow.is_empty()).then(|| allow.clone()),
-        );
+        let role = role.map(|role| role.to_string());
+        let permissions = (no_permissions || !allow.is_empty()).then(|| allow.clone());
         body(&UserArguments {
             password,
             role,
@@ -318,7 +316,8 @@ fn list(limit: Option<u32>, after: Option<&str>, target: &Target) -> CommandResu
 
 /// Prints everything that a user may do after a change.
 fn describe(done: &str, user: &api::User) {
-    let (name, role) = (escape(&user.name), escape(&user.role));
+    let name = escape(&user.name);
+    let role = escape(&user.role);
     if role != "user" {
         return outln!("user {name} {done} with the role {role}");
     }

@@ -296,7 +296,8 @@ fn queue(
     is_multicast: bool,
     out: &mut Output<'_>,
 ) -> Option<()> {
-    let (name, mut fields) = (queue.require("name")?, Table::new());
+    let name = queue.require("name")?;
+    let mut fields = Table::new();
     for (setting, usual) in [
         ("durable", "true"),
         ("enabled", "true"),

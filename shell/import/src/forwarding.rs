@@ -50,11 +50,9 @@ fn define(
 
 /// An address is a topic if the file defines it as one. The addresses must have been translated.
 pub(crate) fn divert(divert: Element<'_>, out: &mut Output<'_>) -> Option<()> {
-    let (name, from, to) = (
-        divert.require("name")?.text,
-        divert.require("address")?,
-        divert.require("forwarding-address")?,
-    );
+    let name = divert.require("name")?.text;
+    let from = divert.require("address")?;
+    let to = divert.require("forwarding-address")?;
     let routing = divert
         .get("routing-type")
         .map(|item| item.text)
@@ -74,13 +72,12 @@ pub(crate) fn divert(divert: Element<'_>, out: &mut Output<'_>) -> Option<()> {
         divert.omit("its filter is not a JMS selector");
         return None;
     }
-    let (from, to) = (
-        qualify(&from.text, ""),
-        to.text
-            .split(',')
-            .map(|name| qualify(name.trim(), &routing))
-            .collect(),
-    );
+    let from = qualify(&from.text, "");
+    let to = to
+        .text
+        .split(',')
+        .map(|name| qualify(name.trim(), &routing))
+        .collect();
     let rule = Rule {
         name,
         from,
@@ -101,10 +98,8 @@ pub(crate) fn composites(broker: Element<'_>, out: &mut Output<'_>) {
             let Some(source) = composite.require("name").map(|item| item.text) else {
                 continue;
             };
-            let (from, redirect) = (
-                format!("{kind}://{source}"),
-                !composite.is("forwardOnly", "false"),
-            );
+            let from = format!("{kind}://{source}");
+            let redirect = !composite.is("forwardOnly", "false");
             let plain = ["queue", "topic"].into_iter().flat_map(|kind| {
                 let members = composite.all(&format!("forwardTo/{kind}")).into_iter();
                 members.filter_map(move |it| {

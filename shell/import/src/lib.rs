@@ -50,7 +50,8 @@ pub fn translate(
 ) -> Result<Translation, String> {
     let text = source::decode(file)?;
     let document = source::parse(&text)?;
-    let (source, mut output) = (Source::new(&text, properties), Output::new(check));
+    let source = Source::new(&text, properties);
+    let mut output = Output::new(check);
     let root = source.element(document.root_element());
     let is_broker = |name: &str| matches!(name, "broker" | "core");
     let brokers = if is_broker(root.name()) {

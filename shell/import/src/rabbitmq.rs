@@ -247,11 +247,10 @@ impl Translator<'_> {
     }
 
     fn exchange(&mut self, exchange: &Value) {
-        let (arguments, delayed) = (
-            &exchange["arguments"],
-            exchange["type"] == "x-delayed-message",
-        );
-        let (name, what) = (full_name(exchange, "name"), describe("exchange", exchange));
+        let arguments = &exchange["arguments"];
+        let delayed = exchange["type"] == "x-delayed-message";
+        let name = full_name(exchange, "name");
+        let what = describe("exchange", exchange);
         if text(&exchange["name"]).is_empty()
             || text(&exchange["name"]).starts_with("amq.")
             || self.leaves_host("exchange", exchange)

@@ -78,9 +78,11 @@ impl<'a> Source<'a> {
     }
 
     pub(crate) fn omissions(&'a self, root: Node<'a, 'a>) -> Vec<Omission> {
-        let (read, mut nodes) = (self.read.borrow(), vec![root]);
+        let read = self.read.borrow();
+        let mut nodes = vec![root];
         while let Some(node) = nodes.pop() {
-            let (id, element) = (node.id().get(), Element { source: self, node });
+            let id = node.id().get();
+            let element = Element { source: self, node };
             if !read.contains(&(id, "")) {
                 element.omit(reasons::of(element.name()));
             } else if !self.omitted_whole.borrow().contains(&id) {

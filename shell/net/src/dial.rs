@@ -120,7 +120,8 @@ fn handshake(
     deadline: Instant,
 ) -> io::Result<Session> {
     let mut session = Session::new(ClientConnection::new(config, name).map_err(io::Error::other)?);
-    let (mut poll, mut events) = (Poll::new()?, Events::with_capacity(1));
+    let mut poll = Poll::new()?;
+    let mut events = Events::with_capacity(1);
     poll.registry()
         .register(stream, Token(0), Interest::READABLE | Interest::WRITABLE)?;
     while let Some(left) = deadline.checked_duration_since(Instant::now()) {

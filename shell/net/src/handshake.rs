@@ -133,7 +133,8 @@ impl Handshake {
             self.endpoint.loopback,
         )?;
         if !Arc::ptr_eq(&chosen, options) {
-            (*options, *protocol) = (chosen, Protocol::Stomp);
+            *options = chosen;
+            *protocol = Protocol::Stomp;
         }
         Ok(())
     }

@@ -101,7 +101,8 @@ struct Worker<H> {
 
 impl<H: Host> Worker<H> {
     fn run(mut self, mut acceptor: Acceptor) {
-        let (mut events, host) = (Events::with_capacity(1024), Arc::clone(&self.host));
+        let mut events = Events::with_capacity(1024);
+        let host = Arc::clone(&self.host);
         loop {
             let due = self
                 .expire()
@@ -194,7 +195,8 @@ impl<H: Host> Worker<H> {
 
     /// Drops overdue handshakes and returns the next deadline.
     fn expire(&mut self) -> Option<u64> {
-        let (now_us, is_crowded) = (self.host.now().mono_us, self.dealer.is_crowded());
+        let now_us = self.host.now().mono_us;
+        let is_crowded = self.dealer.is_crowded();
         loop {
             let (id, &(_, started_us)) = self.pending.oldest()?;
             let deadline = started_us + self.limits.timeout.as_micros() as u64;

@@ -151,7 +151,8 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         if timeout == Some(Duration::ZERO) {
             return self.poll.poll(events, timeout);
         }
-        let (began, mut result) = (Instant::now(), Ok(()));
+        let began = Instant::now();
+        let mut result = Ok(());
         let is_over = self.busy_poll.begin(began)
             && self.busy_poll.poll(|| {
                 result = self.poll.poll(events, Some(Duration::ZERO));

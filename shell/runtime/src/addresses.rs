@@ -59,14 +59,13 @@ fn parse_rules(
     start: usize,
     mut warn: impl FnMut(usize, String),
 ) -> Result<Vec<AddressRule>, (usize, String)> {
-    let (mut pattern, mut settings) = (None, PolicyPatch::default());
+    let mut pattern = None;
+    let mut settings = PolicyPatch::default();
     let mut topics_only = false;
     for (key, value) in keys {
-        let (at, key, written) = (
-            key.span().start,
-            key.get_ref().as_ref(),
-            &text[value.span()],
-        );
+        let at = key.span().start;
+        let key = key.get_ref().as_ref();
+        let written = &text[value.span()];
         let invalid = |rule: String| (at, format!("address.{key} = {written:.60}: {rule}"));
         if key.replace('-', "_") == "topics_only" {
             topics_only = value
@@ -162,10 +161,8 @@ pub(crate) struct Reload(pub(crate) Arc<[Arc<Mailbox>]>);
 
 impl Reloadable for Reload {
     fn prepare(&self, settings: &Effective) -> Result<Commit, String> {
-        let (shards, command) = (
-            Arc::clone(&self.0),
-            Command::Settings(SettingsCommand::SetRules(rules(settings))),
-        );
+        let shards = Arc::clone(&self.0);
+        let command = Command::Settings(SettingsCommand::SetRules(rules(settings)));
         // The gateway never issues id 0, and so drops the replies.
         Ok(Box::new(move || {
             shards.iter().for_each(|shard| {

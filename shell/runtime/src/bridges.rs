@@ -77,10 +77,8 @@ fn parse_one(table: &DeValue<'_>) -> Result<(Bridge, Option<String>), String> {
         Some(_) => Err(format!("bridge.{key} must be a string")),
         None => Ok(None),
     };
-    let (name, password_file) = (
-        take("name")?.ok_or("bridge.name is required")?,
-        take("password_file")?,
-    );
+    let name = take("name")?.ok_or("bridge.name is required")?;
+    let password_file = take("password_file")?;
     let bridge = packhorse_http::parse_bridge(&name, fields)
         .map_err(|why| format!("bridge {name:?}: {why}"))?;
     if password_file.is_some() && (bridge.user.is_none() || bridge.password.is_some()) {

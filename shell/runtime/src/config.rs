@@ -76,7 +76,8 @@ impl ServeConfig {
             return Err(invalid(&effective, "broker.name", rule));
         }
         if broker.broker_name.len() > MAX_NAME_BYTES {
-            let (origin, length) = (effective.get("broker.name").1, broker.broker_name.len());
+            let origin = effective.get("broker.name").1;
+            let length = broker.broker_name.len();
             return Err(Mistake(format!(
                 "{origin}: broker.name must be at most {MAX_NAME_BYTES} bytes, got {length}"
             )));

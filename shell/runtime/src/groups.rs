@@ -17,10 +17,8 @@ pub(crate) fn parse(
     let malformed = || mistake(tables, "each group must start with [[group]]");
     let mut groups = Vec::new();
     for table in tables.get_ref().as_array().ok_or_else(malformed)?.iter() {
-        let (keys, mut group) = (
-            table.get_ref().as_table().ok_or_else(malformed)?,
-            Group::default(),
-        );
+        let keys = table.get_ref().as_table().ok_or_else(malformed)?;
+        let mut group = Group::default();
         for (key, value) in keys {
             set(&mut group, key.get_ref(), value.get_ref())
                 .map_err(|why| mistake(value, &why.to_string()))?;

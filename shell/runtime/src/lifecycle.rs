@@ -64,7 +64,8 @@ impl Running {
         let connections =
             descriptors::connection_limits(config, |limit| backend.descriptor_budget(limit));
 
-        let (mailboxes, admission) = (doors[0].mailboxes(), doors[0].admission());
+        let mailboxes = doors[0].mailboxes();
+        let admission = doors[0].admission();
         backend.connect(config)?;
         let (accounts, checker) = users::start(&config.effective, Arc::clone(&mailboxes))?;
         node.set_users(Arc::clone(&accounts), checker.clone());
@@ -86,7 +87,8 @@ impl Running {
         let network = Arc::new(Network::new(&config.effective, reachable)?);
         let registry = Arc::new(Registry::new(Arc::clone(&mailboxes[0])));
         let sharing = users::share(&config.effective, &accounts, &registry, &network);
-        let (to, observer) = (Arc::clone(&mailboxes), Arc::clone(&network));
+        let to = Arc::clone(&mailboxes);
+        let observer = Arc::clone(&network);
         let gateway = Arc::new(Gateway::new(
             config.broker.shards,
             COMMAND_TIMEOUT,

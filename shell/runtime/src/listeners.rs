@@ -104,7 +104,8 @@ impl Scheme {
 
 /// Returns the addresses of plain AMQP. Those of `auto.listen` replace them if they take the default port.
 pub(crate) fn amqp_addresses(settings: &Effective) -> Result<Vec<SocketAddr>, Mistake> {
-    let (amqp, auto) = (AMQP.addresses(settings)?, AUTO.addresses(settings)?);
+    let amqp = AMQP.addresses(settings)?;
+    let auto = AUTO.addresses(settings)?;
     let is_taken = match settings.get(AMQP.setting).1 {
         Origin::Default => amqp.iter().any(|a| auto.iter().any(|b| overlap(*a, *b))),
         _ => amqp
@@ -333,8 +334,8 @@ fn websocket_options(settings: &Effective, protocol: Protocol) -> WebSocketOptio
     // The second name comes from a draft of the AMQP binding, and clients still offer it.
     let mut options = WebSocketOptions::new(&["amqp", "AMQPWSB10"]);
     if protocol == Protocol::Stomp {
-        (options.subprotocols, options.text_frames) =
-            (&["v12.stomp", "v11.stomp", "v10.stomp", "stomp"], true);
+        options.subprotocols = &["v12.stomp", "v11.stomp", "v10.stomp", "stomp"];
+        options.text_frames = true;
     }
     options.protocol = protocol.name();
     options.allowed_origins = settings.list("websocket.allowed_origins").to_vec();

@@ -187,7 +187,8 @@ impl Effective {
 
     /// Drops the file's bridges, which belong to another node, and keeps a reload from bringing them back.
     pub(crate) fn detach_from_file(&mut self) {
-        (self.bridges, self.source) = (Vec::new(), None);
+        self.bridges = Vec::new();
+        self.source = None;
     }
 
     /// Undoes the changes since `old` to the selected settings, and returns their names.
@@ -258,7 +259,8 @@ impl Effective {
             "oidc.ca_file",
             "ldap.ca_file",
         ] {
-            let (text, origin) = (self.text(name).to_string(), self.get(name).1.clone());
+            let text = self.text(name).to_string();
+            let origin = self.get(name).1.clone();
             if !text.starts_with(['~', '$']) {
                 continue;
             }

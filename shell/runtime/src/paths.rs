@@ -53,7 +53,8 @@ pub(crate) fn check_replaceable(file: &Path, data: &Path) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::NotFound => file.to_string_lossy().ends_with('/'),
         metadata => !metadata?.is_file(),
     };
-    let (file, data) = (std::path::absolute(file)?, std::path::absolute(data)?);
+    let file = std::path::absolute(file)?;
+    let data = std::path::absolute(data)?;
     if is_special || data.starts_with(&file) {
         return Err(io::Error::other(
             "must be a regular file, not a directory or device",

@@ -49,10 +49,8 @@ pub fn database(settings: &Effective) -> Result<Option<Database>, Mistake> {
         "store.url_file"
     };
     let invalid = |error| Mistake(format!("{}: {error}", settings.get(setting).1));
-    let (file, is_set) = (
-        PathBuf::from(settings.text("store.url_file")),
-        !url.is_empty(),
-    );
+    let file = PathBuf::from(settings.text("store.url_file"));
+    let is_set = !url.is_empty();
     let source = move || {
         if file.as_os_str().is_empty() {
             Ok(url.clone())
@@ -138,7 +136,8 @@ impl Backend for PostgresBackend {
         context: &OpenContext<'_>,
     ) -> Result<Opened<ShardStore>, ExitReason> {
         let standby = self.standby.take().expect("the runtime connects first");
-        let (services, is_adopter) = (&context.services, self.launcher.start == Start::Adopter);
+        let services = &context.services;
+        let is_adopter = self.launcher.start == Start::Adopter;
         let warning = (standby.replication() == Replication::Async).then_some(ASYNC_WARNING);
         if warning.is_some() && !is_adopter {
             tracing::warn!("{ASYNC_WARNING}");

@@ -11,10 +11,8 @@ use std::time::Duration;
 
 /// Checks the settings and reads their files, but connects to nothing.
 pub(crate) fn configured(settings: &Effective) -> Result<Vec<Arc<dyn IdentityProvider>>, Mistake> {
-    let (text, list) = (
-        |name| settings.text(name).to_owned(),
-        |name| settings.list(name).to_vec(),
-    );
+    let text = |name| settings.text(name).to_owned();
+    let list = |name| settings.list(name).to_vec();
     let mistake = |(setting, rule): (&'static str, String)| invalid(settings, setting, rule);
     let mut providers: Vec<Arc<dyn IdentityProvider>> = Vec::new();
     if is_enabled(settings, "oidc.issuer", !text("oidc.issuer").is_empty())? {

@@ -243,7 +243,8 @@ mod tests {
         remove_if_dead(&path);
         assert!(path.exists(), "its broker holds the lock");
         drop(lock);
-        let (own, other) = (std::process::id(), std::os::unix::process::parent_id());
+        let own = std::process::id();
+        let other = std::os::unix::process::parent_id();
         for (document, is_kept) in [
             (json!({ "pid": other }), true),
             (json!({ "pid": other, "locked": true }), false),

@@ -23,7 +23,8 @@ impl Effective {
     /// Returns the secret `name`, or the content of the file that `<name>_file` names. Empty if neither is set.
     pub(crate) fn secret(&self, name: &str) -> Result<String, Mistake> {
         let file_setting = format!("{name}_file");
-        let (file, file_origin) = (self.text(&file_setting), self.get(&file_setting).1);
+        let file = self.text(&file_setting);
+        let file_origin = self.get(&file_setting).1;
         match (self.get(name), file) {
             ((Value::Secret(secret), _), "") => Ok(secret.0.clone()),
             ((Value::Secret(_), origin), _) => Err(Mistake(format!(

@@ -79,7 +79,8 @@ fn run(config: ServeConfig, mut backend: impl Backend) -> io::Result<ExitReason>
     signals::watch(reloader.on_signal(), move |name| {
         on_signal.send(Notice::Signal(name)).is_ok()
     })?;
-    let (timeout, sender) = (config.shutdown_timeout(), lifecycle.clone());
+    let timeout = config.shutdown_timeout();
+    let sender = lifecycle.clone();
     let node = Arc::new(Node::new(
         config.broker.broker_name.clone(),
         config.effective.to_json(),

@@ -145,11 +145,13 @@ pub(crate) fn spawn<B: Backend>(
     };
     let mut threads = Vec::new();
     for ((door, handle), index) in doors.into_iter().zip(handles).zip(0..) {
-        let (broker, process) = (Arc::clone(&broker), Arc::clone(process));
+        let broker = Arc::clone(&broker);
+        let process = Arc::clone(process);
         B::descriptor(&handle)
             .map(|descriptor| door.watch(descriptor))
             .transpose()?;
-        let (options, busy_poll) = (options.clone(), config.busy_poll());
+        let options = options.clone();
+        let busy_poll = config.busy_poll();
         let run = move || {
             let store = B::store(handle);
             #[cfg(feature = "failpoints")]
@@ -180,7 +182,8 @@ pub(crate) fn spawn<B: Backend>(
 }
 
 fn recover(shard: &mut Shard<impl Store>, origin: Instant) {
-    let (mut logged, mut queues) = (Instant::now(), 0);
+    let mut logged = Instant::now();
+    let mut queues = 0;
     release_all_free_memory();
     loop {
         let progress = shard.recover_step(clock::now(origin));

@@ -34,7 +34,8 @@ pub(crate) fn options(settings: &Effective) -> Result<Option<ServerOptions>, Mis
         )))
     };
     let mut options = ServerOptions::default();
-    (options.key_file, options.client_ca_file) = (path("tls.key"), path("tls.client_ca"));
+    options.key_file = path("tls.key");
+    options.client_ca_file = path("tls.client_ca");
     options.require_client_cert = settings.text("tls.client_auth") == "required";
     if options.require_client_cert && options.client_ca_file.is_none() {
         return needs(

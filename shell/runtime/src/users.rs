@@ -140,7 +140,8 @@ pub(crate) fn start(
         ErrorKind::Storage => ExitReason::Storage(error.text),
         _ => ExitReason::Config(error.text),
     };
-    let (file, policy) = (UsersFile::new(settings.text("data.dir")), policy(settings)?);
+    let file = UsersFile::new(settings.text("data.dir"));
+    let policy = policy(settings)?;
     let database = postgres::database(settings)?;
     let publish = move |access: Arc<packhorse_access::Access>| {
         if access
@@ -214,7 +215,8 @@ pub(crate) fn share(
     registry: &Arc<Registry>,
     network: &Arc<Network>,
 ) -> Option<Arc<Sharing>> {
-    let (registry, network) = (Arc::clone(registry), Arc::clone(network));
+    let registry = Arc::clone(registry);
+    let network = Arc::clone(network);
     let sharing = Arc::new(Sharing {
         file: file(settings)?,
         registry,
@@ -266,10 +268,8 @@ fn align_first_admin(accounts: &Accounts, settings: &Effective) -> Result<(), Er
     else {
         return Ok(());
     };
-    let (name, password) = (
-        settings.text("auth.admin_user"),
-        settings.secret("auth.admin_password").unwrap_or_default(),
-    );
+    let name = settings.text("auth.admin_user");
+    let password = settings.secret("auth.admin_password").unwrap_or_default();
     let password = password.trim_end_matches(['\r', '\n']);
     let user = users
         .get(name)
@@ -331,8 +331,10 @@ fn add_first_admin(accounts: &Accounts, settings: &Effective) -> Result<(), Erro
 }
 
 fn watch(sharing: &Sharing, accounts: &Weak<Accounts>) {
-    let (file, mut changes) = (&sharing.file, None);
-    let (mut seen, mut last_error) = (None, None);
+    let file = &sharing.file;
+    let mut changes = None;
+    let mut seen = None;
+    let mut last_error = None;
     while let Some(accounts) = accounts.upgrade() {
         let version = file.version();
         // A failed read, as without free descriptors, can succeed later although the file is the same.
@@ -367,7 +369,8 @@ fn watch(sharing: &Sharing, accounts: &Weak<Accounts>) {
                 }
                 _ => {}
             }
-            (seen, last_error) = (version, result.err());
+            seen = version;
+            last_error = result.err();
         }
         // The file is polled, because notifications do not work on every system and volume.
         if changes
@@ -382,10 +385,8 @@ fn watch(sharing: &Sharing, accounts: &Weak<Accounts>) {
 
 impl Reloadable for Arc<Accounts> {
     fn prepare(&self, settings: &Effective) -> Result<Commit, String> {
-        let (accounts, policy) = (
-            Arc::clone(self),
-            policy(settings).map_err(|mistake| mistake.0)?,
-        );
+        let accounts = Arc::clone(self);
+        let policy = policy(settings).map_err(|mistake| mistake.0)?;
         load_file(settings)?;
         // The commit reads the file again, so that it cannot undo a change that is made in between.
         Ok(Box::new(move || {

@@ -87,7 +87,8 @@ impl UsersFile {
     }
 
     fn replace(&self, text: &str) -> io::Result<()> {
-        let (dir, temporary) = (File::open(&self.dir)?, self.dir.join("users.new"));
+        let dir = File::open(&self.dir)?;
+        let temporary = self.dir.join("users.new");
         // A failed or killed writer may have left it.
         let _ = fs::remove_file(&temporary);
         let mut file = self.create(&temporary)?;

@@ -85,7 +85,8 @@ mod tests {
 
     #[test]
     fn only_a_wait_after_a_short_one_polls() {
-        let (now, waits) = (Instant::now(), [100, 100, 5_000, 5_000, 0, 100]);
+        let now = Instant::now();
+        let waits = [100, 100, 5_000, 5_000, 0, 100];
         assert_eq!(
             polls(&mut BusyPoll::new(US * 300), now, waits),
             [false, true, true, false, false, true]
@@ -95,7 +96,8 @@ mod tests {
 
     #[test]
     fn a_lost_time_slice_pauses_polling() {
-        let (now, mut poll) = (Instant::now(), BusyPoll::new(US * 300));
+        let now = Instant::now();
+        let mut poll = BusyPoll::new(US * 300);
         poll.on_yield(US * 3_000, now);
         assert_eq!(
             polls(&mut poll, now, [1, 1, 100_000, 1, 1]),
@@ -105,8 +107,9 @@ mod tests {
 
     #[test]
     fn polling_ends_when_ready_or_at_the_limit() {
-        let (mut patient, mut brief, mut calls) =
-            (BusyPoll::new(Duration::MAX), BusyPoll::new(US), 1..);
+        let mut patient = BusyPoll::new(Duration::MAX);
+        let mut brief = BusyPoll::new(US);
+        let mut calls = 1..;
         patient.begin(Instant::now());
         brief.begin(Instant::now());
         assert!(patient.poll(|| calls.next() == Some(3)) && !brief.poll(|| false));

@@ -104,10 +104,8 @@ impl Consumers {
         diary: Diary,
     ) -> Result<Side, End> {
         let Consumers { mut links, buffer } = self;
-        let (intact, seen) = (
-            Intact::new(bench, run),
-            Seen::new(bench.connections, links.len() as u32),
-        );
+        let intact = Intact::new(bench, run);
+        let seen = Seen::new(bench.connections, links.len() as u32);
         let mut run = Run {
             bench,
             span,

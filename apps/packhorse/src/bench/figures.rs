@@ -65,7 +65,8 @@ impl Side {
     /// Returns the figures without latencies. `seconds` is the length of the measured span, if the run had one.
     pub(super) fn figures(&self, seconds: Option<f64>) -> Figures {
         let total_seconds = self.last_ns.saturating_sub(self.first_ns) as f64 / 1e9;
-        let (seconds, sends) = (seconds.unwrap_or(total_seconds), self.message_bytes > 0);
+        let seconds = seconds.unwrap_or(total_seconds);
+        let sends = self.message_bytes > 0;
         Figures {
             total: self.done,
             total_seconds,
@@ -83,11 +84,9 @@ impl Side {
     pub(super) fn latencies(&self) -> Option<Latencies> {
         let [p50, p90, p99, p99_9, p99_99] = [50.0, 90.0, 99.0, 99.9, 99.99]
             .map(|percent| us(self.latency.value_at_percentile(percent)));
-        let (max, mean, count) = (
-            us(self.latency.max()),
-            (self.latency.mean() / 100.0).round() / 10.0,
-            self.latency.len(),
-        );
+        let max = us(self.latency.max());
+        let mean = (self.latency.mean() / 100.0).round() / 10.0;
+        let count = self.latency.len();
         (count > 0).then_some(Latencies {
             p50,
             p90,

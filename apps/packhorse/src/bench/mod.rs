@@ -141,7 +141,8 @@ fn begin(bench: &Bench) -> Result<(Arc<Shared>, Span), End> {
     if !bench.control {
         return Ok((shared, bench.span(clock::now_ns())));
     }
-    let (role, controlled) = (bench.role, Arc::clone(&shared));
+    let role = bench.role;
+    let controlled = Arc::clone(&shared);
     // This thread ends with the process, because a read from standard input cannot be interrupted.
     std::thread::spawn(move || {
         let counter = if role == Role::Consumer {
@@ -189,11 +190,9 @@ fn progress(bench: &Bench, shared: &Shared, span: Span, ended: &mpsc::Receiver<(
     let mut before = (0, 0);
     while ended.recv_timeout(PROGRESS) == Err(RecvTimeoutError::Timeout) {
         let now = clock::now_ns();
-        let (sent, confirmed, received) = (
-            load(&shared.sent),
-            load(&shared.confirmed),
-            load(&shared.received),
-        );
+        let sent = load(&shared.sent);
+        let confirmed = load(&shared.confirmed);
+        let received = load(&shared.received);
         let phase = match now {
             now if now < span.from_ns => " (warm-up)",
             now if now < span.to_ns => "",

@@ -256,11 +256,9 @@ impl Link {
                 .template
                 .stamp(message)
                 .map_err(|e| End::Usage(e.to_string()))?;
-            let (queue, size_bytes, persistent) = (
-                &run.bench.queue[self.queue],
-                run.bench.size as u32,
-                run.bench.durable,
-            );
+            let queue = &run.bench.queue[self.queue];
+            let size_bytes = run.bench.size as u32;
+            let persistent = run.bench.durable;
             let send = Record::Send {
                 message,
                 queue,

@@ -47,7 +47,8 @@ impl Wire {
             },
             ..Options::default()
         };
-        let (client, start) = (Client::new(options, 0), Instant::now());
+        let client = Client::new(options, 0);
+        let start = Instant::now();
         let mut wire = Wire {
             client,
             socket,

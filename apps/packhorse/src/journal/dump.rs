@@ -49,7 +49,8 @@ pub(super) fn run(
 }
 
 fn row([queue, sequence, state, deliveries, bytes, body]: [&str; 6]) -> String {
-    let (queue, body) = (escape(queue), escape(body));
+    let queue = escape(queue);
+    let body = escape(body);
     format!("{queue:24}  {sequence:>12}  {state:8}  {deliveries:>10}  {bytes:>10}  {body}")
         .trim_end()
         .to_owned()

@@ -144,7 +144,8 @@ pub(crate) fn document(findings: &Findings) -> Value {
         all.iter().map(range).collect()
     };
     let gaps = findings.gaps.iter().map(|gap| {
-        let (from, until) = (gap.from_ms.map(utc), gap.until_ms.map(utc));
+        let from = gap.from_ms.map(utc);
+        let until = gap.until_ms.map(utc);
         json!({ "first_block": gap.first_block, "last_block": gap.last_block, "from": from, "until": until })
     });
     let possibly_lost = findings.possibly_lost.iter();

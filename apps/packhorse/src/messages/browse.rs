@@ -98,7 +98,9 @@ impl Browse {
         if self.queue.online.json {
             return fetch(&self.queue.online, &Method::GET, &self.path(self.limit), "").map(drop);
         }
-        let (mut rows, mut meter, mut nodes) = (Vec::new(), Meter::new(), NodeColumn::default());
+        let mut rows = Vec::new();
+        let mut meter = Meter::new();
+        let mut nodes = NodeColumn::default();
         loop {
             let page = call(
                 &self.queue.online,
@@ -158,7 +160,8 @@ pub(super) fn dead_letters(queue: &Queue) -> CommandResult {
     if queue.online.json {
         return fetch(&queue.online, &Method::GET, &queue.path("dead-letters"), "").map(drop);
     }
-    let (mut groups, mut next) = (BTreeMap::new(), Some(String::new()));
+    let mut groups = BTreeMap::new();
+    let mut next = Some(String::new());
     let mut nodes = NodeColumn::default();
     while let Some(after) = next {
         let after = crate::http::encode(&after);

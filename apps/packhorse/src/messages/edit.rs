@@ -40,7 +40,8 @@ fn pair(text: &str) -> Result<(String, String), &'static str> {
 
 impl Retry {
     pub(super) fn run(self) -> CommandResult {
-        let (online, path) = (&self.message.queue.online, self.message.path());
+        let online = &self.message.queue.online;
+        let path = self.message.path();
         let fields = self.set.iter().map(|(field, value)| {
             (
                 field.replace('-', "_"),

@@ -70,7 +70,9 @@ impl Export {
         let path = self.queue.path("messages/export")
             + &query(&[&self.filter.parameters()[..], &paging].concat());
         let lines = BufReader::new(download(&self.queue.online, &Method::GET, &path)?).lines();
-        let (mut sink, mut exported, mut meter) = (self.destination.open()?, 0, Meter::new());
+        let mut sink = self.destination.open()?;
+        let mut exported = 0;
+        let mut meter = Meter::new();
         for line in lines {
             let incomplete =
                 |why| format!("the export is incomplete, with {}: {why}", count(exported));
@@ -92,7 +94,8 @@ impl Import {
     fn run(&self) -> CommandResult {
         let file =
             input::open_text(&self.file).map_err(|error| input::unreadable(&self.file, &error))?;
-        let (mut total, mut meter) = (0_u64, Meter::new());
+        let mut total = 0_u64;
+        let mut meter = Meter::new();
         self.for_each_line(&file, |number, line| {
             total += u64::from(
                 parse_message_line(number, line)
@@ -127,7 +130,8 @@ impl Import {
         file: &File,
         mut visit: impl FnMut(u64, &[u8]) -> CommandResult,
     ) -> CommandResult {
-        let (mut reader, mut line) = (BufReader::new(file), Vec::new());
+        let mut reader = BufReader::new(file);
+        let mut line = Vec::new();
         let unreadable = |error| input::unreadable(&self.file, &error);
         reader.rewind().map_err(unreadable)?;
         for number in 1.. {
@@ -198,7 +202,8 @@ impl Upload<'_> {
     }
 
     fn exchange(&mut self) -> Result<Answer<Operation>, End> {
-        let (queue, lines) = (&self.import.queue, std::mem::take(&mut self.request));
+        let queue = &self.import.queue;
+        let lines = std::mem::take(&mut self.request);
         let operation = operation::begin(
             &queue.online,
             Method::POST,

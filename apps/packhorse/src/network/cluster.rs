@@ -179,7 +179,9 @@ fn describe_node(
         (_, true) => "draining",
         _ => "active",
     };
-    let (name, address, messages) = (name.cell(), advertise.cell(), count(*messages));
+    let name = name.cell();
+    let address = advertise.cell();
+    let messages = count(*messages);
     escape(&format!(
         "node {node} of cluster {name} at {address} is {state} and holds {messages}"
     ))
@@ -210,7 +212,8 @@ fn drain(timeout: Duration, online: &Online) -> CommandResult {
         json: false,
         ..online.clone()
     };
-    let (started, mut next_report) = (Instant::now(), PROGRESS_INTERVAL);
+    let started = Instant::now();
+    let mut next_report = PROGRESS_INTERVAL;
     let mut cluster: Cluster = match call(&silent, Method::POST, DRAIN, "{}") {
         // The request is idempotent, and repeating it prints the problem document.
         Err(End::Refused(_)) if online.json => {

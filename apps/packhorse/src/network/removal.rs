@@ -12,16 +12,15 @@ const REMOVE: &str = "/api/v1/cluster/remove";
 /// Repeats the request, which is idempotent and waits for a moment, until the node is gone.
 pub(super) fn run(node: &str, timeout: Duration, online: &Online) -> CommandResult {
     // With --json, only the final response is printed.
-    let (silent, body) = (
-        Online {
-            json: false,
-            ..online.clone()
-        },
-        body(&RemoveArguments {
-            node: Some(node.into()),
-        }),
-    );
-    let (started, mut reported) = (Instant::now(), String::new());
+    let silent = Online {
+        json: false,
+        ..online.clone()
+    };
+    let body = body(&RemoveArguments {
+        node: Some(node.into()),
+    });
+    let started = Instant::now();
+    let mut reported = String::new();
     loop {
         let removal: NodeRemoval = match call(&silent, Method::POST, REMOVE, &body) {
             Err(End::Refused(_)) if online.json => break,

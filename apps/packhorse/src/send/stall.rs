@@ -38,7 +38,9 @@ pub(super) struct Watcher {
 
 impl Watcher {
     pub(super) fn start(args: &Send) -> Watcher {
-        let (url, address, count) = (management_url(args), args.address.clone(), args.count);
+        let url = management_url(args);
+        let address = args.address.clone();
+        let count = args.count;
         let Amqp { tls, login, .. } = args.amqp.clone();
         let api = url.map(|url| Online {
             url,
@@ -78,7 +80,9 @@ fn management_url(args: &Send) -> Option<String> {
 }
 
 fn watch(changes: &mpsc::Receiver<Status>, api: Option<&Online>, address: &str, count: u64) {
-    let (mut status, mut timeout, mut printed) = (Status::default(), FIRST_CHECK, String::new());
+    let mut status = Status::default();
+    let mut timeout = FIRST_CHECK;
+    let mut printed = String::new();
     loop {
         match changes.recv_timeout(timeout) {
             Ok(change) => (status, timeout) = (change, FIRST_CHECK),

@@ -74,7 +74,8 @@ pub(super) fn translate(translator: &mut Translator<'_>, root: &Value, user: &Va
 }
 
 fn grants(translator: &mut Translator<'_>, root: &Value, permission: &Value) -> Vec<Value> {
-    let (prefix, mut grants) = (host_prefix(host(permission)), Vec::new());
+    let prefix = host_prefix(host(permission));
+    let mut grants = Vec::new();
     let topics = list(&root["topic_permissions"])
         .iter()
         .filter(|it| it["user"] == permission["user"] && host(it) == host(permission));
@@ -198,10 +199,8 @@ mod tests {
     #[test]
     fn an_exact_pattern_matches_the_same_names() {
         for expression in [".*", "^.*$", r"^a\..*", r"^a\.b\.", r"^a\.b$"] {
-            let (pattern, regex) = (
-                Pattern::new(&exact_pattern(expression).unwrap()).unwrap(),
-                Regex::new(expression).unwrap(),
-            );
+            let pattern = Pattern::new(&exact_pattern(expression).unwrap()).unwrap();
+            let regex = Regex::new(expression).unwrap();
             for name in ["a", "ab", "a.b", "a.b.c", "b.a.b"] {
                 assert_eq!(
                     pattern.matches(name),

@@ -59,19 +59,22 @@ impl Server {
         );
         let dir = tempfile::tempdir().unwrap();
         let ca = Authority::new(&dir);
-        let (files, mut tls) = (ca.server(&["localhost"]), ServerOptions::default());
-        (tls.cert_file, tls.key_file, tls.client_ca_file) =
-            (files.cert, Some(files.key), Some(ca.cert.clone()));
+        let files = ca.server(&["localhost"]);
+        let mut tls = ServerOptions::default();
+        tls.cert_file = files.cert;
+        tls.key_file = Some(files.key);
+        tls.client_ca_file = Some(ca.cert.clone());
         let mut websocket = WebSocketOptions::new(&["lines"]);
-        (websocket.allowed_origins, websocket.max_message_bytes) =
-            (vec!["https://App.example/".into()], 200_000);
+        websocket.allowed_origins = vec!["https://App.example/".into()];
+        websocket.max_message_bytes = 200_000;
         let mut layers = Layers::default();
         layers.tls = (scheme != Scheme::Ws).then(|| SharedServerTls::new(tls.load().unwrap()));
         layers.tls_preamble = Some(*b"STARTTLS");
         layers.websocket = (scheme != Scheme::Tls).then(|| websocket.into());
         adjust(&mut layers);
         let bound = Bound::bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        let (address, listeners) = (bound.address(), vec![(bound.listen().unwrap(), layers)]);
+        let address = bound.address();
+        let listeners = vec![(bound.listen().unwrap(), layers)];
         let handshaker = Handshaker::start(
             listeners,
             world.admission.clone(),
@@ -171,7 +174,8 @@ fn tls_carries_bulk_data_through_a_pause_and_ends_with_close_notify() {
 #[test]
 fn a_preamble_is_echoed_even_if_it_arrives_in_pieces() {
     let server = Server::start(Scheme::Tls);
-    let (mut tcp, mut answer) = (server.tcp(), [0; 8]);
+    let mut tcp = server.tcp();
+    let mut answer = [0; 8];
     tcp.write_all(b"START").unwrap();
     // By the end of a later handshake, the server has seen the first piece.
     server.stream().write_all(b"junk\n").unwrap();
@@ -302,7 +306,8 @@ fn an_upgrade_needs_an_allowed_origin_and_subprotocol() {
         ("GET / HTTP/1.1\r\n\r\n".into(), "only WebSocket"),
         ("AMQP\0\x01\0\0".into(), "only WebSocket"),
     ] {
-        let (mut stream, mut response) = (server.tcp(), [0; 1024]);
+        let mut stream = server.tcp();
+        let mut response = [0; 1024];
         stream.write_all(request.as_bytes()).unwrap();
         let length = stream.read(&mut response).unwrap();
         let response = String::from_utf8_lossy(&response[..length]);
@@ -355,10 +360,12 @@ fn a_slow_large_or_foreign_handshake_is_closed_and_logged() {
 fn a_dial_connects_or_says_why_not() {
     let server = Server::start(Scheme::Tls);
     let closed = Bound::bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let (client, stranger) = (server.ca.client("east"), Authority::new(&server.dir));
+    let client = server.ca.client("east");
+    let stranger = Authority::new(&server.dir);
     let [ca, cert, key, other] =
         [&server.ca.cert, &client.cert, &client.key, &stranger.cert].map(|path| path.display());
-    let (mut control, port) = (server.world.connect(), server.address.port());
+    let mut control = server.world.connect();
+    let port = server.address.port();
     for (arguments, expected) in [
         (
             format!("localhost {}", server.world.address.port()),

@@ -42,7 +42,9 @@ fn dial(arguments: &str) -> Effect {
         words.next().unwrap().parse().unwrap(),
     );
     let mut tls = DialTls::default();
-    (tls.ca_file, tls.cert_file, tls.key_file) = (words.next(), words.next(), words.next());
+    tls.ca_file = words.next();
+    tls.cert_file = words.next();
+    tls.key_file = words.next();
     Effect::Connect {
         token: 7,
         address,

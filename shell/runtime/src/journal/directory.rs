@@ -32,7 +32,8 @@ impl Directory {
 
 fn log_damage(found: &[ScrubDamage]) {
     for group in found.chunk_by(|a, b| a.file == b.file) {
-        let (first, last) = (&group[0], &group[group.len() - 1]);
+        let first = &group[0];
+        let last = &group[group.len() - 1];
         let what = describe(
             first,
             last.sequences.1,
@@ -47,7 +48,8 @@ fn log_damage(found: &[ScrubDamage]) {
 }
 
 fn describe(damage: &ScrubDamage, last: u64, count: u64) -> String {
-    let (queue, first) = (damage.queue.as_str(), damage.sequences.0);
+    let queue = damage.queue.as_str();
+    let first = damage.sequences.0;
     match damage.branch {
         Some(_) => {
             format!("{count} of the messages that an in-doubt branch adds to queue {queue:?}")
@@ -70,7 +72,8 @@ fn advice(damage: &ScrubDamage) -> &'static str {
 
 impl DataDirectory for Directory {
     fn disk(&self) -> Option<DiskStatus> {
-        let (space, mut disk) = (self.store.space()?, DiskStatus::default());
+        let space = self.store.space()?;
+        let mut disk = DiskStatus::default();
         disk.free_bytes = space.free_bytes;
         disk.watermark_bytes = space.watermark_bytes;
         disk.reserve_bytes = space.reserve_bytes;
@@ -78,7 +81,8 @@ impl DataDirectory for Directory {
     }
 
     fn compaction(&self) -> Option<CompactionStatus> {
-        let (done, mut status) = (self.store.compaction()?, CompactionStatus::default());
+        let done = self.store.compaction()?;
+        let mut status = CompactionStatus::default();
         status.segments = done.segments;
         status.emptied_bytes = done.emptied_bytes;
         status.written_bytes = done.written_bytes;
@@ -87,7 +91,8 @@ impl DataDirectory for Directory {
     }
 
     fn scrub(&self) -> Option<ScrubStatus> {
-        let (report, mut scrub) = (self.scrub.as_ref()?.report(), ScrubStatus::default());
+        let report = self.scrub.as_ref()?.report();
+        let mut scrub = ScrubStatus::default();
         scrub.passes = report.passes;
         scrub.read_bytes = report.bytes;
         scrub.damaged_messages = report.damage.iter().map(|damage| damage.messages).sum();

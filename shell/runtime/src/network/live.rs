@@ -123,10 +123,8 @@ impl Network {
 
 impl Reloadable for Arc<Network> {
     fn prepare(&self, settings: &Effective) -> Result<Commit, String> {
-        let (network, options) = (
-            Arc::clone(self),
-            options(settings, &self.listeners).map_err(|mistake| mistake.0)?,
-        );
+        let network = Arc::clone(self);
+        let options = options(settings, &self.listeners).map_err(|mistake| mistake.0)?;
         Ok(Box::new(move || {
             network.change(|state| state.configured = options)
         }))

@@ -94,7 +94,8 @@ impl Cluster {
         self.membership.set_lease(lease);
         // A standby's view may lack the latest subscriptions. The thread below reports any error.
         let _ = self.refresh();
-        let (lease, mut last_error) = (lease.clone(), None);
+        let lease = lease.clone();
+        let mut last_error = None;
         spawn("cluster", move || {
             while lease.end().is_none() {
                 let error = self.refresh().and(self.look_after_others(&lease)).err();

@@ -32,7 +32,8 @@ impl Holder {
         services: &Services,
         launcher: Arc<Launcher>,
     ) -> Result<Arc<Holder>, ExitReason> {
-        let (crashed, answering) = (lease.clone(), services.clone());
+        let crashed = lease.clone();
+        let answering = services.clone();
         panics::on_delivery_crash(move |queue| crashed.record_crash_in(queue));
         let relay = Relay::start(lease, move |request| answer(answering.clone(), request))?;
         let holder = Arc::new(Holder {
@@ -42,7 +43,8 @@ impl Holder {
             launcher,
         });
         services.node.set_holder(holder.clone());
-        let (lease, services) = (lease.clone(), services.clone());
+        let lease = lease.clone();
+        let services = services.clone();
         spawn("holder", move || watch(&lease, &services))?;
         Ok(holder)
     }
@@ -64,7 +66,8 @@ impl Holder {
 
     /// Asks the other nodes, and posts the result to `mailbox`.
     pub(crate) fn forward_for_shard(&self, forward: Forward, mailbox: &Arc<Mailbox>) {
-        let (relay, mailbox) = (self.relay.clone(), Arc::clone(mailbox));
+        let relay = self.relay.clone();
+        let mailbox = Arc::clone(mailbox);
         self.relay
             .spawn(async move { mailbox.post(Post::Mail(ask(&relay, forward).await)) });
     }
@@ -190,12 +193,15 @@ fn watch(
         ..
     }: &Services,
 ) {
-    let (mut was_valid, mut is_leaving, mut turns) = (true, false, vec![0; mailboxes.len()]);
+    let mut was_valid = true;
+    let mut is_leaving = false;
+    let mut turns = vec![0; mailboxes.len()];
     let cause = loop {
         if let Some(cause) = lease.end() {
             break cause.clone();
         }
-        let (is_valid, is_ready) = (lease.is_valid(), node.phase() == Phase::Ready);
+        let is_valid = lease.is_valid();
+        let is_ready = node.phase() == Phase::Ready;
         match (std::mem::replace(&mut was_valid, is_valid), is_valid) {
             (true, false) if is_ready => {
                 tracing::warn!("the lease was not renewed in time: closing all AMQP connections")

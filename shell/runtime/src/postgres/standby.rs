@@ -38,11 +38,10 @@ pub(super) fn wait_for_lease(
     cluster: &mut Cluster,
     context: &OpenContext<'_>,
 ) -> Result<Lease, ExitReason> {
-    let (node, last_poll) = (
-        &context.services.node,
-        Arc::new(Mutex::new(LastPoll(Instant::now(), None))),
-    );
-    let (observed, database) = (Arc::clone(&last_poll), database.clone());
+    let node = &context.services.node;
+    let last_poll = Arc::new(Mutex::new(LastPoll(Instant::now(), None)));
+    let observed = Arc::clone(&last_poll);
+    let database = database.clone();
     node.set_standby_alarms(move || {
         let outage = observed.lock().expect("a panic ends the process").alarm();
         outage.into_iter().chain(warning_alarm(&database)).collect()

@@ -153,11 +153,9 @@ impl UserEntry {
         }
         // The role comes after the grants, which a promoted user keeps for the case of a demotion.
         user.role = self.role.map_or(Ok(user.role), |role| role.parse())?;
-        (
-            user.limits.connections,
-            user.limits.links,
-            user.limits.queues,
-        ) = (self.max_connections, self.max_links, self.max_queues);
+        user.limits.connections = self.max_connections;
+        user.limits.links = self.max_links;
+        user.limits.queues = self.max_queues;
         for (name, TokenEntry { digest, expires_ms }) in self.tokens {
             user.add_token(
                 &name,

@@ -171,15 +171,17 @@ impl Asker {
 
     /// Commits them in this order.
     fn commit(&mut self, xids: &[Xid]) -> Result<(), End> {
-        let (mut asked, mut done) = (0, 0);
+        let mut asked = 0;
+        let mut done = 0;
         while done < xids.len() {
             while asked < xids.len()
                 && asked - done < COMMITS
                 && self.wire.client.sendable(self.controller)
             {
                 let xid = &xids[asked];
-                let (format_id, global_id, branch_qualifier) =
-                    (xid.format_id(), xid.global(), xid.qualifier());
+                let format_id = xid.format_id();
+                let global_id = xid.global();
+                let branch_qualifier = xid.qualifier();
                 let commit = XaCommit {
                     format_id,
                     global_id,

@@ -338,7 +338,8 @@ fn count(plan: &Plan<'_>, buffer: &mut [u8], ring: &mut Ring) -> Result<(), End>
         .iter()
         .map(|_| packhorse_client_core::Joiner::default())
         .collect();
-    let (mut left, mut last) = (0, clock::now_ns());
+    let mut left = 0;
+    let mut last = clock::now_ns();
     let mut drained: Option<usize> = None;
     while drained.is_none_or(|drained| drained < links.len())
         && clock::now_ns() - last < COUNT_PATIENCE_NS

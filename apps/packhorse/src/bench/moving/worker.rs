@@ -284,7 +284,9 @@ impl Worker {
                 self.begun += 1;
                 self.begun_ns = clock::now_ns();
                 let xid = self.xid(plan);
-                let (format_id, global_id, branch_qualifier) = (FORMAT_ID, &xid[..], &b"1"[..]);
+                let format_id = FORMAT_ID;
+                let global_id = &xid[..];
+                let branch_qualifier = &b"1"[..];
                 let start = XaStart {
                     format_id,
                     global_id,
@@ -322,7 +324,9 @@ impl Worker {
             return Ok(());
         }
         let xid = self.xid(plan);
-        let (format_id, global_id, branch_qualifier) = (FORMAT_ID, &xid[..], &b"1"[..]);
+        let format_id = FORMAT_ID;
+        let global_id = &xid[..];
+        let branch_qualifier = &b"1"[..];
         self.ask(
             client,
             END,
@@ -469,7 +473,9 @@ impl Worker {
             ));
         };
         let xid = self.xid(plan);
-        let (format_id, global_id, branch_qualifier) = (FORMAT_ID, &xid[..], &b"1"[..]);
+        let format_id = FORMAT_ID;
+        let global_id = &xid[..];
+        let branch_qualifier = &b"1"[..];
         match outcome.token {
             END => {
                 self.phase = Phase::Preparing;
