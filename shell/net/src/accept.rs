@@ -1,4 +1,5 @@
-//! Accepts sockets from a thread's listeners. Errors are logged once a second and never cause a busy loop.
+//! Accepts sockets from a thread's listeners. Errors are logged once a second and never cause a
+//! busy loop.
 
 use crate::reactor::listener_token;
 use crate::transport::{Tcp, endpoint};
@@ -10,7 +11,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 
-/// Accepted in one turn; the rest waits for the next, so that a storm of connections leaves room for messages.
+/// Maximum accepts per turn, so that a burst of connections does not delay messages.
 const PER_TURN: usize = 64;
 /// Pause after the system had no descriptor or memory for a connection.
 const BACK_OFF_US: u64 = 100_000;
@@ -28,14 +29,22 @@ pub(crate) struct Incoming {
     pub(crate) listener: usize,
 }
 
+/// A listener that is closed for now.
+struct Suspended {
+    address: SocketAddr,
+    /// Keeps the port reserved, unless binding it failed.
+    bound: Option<Bound>,
+}
+
 /// The listeners of one thread.
 #[derive(Default)]
 pub(crate) struct Acceptor {
     listeners: Vec<Listener>,
     next_listener: usize,
-    /// Listeners that are closed while the host may not serve, in order. Each stays bound to keep its port.
-    suspended: VecDeque<(SocketAddr, Option<Bound>)>,
-    /// The poll said that somebody waits, and no accept has said otherwise since.
+    /// Listeners that are closed while the host may not serve, in order.
+    suspended: VecDeque<Suspended>,
+    /// Whether connections may be waiting. Set by an event, and cleared when all backlogs are
+    /// empty.
     pub(crate) ready: bool,
     /// No accept before this time, monotonic µs.
     not_before_us: u64,
@@ -45,7 +54,11 @@ pub(crate) struct Acceptor {
 impl Acceptor {
     /// Returns when `accept` must be called without an event, in monotonic µs.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
-        (self.ready || !self.suspended.is_empty()).then_some(self.not_before_us)
+        if self.ready || !self.suspended.is_empty() {
+            Some(self.not_before_us)
+        } else {
+            None
+        }
     }
 
     /// Serves these listeners too.
@@ -77,21 +90,26 @@ impl Acceptor {
         if !host.may_serve() {
             while let Some(Listener { socket, address }) = self.listeners.pop() {
                 drop(socket);
-                self.suspended
-                    .push_front((address, Bound::bind(address).ok()));
+                let bound = Bound::bind(address).ok();
+                self.suspended.push_front(Suspended { address, bound });
             }
             self.not_before_us = now.mono_us + BACK_OFF_US;
             return;
         }
-        while let Some((address, bound)) = self.suspended.pop_front() {
-            let listener = bound
-                .map_or_else(|| Bound::bind(address), Ok)
-                .and_then(Bound::listen);
+
+        while let Some(Suspended { address, bound }) = self.suspended.pop_front() {
+            let listener = match bound {
+                Some(bound) => bound.listen(),
+                None => Bound::bind(address).and_then(Bound::listen),
+            };
             if let Err(error) = listener.and_then(|listener| self.serve(vec![listener], registry)) {
                 self.log.warn(host, |_| {
                     format!("cannot listen on {address} again: {error}; retrying")
                 });
-                self.suspended.push_front((address, None));
+                self.suspended.push_front(Suspended {
+                    address,
+                    bound: None,
+                });
                 if self.not_before_us <= now.mono_us {
                     self.not_before_us = now.mono_us + BACK_OFF_US;
                 }
@@ -100,58 +118,66 @@ impl Acceptor {
         }
     }
 
-    /// Accepts what waits, within bounds. `on` returns the new value of `is_crowded`, which defers the rest.
+    /// Accepts up to [`PER_TURN`] connections. `on_incoming` returns the new value of `is_crowded`;
+    /// while that is true, the rest stay in the backlog.
     pub(crate) fn accept(
         &mut self,
         now: Now,
         host: &impl Host,
         mut is_crowded: bool,
-        mut on: impl FnMut(Incoming) -> bool,
+        mut on_incoming: impl FnMut(Incoming) -> bool,
     ) {
         if !self.ready || now.mono_us < self.not_before_us {
             return;
         }
-        let mut room = PER_TURN;
-        // Another one is first each time: a storm on one does not shut out the rest.
+
+        let mut budget = PER_TURN;
+        // The listeners take turns at being first, so that a burst on one does not starve the
+        // others.
         let count = self.listeners.len();
         self.next_listener = (self.next_listener + 1) % count.max(1);
-        for at in (self.next_listener..count).chain(0..self.next_listener) {
+        for index in (self.next_listener..count).chain(0..self.next_listener) {
             loop {
                 if is_crowded {
                     self.not_before_us = now.mono_us + CROWDED_PAUSE_US;
                     return;
                 }
-                if room == 0 {
+                if budget == 0 {
                     return;
                 }
-                room -= 1;
-                match self.listeners[at].socket.accept() {
+                budget -= 1;
+
+                match self.listeners[index].socket.accept() {
                     Ok((stream, peer)) => {
                         let endpoint = endpoint(
                             peer,
-                            stream.local_addr().unwrap_or(self.listeners[at].address),
+                            stream.local_addr().unwrap_or(self.listeners[index].address),
                         );
-                        is_crowded = on(Incoming {
+                        is_crowded = on_incoming(Incoming {
                             tcp: Tcp::new(stream),
                             peer,
                             endpoint,
-                            listener: at,
+                            listener: index,
                         });
                     }
-                    Err(e) if e.kind() == io::ErrorKind::WouldBlock => break,
-                    Err(e) if gone(&e) => {}
-                    Err(e) => {
-                        // Whoever waits still waits: the level of an edge-triggered listener is remembered in `ready`.
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                    Err(error) if is_aborted(&error) => {}
+                    Err(error) => {
+                        // `ready` stays set, because the waiting connections cause no further
+                        // event.
                         self.not_before_us = now.mono_us + BACK_OFF_US;
-                        let address = self.listeners[at].address;
+                        let address = self.listeners[index].address;
                         self.log.warn(host, |_| {
-                            format!("cannot accept on {address}: {e}; trying again every 100 ms")
+                            format!(
+                                "cannot accept on {address}: {error}; trying again every 100 ms"
+                            )
                         });
                         return;
                     }
                 }
             }
         }
+
         self.ready = false;
     }
 }
@@ -180,8 +206,8 @@ impl LogThrottle {
     }
 }
 
-/// The peer was gone before it was accepted: no fault of ours, nothing to wait for.
-fn gone(error: &io::Error) -> bool {
+/// Returns whether an accept failed only for this connection, so that the next can follow at once.
+fn is_aborted(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionReset, Interrupted};
     matches!(
         error.kind(),

@@ -1,4 +1,5 @@
-//! The connection limit and connection ids of the process, and the choice of a shard for each new connection.
+//! The connection limit and connection ids of the process, and the choice of a shard for each new
+//! connection.
 
 use crate::Host;
 use crate::accept::LogThrottle;
@@ -10,9 +11,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-/// At the connection limit, the time that a connection has for its handshakes, and again for its login.
+/// At the connection limit, the time that a connection has for its handshakes, and again for its
+/// login.
 pub(crate) const GRACE_US: u64 = 1_000_000;
-/// How often a thread whose connections have used up their grace checks whether the limit is reached.
+/// How often a thread whose connections have used up their grace checks whether the limit is
+/// reached.
 pub(crate) const RECHECK_US: u64 = 100_000;
 
 /// What all threads that create connections share; see [`Door::admission`](crate::Door::admission).
@@ -59,28 +62,38 @@ impl Dealer {
         self.shared.open.load(Ordering::Relaxed) >= self.max_connections
     }
 
-    /// Returns whether connections without a login must give way. New ones wait in the backlog meanwhile.
+    /// Returns whether connections without a login must give way. New ones wait in the backlog
+    /// meanwhile.
     pub(crate) fn is_crowded(&self) -> bool {
         self.is_full() && self.shared.unauthenticated.load(Ordering::Relaxed) > 0
     }
 
-    /// Takes a slot, or names the limit.
+    /// Reserves a connection slot. The error names the limit that is reached.
     pub(crate) fn slot(&self) -> Result<Slot, String> {
         let max = self.max_connections;
-        Counted::new(&self.shared.open, max).map(|open| Slot { _open: open, unauthenticated: None }).ok_or_else(|| {
-            format!("amqp.max_connections = {max} are open (the open file limit, ulimit -n, caps this setting)")
-        })
+        match Counted::new(&self.shared.open, max) {
+            Some(open) => Ok(Slot {
+                _open: open,
+                unauthenticated: None,
+            }),
+            None => Err(format!(
+                "amqp.max_connections = {max} are open (the open file limit, ulimit -n, caps this setting)"
+            )),
+        }
     }
 
     /// Takes a slot for an incoming connection, or logs its refusal.
     pub(crate) fn admit(&mut self, peer: SocketAddr, host: &impl Host) -> Option<Slot> {
-        let slot = self.slot();
-        if let Err(limit) = &slot {
-            self.log.warn(host, |count| {
-                format!("closed {count} new connections, the last from {peer}: {limit}")
-            });
-        }
-        let mut slot = slot.ok()?;
+        let mut slot = match self.slot() {
+            Ok(slot) => slot,
+            Err(limit) => {
+                self.log.warn(host, |count| {
+                    format!("closed {count} new connections, the last from {peer}: {limit}")
+                });
+                return None;
+            }
+        };
+
         if host.requires_login() {
             slot.unauthenticated = Counted::new(&self.shared.unauthenticated, usize::MAX);
         }
@@ -91,6 +104,7 @@ impl Dealer {
         ConnectionId(self.shared.last_id.fetch_add(1, Ordering::Relaxed) + 1)
     }
 
+    /// Gives the connection an id, and posts it to the next shard in round-robin order.
     pub(crate) fn deal(&mut self, socket: Socket, security: Option<Security>) {
         let accepted = Accepted {
             connection: self.next_id(),

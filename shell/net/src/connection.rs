@@ -1,4 +1,4 @@
-//! One socket as its loop sees it.
+//! The state that a reactor keeps for each connection.
 
 use crate::read_size::ReadSize;
 use crate::transport::Transport;
@@ -6,7 +6,7 @@ use packhorse_broker::Endpoint;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// A place among the connections that the process may have; freed when dropped.
+/// Counts toward the connection limit of the process until it is dropped.
 pub(crate) struct Slot {
     pub(crate) _open: Counted,
     /// Set until a connection that needs a login is known to have one.
@@ -17,9 +17,13 @@ pub(crate) struct Slot {
 pub(crate) struct Counted(Arc<AtomicUsize>);
 
 impl Counted {
+    /// Increments the counter, unless it has reached `limit`.
     pub(crate) fn new(counter: &Arc<AtomicUsize>, limit: usize) -> Option<Counted> {
         let counted = Counted(Arc::clone(counter));
-        (counter.fetch_add(1, Ordering::Relaxed) < limit).then_some(counted)
+        let before = counter.fetch_add(1, Ordering::Relaxed);
+
+        // Above the limit, dropping `counted` undoes the increment.
+        if before < limit { Some(counted) } else { None }
     }
 }
 
@@ -36,26 +40,27 @@ pub(crate) struct Socket {
     pub(crate) slot: Slot,
 }
 
-/// The end of a connection.
+/// The state of a graceful close.
 pub(crate) struct Closing {
     /// Bytes still to write, and how many of them are written.
     pub(crate) rest: Vec<u8>,
     pub(crate) written: usize,
-    /// Our direction is shut: only the peer's end is waited for.
+    /// The write side is shut down, and only the peer's end of stream is awaited.
     pub(crate) shut: bool,
-    /// Bytes dropped so far.
+    /// Bytes of input discarded since the close began.
     pub(crate) dropped: usize,
 }
 
 pub(crate) struct Connection {
     pub(crate) transport: Transport,
-    /// Set once the shard has forgotten the connection. Output then continues until a deadline, and input is dropped.
+    /// Set once the shard has forgotten the connection. Output then continues until a deadline, and
+    /// input is dropped.
     pub(crate) closing: Option<Closing>,
     /// The end of the stream has been read.
     pub(crate) eof: bool,
-    /// The shard wants no bytes now.
+    /// The shard has paused reading, as back-pressure.
     pub(crate) paused: bool,
-    /// A write failed with these words.
+    /// The error of a failed write. It is reported once the remaining input has been read.
     pub(crate) broken: Option<String>,
     /// In the queue of connections to read.
     pub(crate) queued: bool,

@@ -1,4 +1,5 @@
-//! Outgoing connections. Each attempt has its own thread, because resolving a name and reading PEM files block.
+//! Outgoing connections. Each attempt has its own thread, because resolving a name and reading PEM
+//! files block.
 
 use crate::connection::{Slot, Socket};
 use crate::mailbox::{Mailbox, Post};
@@ -44,6 +45,7 @@ pub(crate) fn start(
                 .unwrap_or_else(|_| Err("an internal error ended the attempt; see the log".into())),
         );
     };
+
     if let Err(error) = std::thread::Builder::new()
         .name("dial".into())
         .spawn(attempt)
@@ -64,6 +66,7 @@ fn dial(
     let addresses = (host.as_str(), *port)
         .to_socket_addrs()
         .map_err(|error| format!("cannot resolve {host}: {error}"))?;
+
     let timeout = (TIMEOUT / addresses.len().max(1) as u32).max(MIN_TIMEOUT);
     let mut failures = Vec::new();
     for address in addresses {
@@ -97,18 +100,21 @@ fn connect(
     let deadline = Instant::now() + timeout;
     let stream = TcpStream::connect_timeout(&address, timeout)?;
     let local = stream.local_addr()?;
-    // If nothing listens on a local port, the system can pick it as the source and connect the socket to itself.
+
+    // If nothing listens on a local port, the system can pick it as the source and connect the
+    // socket to itself.
     if local == address {
         socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO))?;
         return Err(ErrorKind::ConnectionRefused.into());
     }
+
     stream.set_nonblocking(true)?;
     let mut stream = mio::net::TcpStream::from_std(stream);
-    let transport = match tls
-        .map(|tls| handshake(&mut stream, tls, deadline))
-        .transpose()?
-    {
-        Some(session) => Transport::Tls(Tcp::new(stream), Box::new(session)),
+    let transport = match tls {
+        Some(tls) => {
+            let session = handshake(&mut stream, tls, deadline)?;
+            Transport::Tls(Tcp::new(stream), Box::new(session))
+        }
         None => Transport::Tcp(Tcp::new(stream)),
     };
     Ok((transport, endpoint(address, local)))
@@ -124,12 +130,16 @@ fn handshake(
     let mut events = Events::with_capacity(1);
     poll.registry()
         .register(stream, Token(0), Interest::READABLE | Interest::WRITABLE)?;
+
     while let Some(left) = deadline.checked_duration_since(Instant::now()) {
         match poll
             .poll(&mut events, Some(left))
             .and_then(|()| session.handshake(stream))
         {
-            Ok(()) => return poll.registry().deregister(stream).map(|()| session),
+            Ok(()) => {
+                poll.registry().deregister(stream)?;
+                return Ok(session);
+            }
             Err(error) if is_transient(&error) => {}
             Err(error) => return Err(error),
         }

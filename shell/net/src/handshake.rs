@@ -11,7 +11,8 @@ use packhorse_tls::{Session, SharedServerTls, explain, peer_identity};
 use std::io::{self, IoSlice, Read, Write};
 use std::sync::Arc;
 
-/// Maximum input during a TLS handshake. A hello and a long certificate chain need about half of it.
+/// Maximum input during a TLS handshake. A hello and a long certificate chain need about half of
+/// it.
 const MAX_TLS_BYTES: usize = 24 << 10;
 
 /// What a listener runs between TCP and the protocol.
@@ -30,8 +31,8 @@ pub struct Layers {
     pub protocol: Protocol,
     /// The peers that may begin with a PROXY header.
     pub proxies: TrustedProxies,
-    /// The client's first byte chooses the protocol. A WebSocket carries STOMP by these rules, unless the client offers
-    /// a subprotocol of `websocket`.
+    /// The client's first byte chooses the protocol. A WebSocket carries STOMP by these rules,
+    /// unless the client offers a subprotocol of `websocket`.
     pub detect_protocol: Option<Arc<WebSocketOptions>>,
 }
 
@@ -43,7 +44,8 @@ pub(crate) struct Handshake {
     /// The protocol that the client speaks in place of TLS or WebSocket.
     pub(crate) foreign: Option<Greeting>,
     slot: Slot,
-    /// `tls_preamble` and `detect_websocket` are cleared once the first bytes have shown what the client uses.
+    /// `tls_preamble` and `detect_websocket` are cleared once the first bytes have shown what the
+    /// client uses.
     layers: Layers,
     may_send_proxy_header: bool,
     tls_bytes: usize,
@@ -80,73 +82,98 @@ impl Handshake {
         })
     }
 
-    /// Continues as far as the socket allows. `WouldBlock` means that the handshakes are not complete.
+    /// Continues as far as the socket allows. `WouldBlock` means that the handshakes are not
+    /// complete.
     pub(crate) fn advance(&mut self) -> io::Result<()> {
-        if let (Transport::Tcp(tcp) | Transport::Tls(tcp, _), true) =
-            (&mut self.transport, self.may_send_proxy_header)
+        self.read_proxy_header()?;
+        self.advance_tls()?;
+        self.detect_protocol()?;
+        self.upgrade_to_websocket()
+    }
+
+    fn read_proxy_header(&mut self) -> io::Result<()> {
+        if self.may_send_proxy_header
+            && let Transport::Tcp(tcp) | Transport::Tls(tcp, _) = &mut self.transport
         {
             proxy::read_header(tcp, &mut self.endpoint)?;
             self.may_send_proxy_header = false;
         }
-        if let Transport::Tls(tcp, session) = &mut self.transport {
-            if let Some(preamble) = self.layers.tls_preamble {
-                echo_preamble(tcp, preamble)?;
-                self.layers.tls_preamble = None;
-            }
-            if self.tls_bytes == 0 {
-                let mut start = [0; GREETING_BYTES];
-                let length = tcp.peek(&mut start)?;
-                self.foreign = Greeting::detect(&start[..length])
-                    .filter(|greeting| *greeting != Greeting::Tls);
-            }
-            session.handshake(&mut Metered {
-                tcp,
-                received: &mut self.tls_bytes,
-            })?;
-        }
-        if self.layers.detect_websocket {
-            let mut start = [0; 4];
-            let length = self.peek(&mut start)?;
-            if length == 0 || !b"GET ".starts_with(&start[..length]) {
-                self.layers.websocket = None;
-            }
-            if self.layers.detect_protocol.is_some() {
-                self.layers.protocol = protocol_of(&start[..length]);
-            }
-            self.layers.detect_websocket = false;
-        }
-        let Layers {
-            websocket: Some(options),
-            detect_protocol: stomp,
-            protocol,
-            ..
-        } = &mut self.layers
-        else {
+        Ok(())
+    }
+
+    fn advance_tls(&mut self) -> io::Result<()> {
+        let Transport::Tls(tcp, session) = &mut self.transport else {
             return Ok(());
         };
-        let choices = (&*options, stomp.as_ref());
+
+        if let Some(preamble) = self.layers.tls_preamble {
+            echo_preamble(tcp, preamble)?;
+            self.layers.tls_preamble = None;
+        }
+
+        // If the client speaks something other than TLS, its first bytes explain the failure later.
+        if self.tls_bytes == 0 {
+            let mut start = [0; GREETING_BYTES];
+            let length = tcp.peek(&mut start)?;
+            self.foreign =
+                Greeting::detect(&start[..length]).filter(|greeting| *greeting != Greeting::Tls);
+        }
+
+        session.handshake(&mut Metered {
+            tcp,
+            received: &mut self.tls_bytes,
+        })?;
+        Ok(())
+    }
+
+    /// Chooses WebSocket and the protocol from the client's first bytes, if the listener allows
+    /// several.
+    fn detect_protocol(&mut self) -> io::Result<()> {
+        if !self.layers.detect_websocket {
+            return Ok(());
+        }
+
+        let mut start = [0; 4];
+        let length = self.peek(&mut start)?;
+        if length == 0 || !b"GET ".starts_with(&start[..length]) {
+            self.layers.websocket = None;
+        }
+        if self.layers.detect_protocol.is_some() {
+            self.layers.protocol = protocol_of(&start[..length]);
+        }
+        self.layers.detect_websocket = false;
+        Ok(())
+    }
+
+    fn upgrade_to_websocket(&mut self) -> io::Result<()> {
+        let Some(options) = &mut self.layers.websocket else {
+            return Ok(());
+        };
+
+        let stomp_options = self.layers.detect_protocol.as_ref();
         let chosen = upgrade(
             &mut self.transport,
             &mut self.request,
             &mut self.foreign,
-            choices,
+            options,
+            stomp_options,
             self.endpoint.loopback,
         )?;
         if !Arc::ptr_eq(&chosen, options) {
             *options = chosen;
-            *protocol = Protocol::Stomp;
+            self.layers.protocol = Protocol::Stomp;
         }
         Ok(())
     }
 
     /// Describes an error of [`Handshake::advance`].
     pub(crate) fn explain(&self, error: &io::Error) -> String {
-        let Some(greeting) = self
-            .foreign
-            .filter(|_| self.tls_bytes > 0 && self.request.is_empty())
-        else {
-            return explain(error);
+        let failed_in_tls = self.tls_bytes > 0 && self.request.is_empty();
+        let greeting = match self.foreign {
+            Some(greeting) if failed_in_tls => greeting,
+            _ => return explain(error),
         };
+
         let layer = if self.layers.websocket.is_some() && !self.layers.detect_websocket {
             "WebSocket and "
         } else {
@@ -186,28 +213,30 @@ impl Handshake {
             request,
             ..
         } = self;
+
         let mut security = match &transport {
             Transport::Tls(_, session) => Security::tls(peer_identity(session.state())),
             _ => Security::default(),
         };
         security.protocol = layers.protocol;
+
         if let Some(options) = layers.websocket {
             security.websocket = true;
             transport =
                 Transport::WebSocket(Box::new(WebSocket::new(transport, request, &options)));
         }
-        (
-            Socket {
-                transport,
-                endpoint,
-                slot,
-            },
-            security,
-        )
+
+        let socket = Socket {
+            transport,
+            endpoint,
+            slot,
+        };
+        (socket, security)
     }
 }
 
-/// OpenWire begins with a small length, and STOMP with its command or a line end. The AMQP front end names all others.
+/// OpenWire begins with a small length, and STOMP with its command or a line end. The AMQP front
+/// end names all others.
 fn protocol_of(start: &[u8]) -> Protocol {
     match start.first().map(u8::to_ascii_uppercase) {
         Some(0) => Protocol::OpenWire,
@@ -216,7 +245,8 @@ fn protocol_of(start: &[u8]) -> Protocol {
     }
 }
 
-/// Consumes and echoes `preamble` if the input starts with it. `WouldBlock` means that this is not known yet.
+/// Consumes and echoes `preamble` if the input starts with it. `WouldBlock` means that this is not
+/// known yet.
 fn echo_preamble(tcp: &mut Tcp, preamble: [u8; 8]) -> io::Result<()> {
     let mut start = [0; 8];
     let length = tcp.peek(&mut start)?;
@@ -238,15 +268,16 @@ struct Metered<'a> {
 
 impl Read for Metered<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        match buffer.len().min(MAX_TLS_BYTES - *self.received) {
-            0 => Err(io::Error::other(format!(
+        let allowed = buffer.len().min(MAX_TLS_BYTES - *self.received);
+        if allowed == 0 {
+            return Err(io::Error::other(format!(
                 "a TLS handshake must be at most {MAX_TLS_BYTES} bytes"
-            ))),
-            allowed => self
-                .tcp
-                .read(&mut buffer[..allowed])
-                .inspect(|length| *self.received += length),
+            )));
         }
+
+        let length = self.tcp.read(&mut buffer[..allowed])?;
+        *self.received += length;
+        Ok(length)
     }
 }
 

@@ -1,6 +1,8 @@
-//! The thread that accepts all but plain AMQP connections, and hands each to a shard once its handshakes are complete.
+//! The thread that accepts all but plain AMQP connections, and hands each to a shard once its
+//! handshakes are complete.
 //!
-//! Shards therefore do no public-key cryptography. A burst of connections waits in the listeners' backlogs.
+//! Shards therefore do no public-key cryptography. A burst of connections waits in the listeners'
+//! backlogs.
 
 use crate::accept::{Acceptor, Incoming, LogThrottle};
 use crate::admission::{Admission, Dealer, GRACE_US, RECHECK_US};
@@ -30,7 +32,8 @@ pub struct HandshakeLimits {
 }
 
 impl HandshakeLimits {
-    /// Lowers `handshakes` if necessary, so that they leave a quarter of `connections` to other listeners.
+    /// Lowers `handshakes` if necessary, so that they leave a quarter of `connections` to other
+    /// listeners.
     pub fn new(connections: usize, handshakes: usize, timeout: Duration) -> HandshakeLimits {
         HandshakeLimits {
             connections,
@@ -59,6 +62,7 @@ impl Handshaker {
         let (listeners, layers) = listeners.into_iter().unzip();
         let mut acceptor = Acceptor::default();
         acceptor.serve(listeners, poll.registry())?;
+
         let dealer = Dealer::new(admission, limits.connections);
         let worker = Worker {
             poll,
@@ -70,6 +74,7 @@ impl Handshaker {
             last_id: 0,
             logs: BTreeMap::new(),
         };
+
         let thread = std::thread::Builder::new()
             .name("handshakes".into())
             .spawn(move || worker.run(acceptor))?;
@@ -85,6 +90,14 @@ impl Handshaker {
     }
 }
 
+/// A handshake in progress.
+struct Unfinished {
+    handshake: Handshake,
+    /// When the connection was accepted, in monotonic µs.
+    started_us: u64,
+}
+
+/// The state of the handshake thread.
 struct Worker<H> {
     poll: Poll,
     /// In the order of the listeners.
@@ -92,8 +105,7 @@ struct Worker<H> {
     dealer: Dealer,
     limits: HandshakeLimits,
     host: Arc<H>,
-    /// Each handshake with its start in monotonic µs.
-    pending: Pending<(Handshake, u64)>,
+    pending: Pending<Unfinished>,
     last_id: usize,
     /// By listener and foreign protocol, so that one misdirected client does not hide another.
     logs: BTreeMap<(usize, Option<Greeting>), LogThrottle>,
@@ -104,11 +116,8 @@ impl<H: Host> Worker<H> {
         let mut events = Events::with_capacity(1024);
         let host = Arc::clone(&self.host);
         loop {
-            let due = self
-                .expire()
-                .into_iter()
-                .chain(acceptor.next_deadline())
-                .min();
+            let deadlines = [self.expire(), acceptor.next_deadline()];
+            let due = deadlines.into_iter().flatten().min();
             let timeout =
                 due.map(|due| Duration::from_micros(due.saturating_sub(host.now().mono_us)));
             if let Err(error) = self.poll.poll(&mut events, timeout) {
@@ -118,6 +127,7 @@ impl<H: Host> Worker<H> {
                     "cannot poll sockets: {error}"
                 );
             }
+
             for event in &events {
                 match event.token() {
                     WAKER => return,
@@ -125,6 +135,7 @@ impl<H: Host> Worker<H> {
                     Token(id) => self.advance(id, event),
                 }
             }
+
             acceptor.follow_host(host.now(), &*host, self.poll.registry());
             acceptor.accept(host.now(), &*host, self.dealer.is_crowded(), |incoming| {
                 self.begin(incoming);
@@ -133,20 +144,24 @@ impl<H: Host> Worker<H> {
         }
     }
 
-    fn begin(&mut self, incoming @ Incoming { peer, listener, .. }: Incoming) {
+    fn begin(&mut self, incoming: Incoming) {
+        let Incoming { peer, listener, .. } = incoming;
+
         let count = self.pending.count();
         if (count >= self.limits.handshakes || self.dealer.is_full())
-            && let Some((evicted, _)) = self.pending.evict()
+            && let Some(evicted) = self.pending.evict()
         {
             let limits = "limits.max_handshakes or amqp.max_connections";
             self.report(
-                &evicted,
+                &evicted.handshake,
                 &format!("dropped because {count} unfinished handshakes reach {limits}"),
             );
         }
+
         let Some(slot) = self.dealer.admit(peer, &*self.host) else {
             return;
         };
+
         self.last_id += 1;
         // These fail only when the system is out of memory. Dropping the socket closes it.
         if let Ok(mut handshake) = Handshake::new(incoming, slot, self.layers[listener].clone())
@@ -155,19 +170,20 @@ impl<H: Host> Worker<H> {
                 .register(self.poll.registry(), Token(self.last_id))
                 .is_ok()
         {
-            self.pending.insert(
-                self.last_id,
-                peer.ip(),
-                (handshake, self.host.now().mono_us),
-            );
+            let unfinished = Unfinished {
+                handshake,
+                started_us: self.host.now().mono_us,
+            };
+            self.pending.insert(self.last_id, peer.ip(), unfinished);
         }
     }
 
     fn advance(&mut self, id: usize, event: &Event) {
-        let Some((handshake, _)) = self.pending.get_mut(id) else {
+        let Some(Unfinished { handshake, .. }) = self.pending.get_mut(id) else {
             return;
         };
         handshake.transport.on_event(event);
+
         let progress = catch_unwind(AssertUnwindSafe(|| handshake.advance()));
         let progress = progress.unwrap_or_else(|_| {
             Err(io::Error::new(
@@ -175,6 +191,7 @@ impl<H: Host> Worker<H> {
                 "an internal error ended it",
             ))
         });
+
         let result = progress.and_then(|()| handshake.transport.deregister(self.poll.registry()));
         if result
             .as_ref()
@@ -182,7 +199,8 @@ impl<H: Host> Worker<H> {
         {
             return;
         }
-        let (handshake, _) = self.pending.remove(id).expect("found above");
+
+        let handshake = self.pending.remove(id).expect("found above").handshake;
         match result {
             Ok(()) => {
                 let (socket, security) = handshake.finish();
@@ -198,7 +216,7 @@ impl<H: Host> Worker<H> {
         let now_us = self.host.now().mono_us;
         let is_crowded = self.dealer.is_crowded();
         loop {
-            let (id, &(_, started_us)) = self.pending.oldest()?;
+            let (id, &Unfinished { started_us, .. }) = self.pending.oldest()?;
             let deadline = started_us + self.limits.timeout.as_micros() as u64;
             let reason = if deadline <= now_us {
                 format!(
@@ -210,7 +228,8 @@ impl<H: Host> Worker<H> {
             } else {
                 return Some(deadline.min(now_us + RECHECK_US));
             };
-            let (handshake, _) = self.pending.remove(id)?;
+
+            let handshake = self.pending.remove(id)?.handshake;
             self.report(&handshake, &reason);
         }
     }

@@ -1,7 +1,13 @@
-//! Sockets of the data plane: listeners, one readiness loop per shard, reads, vectored writes, mailboxes between shards.
+//! The sockets of the messaging protocols: listeners, transports, and one readiness loop per shard.
 //!
-//! A loop drives one [`Machine`] (a shard) and moves its effects. It knows bytes and connections only: no protocol, no
-//! queue, no store. Nothing in it waits but the poll. Handshakes and outgoing connections are made on other threads.
+//! A [`Reactor`] drives one [`Machine`], which is a shard, and carries out its effects. It knows
+//! only bytes and connections, and blocks only in the poll. It reaches the rest of the process
+//! through [`Host`], and other threads reach it through its [`Mailbox`].
+//!
+//! The [`Handshaker`] completes PROXY, TLS and WebSocket handshakes on its own thread. Outgoing
+//! connections are also made on other threads.
+//!
+//! Start reading at `Reactor::turn` in `reactor.rs`.
 
 mod accept;
 mod admission;

@@ -1,5 +1,6 @@
-//! Listening sockets, in two steps: bound early, so that a port in use is known before anything is recovered; listening only
-//! when the broker is ready, so that no client waits on a broker that does not answer yet.
+//! Listening sockets. They are bound before recovery, so that a port in use fails the start early.
+//! They listen only once the broker is ready, so that no client waits for a broker that cannot
+//! answer.
 
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io;
@@ -22,11 +23,13 @@ impl Bound {
             Type::STREAM,
             Some(Protocol::TCP),
         )?;
-        // A port whose last connections linger in TIME_WAIT can be bound again; one that listens cannot.
+        // A port whose last connections linger in TIME_WAIT can be bound again; one that listens
+        // cannot.
         socket.set_reuse_address(true)?;
         if address.is_ipv6() {
             socket.set_only_v6(true)?;
         }
+
         socket.bind(&address.into())?;
         let address = socket.local_addr()?.as_socket().unwrap_or(address);
         Ok(Bound { socket, address })
@@ -37,7 +40,7 @@ impl Bound {
         self.address
     }
 
-    /// Opens it for connections, as a listener of this crate.
+    /// Starts listening, without blocking, for a reactor or the handshake thread.
     pub fn listen(self) -> io::Result<Listener> {
         let address = self.address;
         let listener = self.open()?;
@@ -48,7 +51,7 @@ impl Bound {
         })
     }
 
-    /// Opens it for connections, as a listener of the standard library (blocking).
+    /// Starts listening, and returns a blocking listener.
     pub fn open(self) -> io::Result<std::net::TcpListener> {
         self.socket.listen(BACKLOG)?;
         Ok(self.socket.into())

@@ -6,21 +6,23 @@ use packhorse_model::{ConnectionId, Now, ShardId};
 use std::io::IoSlice;
 use std::sync::Arc;
 
-/// What a loop drives; a shard of the broker, or a test's stand-in.
+/// The state machine that a reactor drives: a shard of the broker, or a stand-in in tests.
 pub trait Machine {
-    /// Takes one input to its end; effects are appended.
+    /// Handles one input completely, and appends its effects to `out`.
     fn handle(&mut self, input: Input<'_>, now: Now, out: &mut Vec<Effect>);
 
-    /// Ends a turn: asks the store, dispatches, hands over the batch; effects are appended.
+    /// Ends a turn: polls the store, dispatches and submits the batch. Appends the effects to
+    /// `out`.
     fn end_turn(&mut self, now: Now, out: &mut Vec<Effect>);
 
     /// When a turn is due without any input, monotonic µs. A time in the past means at once.
     fn next_deadline(&self) -> Option<u64>;
 
-    /// Lends the first bytes to write of a connection, in order, as slices; returns how many slices. 0 = nothing to write.
+    /// Fills `slices` with the start of a connection's pending output. Returns the number of
+    /// slices, which is 0 if there is no output.
     fn output<'a>(&'a self, connection: ConnectionId, slices: &mut [IoSlice<'a>]) -> usize;
 
-    /// So many of these bytes are written.
+    /// Removes the first `bytes` of a connection's output, which have been written.
     fn written(&mut self, connection: ConnectionId, bytes: usize);
 
     /// Returns whether the peer has logged in. Until then its transport buffers little input.
@@ -29,36 +31,40 @@ pub trait Machine {
     }
 }
 
-/// The process around the loops. Called from the threads of shards: must not wait.
+/// The process around the reactors. Its methods run on shard threads, so they must not block.
 pub trait Host: Send + Sync + 'static {
-    /// Both clocks, read once a turn.
+    /// Reads the monotonic clock and the wall clock.
     fn now(&self) -> Now;
 
-    /// The answer to a command.
+    /// Delivers the reply to an operator's command.
     fn reply(&self, id: u64, reply: Reply);
 
-    /// A line for the log.
+    /// Writes a line to the log.
     fn log(&self, shard: ShardId, level: Level, connection: Option<ConnectionId>, text: &str);
 
-    /// Checks a login on another thread, and posts the answer to `mailbox`. By default every login fails.
+    /// Checks a login on another thread, and posts the answer to `mailbox`. By default every login
+    /// fails.
     fn check_login(&self, check: LoginCheck, mailbox: &Arc<Mailbox>) {
         mailbox.post(Post::Mail(check.answer(Verdict::Wrong)));
     }
 
-    /// Returns whether clients must log in. Those that are slow to do so then give way at the connection limit.
+    /// Returns whether clients must log in. Those that are slow to do so then give way at the
+    /// connection limit.
     fn requires_login(&self) -> bool {
         false
     }
 
-    /// Returns whether peers may be served. If not, listeners and connections are closed. Checked before any output.
+    /// Returns whether peers may be served. If not, listeners and connections are closed. Checked
+    /// before any output.
     fn may_serve(&self) -> bool {
         true
     }
 
-    /// Asks other nodes, and posts the answer to `mailbox`. Needed only if the broker shares a database.
+    /// Asks other nodes, and posts the answer to `mailbox`. Needed only if the broker shares a
+    /// database.
     fn forward(&self, _forward: Forward, _mailbox: &Arc<Mailbox>) {}
 
-    /// The shard has stopped in order.
+    /// Reports that a shard has completed its graceful shutdown.
     fn stopped(&self, shard: ShardId);
 
     /// The store has failed; the process must end.
@@ -80,10 +86,12 @@ impl<S: packhorse_store::Store> Machine for packhorse_broker::Shard<S> {
 
     fn output<'a>(&'a self, connection: ConnectionId, slices: &mut [IoSlice<'a>]) -> usize {
         let chunks = packhorse_broker::Shard::output(self, connection);
-        chunks
-            .zip(slices)
-            .map(|(chunk, slice)| *slice = IoSlice::new(chunk))
-            .count()
+        let mut count = 0;
+        for (chunk, slice) in chunks.zip(slices) {
+            *slice = IoSlice::new(chunk);
+            count += 1;
+        }
+        count
     }
 
     fn written(&mut self, connection: ConnectionId, bytes: usize) {

@@ -1,4 +1,4 @@
-//! What other threads tell a shard: a vector under a lock, and one wake-up per batch.
+//! How other threads reach a shard: a vector under a lock, with one wake-up per batch.
 
 use crate::Admission;
 use crate::connection::Socket;
@@ -11,15 +11,15 @@ use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// One thing told to a shard's loop.
+/// A message to a shard's reactor.
 pub enum Post {
     /// Serve these listeners (shard 0).
     Listen(Vec<crate::Listener>),
-    /// A socket that is this shard's from now on.
+    /// A new connection for this shard.
     Accepted(Box<Accepted>),
     /// The result of an outgoing connection that this shard asked for.
     Dialed(Box<crate::dial::Dialed>),
-    /// From another shard.
+    /// Mail from another shard.
     Mail(Box<Mail>),
     /// A command of an operator.
     Admin {
@@ -28,7 +28,7 @@ pub enum Post {
         /// The command.
         command: Command,
     },
-    /// Close listeners, stop in order.
+    /// Close the listeners, and begin a graceful shutdown.
     Stop,
     /// All shards have stopped: end the loop as soon as the last bytes are out.
     Exit,
@@ -46,13 +46,13 @@ pub struct Accepted {
 pub struct Mailbox {
     posts: Mutex<Vec<Post>>,
     waker: Waker,
-    /// A wake-up is under way that the loop has not seen: no second system call.
+    /// Whether a wake-up is pending, in which case another needs no system call.
     woken: AtomicBool,
     turns: AtomicU64,
 }
 
 impl Mailbox {
-    /// Adds one thing and wakes the shard.
+    /// Adds a post, and wakes the shard.
     pub fn post(&self, post: Post) {
         self.lock().push(post);
         self.wake();
@@ -64,10 +64,11 @@ impl Mailbox {
         self.wake();
     }
 
-    /// Makes the shard run a turn: something that it asks for is ready.
+    /// Makes the shard run a turn, for example because the store has results for it.
     pub fn wake(&self) {
         if !self.woken.swap(true, Ordering::AcqRel) {
-            // Fails only when the counter behind it overflows, and then the loop is awake anyhow.
+            // This fails only if the waker's counter overflows, and then the reactor is already
+            // awake.
             let _ = self.waker.wake();
         }
     }
@@ -77,7 +78,8 @@ impl Mailbox {
         self.turns.load(Ordering::Relaxed)
     }
 
-    /// Takes all, leaving `empty` in place. The flag goes down first: what is added later wakes again.
+    /// Swaps all posts into `empty`. The flag is cleared first, so that any later post wakes the
+    /// shard again.
     pub(crate) fn take(&self, empty: &mut Vec<Post>) {
         debug_assert!(empty.is_empty());
         self.turns.fetch_add(1, Ordering::Relaxed);
@@ -92,7 +94,7 @@ impl Mailbox {
     }
 }
 
-/// Where a loop waits: its poll, with its mailbox attached. Made before the shards, so that the store can wake them.
+/// A shard's poll and mailbox. They are created before the shard, so that the store can wake it.
 pub struct Door {
     pub(crate) shard: ShardId,
     pub(crate) poll: Poll,
@@ -100,7 +102,8 @@ pub struct Door {
 }
 
 impl Door {
-    /// Returns what a [`Handshaker`](crate::Handshaker) needs in order to pass connections to the shards.
+    /// Returns what a [`Handshaker`](crate::Handshaker) needs in order to pass connections to the
+    /// shards.
     pub fn admission(&self) -> Admission {
         self.admission.clone()
     }
@@ -120,7 +123,7 @@ impl Door {
     }
 }
 
-/// Doors for `shards` shards.
+/// Creates a [`Door`] for each shard.
 pub fn doors(shards: u16) -> io::Result<Vec<Door>> {
     let mut polls = Vec::new();
     let mut mailboxes = Vec::new();
@@ -135,6 +138,7 @@ pub fn doors(shards: u16) -> io::Result<Vec<Door>> {
         }));
         polls.push(poll);
     }
+
     let admission = Admission::new(mailboxes.into());
     let door = |(shard, poll)| Door {
         shard: ShardId(shard),

@@ -20,13 +20,8 @@ impl TrustedProxies {
     /// Takes IP addresses and CIDR networks. Returns `None` if an entry is neither.
     pub fn parse(entries: &[String]) -> Option<TrustedProxies> {
         let address = |text: &str| {
-            Some(
-                text.trim_matches(['[', ']'])
-                    .parse::<IpAddr>()
-                    .ok()?
-                    .to_canonical()
-                    .into(),
-            )
+            let address: IpAddr = text.trim_matches(['[', ']']).parse().ok()?;
+            Some(IpNet::from(address.to_canonical()))
         };
         let networks = entries
             .iter()
@@ -43,14 +38,21 @@ impl TrustedProxies {
 
 /// Consumes a header if the input starts with one. `WouldBlock` means that more input is needed.
 ///
-/// A header can only take loopback privileges away, because a balancer that sends none would let its clients forge one.
+/// A header can only take loopback privileges away, because a balancer that sends none would let
+/// its clients forge one.
 pub(crate) fn read_header(tcp: &mut Tcp, endpoint: &mut Endpoint) -> io::Result<()> {
     let mut buffer = [0; MAX_HEADER_BYTES];
     let length = tcp.peek(&mut buffer)?;
+    if length == 0 {
+        return Ok(());
+    }
+
+    // The input may still be shorter than a signature.
     let agrees = |signature: &&[u8]| signature.iter().zip(&buffer[..length]).all(|(a, b)| a == b);
-    let Some(signature) = SIGNATURES.into_iter().find(agrees).filter(|_| length > 0) else {
+    let Some(signature) = SIGNATURES.into_iter().find(agrees) else {
         return Ok(());
     };
+
     let (client, used) = match ProxyHeader::parse(&buffer[..length], ParseConfig::default()) {
         Ok((header, used)) => (header.proxied_address().map(|address| address.source), used),
         Err(_) if length < signature.len() => return Err(io::ErrorKind::WouldBlock.into()),
@@ -63,6 +65,7 @@ pub(crate) fn read_header(tcp: &mut Tcp, endpoint: &mut Endpoint) -> io::Result<
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
     };
+
     endpoint.loopback &= client.is_some_and(|client| client.ip().to_canonical().is_loopback());
     if let Some(client) = client {
         endpoint.peer = client.to_string();

@@ -1,7 +1,9 @@
-//! The readiness loop of one shard: poll, read within a budget, one turn of the machine, one vectored write per connection.
+//! The readiness loop of one shard: poll, read within a budget, one turn of the machine, one
+//! vectored write per connection.
 //!
-//! Owns the connections, the order in which they are served, and their end. Everything that a
-//! peer does to it is bounded: bytes read a turn, output (by the machine), the time to take last bytes.
+//! The reactor owns the connections, chooses the order in which they are served, and closes them.
+//! What a peer can cost is bounded: the input per turn, the output (by the machine), and the
+//! duration of a close.
 
 mod eviction;
 mod suspension;
@@ -24,24 +26,25 @@ use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Bounds of a loop.
+/// The limits of a reactor.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Connections at a time, all shards together.
+    /// Maximum open connections, over all shards.
     pub connections: usize,
-    /// Time that the end of a connection may take: our last bytes and the peer's answer to them.
+    /// Time allowed for a graceful close: to write the last output and see the peer's end of
+    /// stream.
     pub linger: Duration,
 }
 
-/// All reads of a turn, bytes.
+/// Maximum input per turn, over all connections.
 const TURN_BYTES: usize = 256 << 10;
 /// Reading ends after this time in a turn.
 const TURN_TIME: Duration = Duration::from_millis(1);
 /// Slices in one vectored write.
 const SLICES: usize = 64;
-/// A connection that ends with more unwritten than this is cut.
+/// Maximum output that a closing connection keeps. Any more is discarded.
 const REST_BYTES: usize = 4 << 20;
-/// Bytes dropped of a peer that goes on sending to a connection that has ended.
+/// Maximum input that a closing connection discards before it is dropped.
 const DROP_BYTES: usize = 4 << 20;
 /// Events taken from one poll.
 const EVENTS: usize = 1024;
@@ -55,6 +58,21 @@ pub(crate) fn listener_token(n: usize) -> Token {
 /// Tokens above this are not connections.
 pub(crate) const CONNECTION_TOKENS: usize = usize::MAX - 1024;
 
+/// A connection that is closed at the end of the turn.
+#[derive(Clone, Copy, PartialEq)]
+struct Ending {
+    id: u64,
+    /// Whether to drop the socket without writing the remaining output.
+    abort: bool,
+}
+
+/// A connection in its graceful close.
+struct Lingering {
+    id: u64,
+    /// When the socket is dropped at the latest, in monotonic µs.
+    deadline_us: u64,
+}
+
 /// The loop of one shard.
 pub struct Reactor<M, H> {
     shard: ShardId,
@@ -67,19 +85,19 @@ pub struct Reactor<M, H> {
     acceptor: Acceptor,
     dealer: Dealer,
     connections: HashMap<u64, Connection>,
-    /// To read, in turn.
+    /// Connections with input, which are read in round-robin order.
     ready: VecDeque<u64>,
-    /// To write at the end of this turn.
+    /// Connections with new output, which are written at the end of the turn.
     dirty: Vec<u64>,
-    /// Writable again after having been blocked.
+    /// Connections that were blocked and have become writable.
     unblocked: Vec<u64>,
-    /// Ended in this turn: their last output is taken when it is over.
-    ending: Vec<(u64, bool)>,
-    /// Deadlines of connections that end, ascending, monotonic µs.
-    lingering: VecDeque<(u64, u64)>,
+    ending: Vec<Ending>,
+    /// Ordered by deadline.
+    lingering: VecDeque<Lingering>,
     newcomers: eviction::Newcomers,
     effects: Vec<Effect>,
     posts: Vec<Post>,
+    /// The mail of this turn, by destination shard.
     outgoing: Vec<Vec<Post>>,
     buffer: Vec<u8>,
     /// End the loop when nothing is left to write, or at this time, monotonic µs.
@@ -87,7 +105,7 @@ pub struct Reactor<M, H> {
 }
 
 impl<M: Machine, H: Host> Reactor<M, H> {
-    /// A loop around `machine`, waiting at `door`.
+    /// Creates the reactor for `machine`, with the poll and mailbox of `door`.
     pub fn new(door: Door, machine: M, host: Arc<H>, limits: Limits) -> Reactor<M, H> {
         let shards = door.admission.mailboxes.len();
         Reactor {
@@ -115,7 +133,8 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         }
     }
 
-    /// Makes the loop poll for up to `limit` before it sleeps, while events follow each other that closely.
+    /// Makes the loop poll for up to `limit` before it sleeps, while events follow each other that
+    /// closely.
     #[must_use]
     pub fn with_busy_poll(self, limit: Duration) -> Reactor<M, H> {
         Reactor {
@@ -124,17 +143,19 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         }
     }
 
-    /// Runs until [`Post::Exit`]. An error is the poll's: the process cannot go on.
+    /// Runs until [`Post::Exit`]. An error means that polling has failed, and the process cannot
+    /// continue.
     pub fn run(mut self) -> io::Result<()> {
         let mut events = Events::with_capacity(EVENTS);
         loop {
             match self.wait(&mut events) {
-                Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 result => result?,
             }
             for event in &events {
-                self.note(event);
+                self.on_event(event);
             }
+
             let now = self.host.now();
             self.turn(now)?;
             if self
@@ -151,6 +172,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         if timeout == Some(Duration::ZERO) {
             return self.poll.poll(events, timeout);
         }
+
         let began = Instant::now();
         let mut result = Ok(());
         let is_over = self.busy_poll.begin(began)
@@ -160,6 +182,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                     || !events.is_empty()
                     || timeout.is_some_and(|timeout| began.elapsed() >= timeout)
             });
+
         if !is_over {
             result = self.poll.poll(
                 events,
@@ -170,13 +193,13 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         result
     }
 
-    /// How long the poll may wait.
+    /// Returns how long the poll may wait.
     fn timeout(&self, now: Now) -> Option<Duration> {
         if !self.ready.is_empty() {
             return Some(Duration::ZERO);
         }
         let accept = self.acceptor.next_deadline();
-        let linger = self.lingering.front().map(|(at, _)| *at);
+        let linger = self.lingering.front().map(|first| first.deadline_us);
         let due = [
             self.machine.next_deadline(),
             accept,
@@ -190,8 +213,8 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         Some(Duration::from_micros(due.saturating_sub(now.mono_us)))
     }
 
-    /// Remembers what the poll says. Edge-triggered: it says so once.
-    fn note(&mut self, event: &Event) {
+    /// Records a readiness event. Events are edge-triggered, so the poll does not repeat it.
+    fn on_event(&mut self, event: &Event) {
         let Token(id) = event.token();
         if event.token() == WAKER {
             return;
@@ -200,15 +223,18 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             self.acceptor.ready = true;
             return;
         }
+
         let id = id as u64;
         let Some(connection) = self.connections.get_mut(&id) else {
             return;
         };
         if event.is_error() && connection.paused && connection.is_open() {
-            // A reset: what it sent is lost in the system anyhow, and nobody will ask to read it.
-            self.ending.push((id, true));
+            // No read would notice the reset of a paused connection. Its unread input is already
+            // lost.
+            self.ending.push(Ending { id, abort: true });
             return;
         }
+
         let was_blocked = !connection.transport.is_writable();
         connection.transport.on_event(event);
         enqueue(&mut self.ready, id, connection);
@@ -218,50 +244,65 @@ impl<M: Machine, H: Host> Reactor<M, H> {
     }
 
     fn turn(&mut self, now: Now) -> io::Result<()> {
-        // A reset while paused was noted by the poll: tell the machine first.
-        for at in 0..self.ending.len() {
-            let how = Lost::Error("connection reset by peer".into());
-            self.machine
-                .handle(lost(self.ending[at].0, how), now, &mut self.effects);
-        }
+        self.report_resets(now);
         self.take_mail(now)?;
         self.acceptor
             .follow_host(now, &*self.host, self.poll.registry());
         self.close_all_if_suspended(now);
         self.evict_newcomers(now);
-        // Before dispatch, which has room again only by this.
+
+        // Writing comes first, because it frees the output capacity that dispatch needs.
+        self.write_unblocked();
+        self.accept(now);
+        self.read(now);
+
+        self.machine.end_turn(now, &mut self.effects);
+        self.apply_effects();
+
+        // The right to serve may have ended during the turn, and then no output may leave.
+        self.close_all_if_suspended(now);
+        self.write_dirty();
+        self.close_ending(now);
+        self.expire_lingering(now);
+        Ok(())
+    }
+
+    /// Tells the machine which paused connections were reset. At the start of a turn, `ending`
+    /// holds only those.
+    fn report_resets(&mut self, now: Now) {
+        for ending in &self.ending {
+            let how = Lost::Error("connection reset by peer".into());
+            self.machine
+                .handle(lost(ending.id, how), now, &mut self.effects);
+        }
+    }
+
+    fn write_unblocked(&mut self) {
         let mut unblocked = std::mem::take(&mut self.unblocked);
         for id in unblocked.drain(..) {
             self.write(id);
         }
         self.unblocked = unblocked;
-        self.acceptor.accept(
-            now,
-            &*self.host,
-            self.dealer.is_crowded(),
-            |Incoming {
-                 tcp,
-                 peer,
-                 endpoint,
-                 ..
-             }| {
-                if let Some(slot) = self.dealer.admit(peer, &*self.host) {
-                    self.dealer.deal(
-                        Socket {
-                            transport: Transport::Tcp(tcp),
-                            endpoint,
-                            slot,
-                        },
-                        None,
-                    );
-                }
-                self.dealer.is_crowded()
-            },
-        );
-        self.read(now);
-        self.machine.end_turn(now, &mut self.effects);
-        self.carry_out();
-        self.close_all_if_suspended(now);
+    }
+
+    /// Accepts plain TCP connections, and distributes them over the shards.
+    fn accept(&mut self, now: Now) {
+        let is_crowded = self.dealer.is_crowded();
+        let admit = |incoming: Incoming| {
+            if let Some(slot) = self.dealer.admit(incoming.peer, &*self.host) {
+                let socket = Socket {
+                    transport: Transport::Tcp(incoming.tcp),
+                    endpoint: incoming.endpoint,
+                    slot,
+                };
+                self.dealer.deal(socket, None);
+            }
+            self.dealer.is_crowded()
+        };
+        self.acceptor.accept(now, &*self.host, is_crowded, admit);
+    }
+
+    fn write_dirty(&mut self) {
         let mut dirty = std::mem::take(&mut self.dirty);
         for id in dirty.drain(..) {
             if let Some(connection) = self.connections.get_mut(&id) {
@@ -270,23 +311,31 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             }
         }
         self.dirty = dirty;
+    }
+
+    fn close_ending(&mut self, now: Now) {
         let mut ending = std::mem::take(&mut self.ending);
-        for (id, cut) in ending.drain(..) {
-            self.close(id, cut, now);
+        for Ending { id, abort } in ending.drain(..) {
+            self.close(id, abort, now);
         }
         self.ending = ending;
-        while let Some((_, id)) = self.lingering.pop_front_if(|(at, _)| *at <= now.mono_us) {
-            self.connections.remove(&id);
-        }
-        // Deadlines of connections that have ended in time.
-        while self
+    }
+
+    /// Drops the connections whose graceful close has taken too long.
+    fn expire_lingering(&mut self, now: Now) {
+        while let Some(overdue) = self
             .lingering
-            .front()
-            .is_some_and(|(_, id)| !self.connections.contains_key(id))
+            .pop_front_if(|first| first.deadline_us <= now.mono_us)
+        {
+            self.connections.remove(&overdue.id);
+        }
+
+        // A connection that has closed in time must neither wake the loop nor delay its exit.
+        while let Some(first) = self.lingering.front()
+            && !self.connections.contains_key(&first.id)
         {
             self.lingering.pop_front();
         }
-        Ok(())
     }
 
     fn take_mail(&mut self, now: Now) -> io::Result<()> {
@@ -319,21 +368,19 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         u64::try_from(self.limits.linger.as_micros()).unwrap_or(u64::MAX)
     }
 
-    fn on_accepted(
-        &mut self,
-        Accepted {
+    fn on_accepted(&mut self, accepted: Accepted, now: Now) {
+        let Accepted {
             connection,
             socket,
             security,
-        }: Accepted,
-        now: Now,
-    ) {
+        } = accepted;
         if socket.slot.unauthenticated.is_some() {
             self.newcomers.push(connection, now);
         }
-        let Ok(endpoint) = self.adopt(connection, socket) else {
+        let Ok(endpoint) = self.register(connection, socket) else {
             return;
         };
+
         let input = match security {
             Some(security) => Input::Established {
                 connection,
@@ -350,9 +397,12 @@ impl<M: Machine, H: Host> Reactor<M, H> {
 
     fn on_dialed(&mut self, Dialed { token, result }: Dialed, now: Now) {
         let connection = self.dealer.next_id();
-        let input = match result
-            .and_then(|socket| self.adopt(connection, socket).map_err(|e| e.to_string()))
-        {
+        let endpoint = result.and_then(|socket| {
+            self.register(connection, socket)
+                .map_err(|error| error.to_string())
+        });
+
+        let input = match endpoint {
             Ok(endpoint) => Input::Connected {
                 token,
                 connection,
@@ -363,8 +413,9 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         self.machine.handle(input, now, &mut self.effects);
     }
 
-    /// Starts polling a socket. This fails, and closes the socket, when the system is out of memory.
-    fn adopt(
+    /// Starts polling a socket. This fails, and closes the socket, when the system is out of
+    /// memory.
+    fn register(
         &mut self,
         ConnectionId(id): ConnectionId,
         mut socket: Socket,
@@ -372,6 +423,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         socket
             .transport
             .register(self.poll.registry(), Token(id as usize))?;
+
         let mut connection = Connection::new(socket.transport, socket.slot);
         // A handshake may have read beyond its own end.
         enqueue(&mut self.ready, id, &mut connection);
@@ -384,6 +436,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         if self.ready.is_empty() {
             return;
         }
+
         let started = Instant::now();
         let mut budget = TURN_BYTES;
         while budget > 0 {
@@ -397,7 +450,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         }
     }
 
-    /// One read of at most `budget` bytes; returns how many came.
+    /// Reads once, at most `budget` bytes, and returns the number of bytes read.
     fn read_one(&mut self, id: u64, budget: usize, now: Now) -> usize {
         let Some(connection) = self.connections.get_mut(&id) else {
             return 0;
@@ -406,71 +459,74 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         if !connection.transport.has_input() || (connection.paused && connection.is_open()) {
             return 0;
         }
+
         connection
             .transport
             .update_limits(|| self.machine.is_authenticated(ConnectionId(id)));
-        let want = connection.read_size.bytes().min(budget);
-        let got = connection.transport.read(&mut self.buffer[..want]);
-        match got {
-            Ok(n) if n > 0 => {
+
+        let limit = connection.read_size.bytes().min(budget);
+        let result = connection.transport.read(&mut self.buffer[..limit]);
+        match result {
+            Ok(length) if length > 0 => {
                 match &mut connection.closing {
                     None => {
                         let input = Input::Received {
                             connection: ConnectionId(id),
-                            bytes: &self.buffer[..n],
+                            bytes: &self.buffer[..length],
                         };
                         let started = Instant::now();
                         self.machine.handle(input, now, &mut self.effects);
-                        connection.read_size.adapt(n, started.elapsed());
+                        connection.read_size.adapt(length, started.elapsed());
                     }
                     Some(closing) => {
-                        closing.dropped += n;
+                        closing.dropped += length;
                         if closing.dropped > DROP_BYTES {
                             self.connections.remove(&id);
-                            return n;
+                            return length;
                         }
                     }
                 }
                 enqueue(&mut self.ready, id, connection);
-                return n;
+                return length;
             }
-            Ok(_) => self.finished(id, None, now),
-            Err(e) if is_transient(&e) && connection.transport.has_input() => {
+            Ok(_) => self.on_input_ended(id, None, now),
+            Err(error) if is_transient(&error) && connection.transport.has_input() => {
                 enqueue(&mut self.ready, id, connection)
             }
-            Err(e) if e.kind() == io::ErrorKind::WouldBlock => {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 if let Some(how) = connection.broken.take() {
-                    self.finished(id, Some(how), now);
+                    self.on_input_ended(id, Some(how), now);
                 }
             }
-            Err(e) => self.finished(id, Some(packhorse_tls::explain(&e)), now),
+            Err(error) => self.on_input_ended(id, Some(packhorse_tls::explain(&error)), now),
         }
         0
     }
 
-    /// The peer will send no more: by its end of stream, or by an error.
-    fn finished(&mut self, id: u64, error: Option<String>, now: Now) {
+    /// Handles the end of a connection's input, by its end of stream or by an error.
+    fn on_input_ended(&mut self, id: u64, error: Option<String>, now: Now) {
         let Some(connection) = self.connections.get_mut(&id) else {
             return;
         };
+
         connection.eof = true;
-        let cut = error.is_some();
+        let abort = error.is_some();
         match &mut connection.closing {
             None => {
                 let how = error.map_or(Lost::Eof, Lost::Error);
                 self.machine.handle(lost(id, how), now, &mut self.effects);
-                self.ending.push((id, cut));
+                self.ending.push(Ending { id, abort });
             }
             Some(closing) => {
-                if cut || closing.shut {
+                if abort || closing.shut {
                     self.connections.remove(&id);
                 }
             }
         }
     }
 
-    /// Does what the machine asked for.
-    fn carry_out(&mut self) {
+    /// Carries out the effects that the machine has recorded in this turn.
+    fn apply_effects(&mut self) {
         let mut effects = std::mem::take(&mut self.effects);
         for effect in effects.drain(..) {
             match effect {
@@ -486,7 +542,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                 }
                 Effect::Close {
                     connection: ConnectionId(id),
-                } => self.ending.push((id, false)),
+                } => self.ending.push(Ending { id, abort: false }),
                 Effect::Reading {
                     connection: ConnectionId(id),
                     paused,
@@ -526,6 +582,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             }
         }
         self.effects = effects;
+
         for (to, posts) in self.outgoing.iter_mut().enumerate() {
             if !posts.is_empty() {
                 self.mailboxes[to].post_all(posts);
@@ -542,6 +599,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             self.write_rest(id);
             return;
         }
+
         while connection.transport.is_writable() && connection.broken.is_none() {
             let mut slices = [IoSlice::new(&[]); SLICES];
             let count = self.machine.output(ConnectionId(id), &mut slices);
@@ -551,12 +609,14 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             {
                 return;
             }
+
             match connection.transport.write(slices) {
                 Ok(0) => {}
                 Ok(n) => self.machine.written(ConnectionId(id), n),
-                Err(e) => {
-                    // What the peer sent before still counts: read to the end, then it is lost.
-                    connection.broken = Some(e.to_string());
+                Err(error) => {
+                    // The peer's earlier input is still valid, so read it before reporting the
+                    // loss.
+                    connection.broken = Some(error.to_string());
                     connection.paused = false;
                     enqueue(&mut self.ready, id, connection);
                 }
@@ -564,31 +624,35 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         }
     }
 
-    /// The connection is over for the machine: takes its last output into a buffer of its own, so that the machine can forget it.
-    fn close(&mut self, id: u64, cut: bool, now: Now) {
+    /// Begins to close a connection. Its last output is copied, so that the machine can forget the
+    /// connection.
+    fn close(&mut self, id: u64, abort: bool, now: Now) {
         let Some(connection) = self.connections.get_mut(&id) else {
             return;
         };
         if !connection.is_open() {
             return;
         }
+
         let mut rest = Vec::new();
         loop {
             let mut slices = [IoSlice::new(&[]); SLICES];
             let count = self.machine.output(ConnectionId(id), &mut slices);
-            let whole: usize = slices[..count].iter().map(|s| s.len()).sum();
-            if whole == 0 || cut || rest.len() + whole > REST_BYTES {
+            let length: usize = slices[..count].iter().map(|slice| slice.len()).sum();
+            if length == 0 || abort || rest.len() + length > REST_BYTES {
                 break;
             }
             for slice in &slices[..count] {
                 rest.extend_from_slice(slice);
             }
-            self.machine.written(ConnectionId(id), whole);
+            self.machine.written(ConnectionId(id), length);
         }
-        if cut || connection.broken.is_some() {
+
+        if abort || connection.broken.is_some() {
             self.connections.remove(&id);
             return;
         }
+
         connection.closing = Some(Closing {
             rest,
             written: 0,
@@ -596,13 +660,14 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             dropped: 0,
         });
         enqueue(&mut self.ready, id, connection);
-        self.lingering
-            .push_back((now.mono_us + self.linger_us(), id));
+        let deadline_us = now.mono_us + self.linger_us();
+        self.lingering.push_back(Lingering { id, deadline_us });
         self.write_rest(id);
     }
 
-    /// Goes on with the end of a connection: last bytes, shut our direction, wait for the peer's end. (Closing at once
-    /// with the peer's bytes unread would reset the connection and may destroy what we sent last.)
+    /// Continues a graceful close: writes the last output, shuts down the write side, and leaves
+    /// the socket open until the peer's end of stream. Closing with unread input would send a
+    /// reset, which can destroy the last output.
     fn write_rest(&mut self, id: u64) {
         let Some(connection) = self.connections.get_mut(&id) else {
             return;
@@ -610,14 +675,13 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         let Some(closing) = &mut connection.closing else {
             return;
         };
+
         while closing.written < closing.rest.len() || connection.transport.has_buffered_output() {
             if !connection.transport.is_writable() {
                 return;
             }
-            match connection
-                .transport
-                .write(&[IoSlice::new(&closing.rest[closing.written..])])
-            {
+            let unwritten = &closing.rest[closing.written..];
+            match connection.transport.write(&[IoSlice::new(unwritten)]) {
                 Ok(n) => closing.written += n,
                 Err(_) => {
                     self.connections.remove(&id);
@@ -625,11 +689,14 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                 }
             }
         }
+
         if !closing.shut {
             match connection.transport.shutdown() {
-                Err(e) if is_transient(&e) => {}
+                Err(error) if is_transient(&error) => {}
                 Ok(()) if !connection.eof => closing.shut = true,
-                _ => drop(self.connections.remove(&id)),
+                _ => {
+                    self.connections.remove(&id);
+                }
             }
         }
     }

@@ -1,7 +1,8 @@
 //! How many bytes one read of a connection may return.
 //!
-//! The shard handles a read without interruption, and its cost per byte depends on the frames: 64 KiB hold 64 messages
-//! of 1 KiB, or over 1,000 dispositions. The size therefore follows the time that earlier reads took.
+//! The shard handles a read without interruption, and its cost per byte depends on the frames: 64
+//! KiB hold 64 messages of 1 KiB, or over 1,000 dispositions. The size therefore follows the time
+//! that earlier reads took.
 
 use std::time::Duration;
 
@@ -23,7 +24,8 @@ impl ReadSize {
         self.0
     }
 
-    /// Halves the size after a slow read, and doubles it after a fast one that used at least half of it.
+    /// Halves the size after a slow read, and doubles it after a fast one that used at least half
+    /// of it.
     pub(crate) fn adapt(&mut self, read_bytes: usize, took: Duration) {
         if took > READ_TIME {
             self.0 = (self.0 / 2).max(MIN_READ_BYTES);

@@ -1,7 +1,8 @@
 //! The byte stream of a connection: reads, writes, shutdown and readiness.
 //!
-//! Only the transport knows what a short read or write means. For TCP the socket is drained or full; a layered
-//! transport such as TLS may hold more bytes in its own buffers. The reactor therefore asks and never infers.
+//! Only the transport knows what a short read or write means. For TCP the socket is drained or
+//! full; a layered transport such as TLS may hold more bytes in its own buffers. The reactor
+//! therefore asks and never infers.
 
 mod tcp;
 mod websocket;
@@ -47,14 +48,16 @@ impl Transport {
         self.socket().on_event(event);
     }
 
-    /// Lifts the limits that apply before a login. `is_authenticated` is called only while there are any.
+    /// Lifts the limits that apply before a login. `is_authenticated` is called only while there
+    /// are any.
     pub(crate) fn update_limits(&mut self, is_authenticated: impl FnOnce() -> bool) {
         if let Transport::WebSocket(websocket) = self {
             websocket.update_limits(is_authenticated);
         }
     }
 
-    /// Returns whether input may still be buffered, so that `read` must be called without waiting for an event.
+    /// Returns whether input may still be buffered, so that `read` must be called without waiting
+    /// for an event.
     pub(crate) fn has_input(&self) -> bool {
         match self {
             Transport::Tcp(tcp) => tcp.readable,
@@ -71,7 +74,8 @@ impl Transport {
         }
     }
 
-    /// Reads a bounded amount. `Ok(0)` is the end of the stream. `has_input` can be true even after `WouldBlock`.
+    /// Reads a bounded amount. `Ok(0)` is the end of the stream. `has_input` can be true even after
+    /// `WouldBlock`.
     pub(crate) fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self {
             Transport::Tcp(tcp) => tcp.read(buffer),
@@ -80,24 +84,22 @@ impl Transport {
         }
     }
 
-    /// Writes once and returns how many bytes were accepted, possibly none. An error is final, but what the peer sent
-    /// before it can still be read.
+    /// Writes once and returns how many bytes were accepted, possibly none. An error is final, but
+    /// what the peer sent before it can still be read.
     pub(crate) fn write(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let result = match self {
             Transport::Tcp(tcp) => tcp.write_vectored(slices),
             Transport::Tls(tcp, session) => session.write(tcp, slices),
             Transport::WebSocket(websocket) => websocket.write(slices),
         };
-        result.or_else(|error| {
-            if is_transient(&error) {
-                Ok(0)
-            } else {
-                Err(error)
-            }
-        })
+        match result {
+            Err(error) if is_transient(&error) => Ok(0),
+            result => result,
+        }
     }
 
-    /// Returns whether accepted output has yet to reach the socket. A `write`, even of nothing, moves it on.
+    /// Returns whether accepted output has yet to reach the socket. A `write`, even of nothing,
+    /// moves it on.
     pub(crate) fn has_buffered_output(&self) -> bool {
         match self {
             Transport::Tcp(_) => false,
@@ -106,7 +108,8 @@ impl Transport {
         }
     }
 
-    /// Ends the outgoing direction of each layer. After `WouldBlock`, call this again when the transport is writable.
+    /// Ends the outgoing direction of each layer. After `WouldBlock`, call this again when the
+    /// transport is writable.
     pub(crate) fn shutdown(&mut self) -> io::Result<()> {
         match self {
             Transport::Tcp(tcp) => tcp.stream.shutdown(Shutdown::Write),

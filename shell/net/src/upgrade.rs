@@ -27,7 +27,8 @@ pub struct WebSocketOptions {
     pub max_message_bytes: usize,
     /// The same limit until the peer has logged in.
     pub max_message_before_login_bytes: usize,
-    /// Accept text messages, and send each slice of output as one message, which is text if it is valid UTF-8.
+    /// Accept text messages, and send each slice of output as one message, which is text if it is
+    /// valid UTF-8.
     pub text_frames: bool,
 }
 
@@ -56,31 +57,22 @@ impl From<tungstenite::Error> for Refusal {
     }
 }
 
-/// Reads the request into `received` and answers it. On success, `received` keeps what followed the request.
-/// `foreign` is set if the client speaks a known protocol that the listener does not serve.
+/// Reads the request into `received` and answers it. On success, `received` keeps what followed the
+/// request. `foreign` is set if the client speaks a known protocol that the listener does not
+/// serve.
 ///
-/// Returns the options that apply: the fallback, if there is one and the client offers no subprotocol of the first.
+/// Returns the options that apply: the fallback, if there is one and the client offers no
+/// subprotocol of the first.
 pub(crate) fn upgrade<'a>(
     transport: &mut Transport,
     received: &mut Vec<u8>,
     foreign: &mut Option<Greeting>,
-    (mut options, fallback): (&'a Arc<WebSocketOptions>, Option<&'a Arc<WebSocketOptions>>),
+    mut options: &'a Arc<WebSocketOptions>,
+    fallback: Option<&'a Arc<WebSocketOptions>>,
     loopback: bool,
 ) -> io::Result<Arc<WebSocketOptions>> {
-    let mut buffer = [0; MAX_REQUEST_BYTES];
-    while transport.has_input() && received.len() < MAX_REQUEST_BYTES {
-        match transport.read(&mut buffer[received.len()..]) {
-            Ok(0) => {
-                return Err(io::Error::new(
-                    ErrorKind::UnexpectedEof,
-                    "the peer closed the connection",
-                ));
-            }
-            Ok(length) => received.extend_from_slice(&buffer[received.len()..][..length]),
-            Err(error) if is_transient(&error) => {}
-            Err(error) => return Err(error),
-        }
-    }
+    read_request(transport, received)?;
+
     let greeting = Greeting::detect(received).filter(|greeting| *greeting != Greeting::WebSocket);
     let response = match Request::try_parse(received) {
         // The start of another protocol can look like an incomplete request.
@@ -96,37 +88,73 @@ pub(crate) fn upgrade<'a>(
         Ok(Some((length, request))) => {
             let is_offered =
                 subprotocols(&request).any(|name| options.subprotocols.contains(&name));
-            options = fallback.filter(|_| !is_offered).unwrap_or(options);
+            if !is_offered && let Some(fallback) = fallback {
+                options = fallback;
+            }
+
             let rebindable = loopback && matches!(transport, Transport::Tcp(_));
             let response = check_origin(&request, options, rebindable)
                 .and_then(|()| accept(&request, options));
-            response.inspect(|_| drop(received.drain(..length)))
+            if response.is_ok() {
+                received.drain(..length);
+            }
+            response
         }
         Err(error) => Err(error.into()),
     };
+
     match response {
-        Ok(response) => send(transport, &response).map(|()| Arc::clone(options)),
+        Ok(response) => {
+            send(transport, &response)?;
+            Ok(Arc::clone(options))
+        }
         Err(Refusal(status, mut reason)) => {
-            *foreign = greeting.filter(|_| status == StatusCode::BAD_REQUEST);
+            *foreign = if status == StatusCode::BAD_REQUEST {
+                greeting
+            } else {
+                None
+            };
             if let Some(greeting) = foreign {
                 reason = format!(
                     "{reason}; {}",
                     greeting.explain(&format!("{} over WebSocket", options.protocol))
                 );
             }
-            let headers =
-                "connection: close\r\ncontent-type: text/plain\r\nsec-websocket-version: 13";
-            let length = reason.len() + 1;
-            let response = format!(
-                "HTTP/1.1 {status}\r\n{headers}\r\ncontent-length: {length}\r\n\r\n{reason}\n"
-            );
-            send(transport, response.as_bytes())?;
+            send_refusal(transport, status, &reason)?;
             Err(io::Error::other(reason))
         }
     }
 }
 
-/// A new connection has buffer space for a response, so a short write is a failure.
+/// Appends the available input to `received`, up to [`MAX_REQUEST_BYTES`] in all.
+fn read_request(transport: &mut Transport, received: &mut Vec<u8>) -> io::Result<()> {
+    let mut buffer = [0; MAX_REQUEST_BYTES];
+    while transport.has_input() && received.len() < MAX_REQUEST_BYTES {
+        let free = &mut buffer[received.len()..];
+        match transport.read(free) {
+            Ok(0) => {
+                return Err(io::Error::new(
+                    ErrorKind::UnexpectedEof,
+                    "the peer closed the connection",
+                ));
+            }
+            Ok(length) => received.extend_from_slice(&free[..length]),
+            Err(error) if is_transient(&error) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+fn send_refusal(transport: &mut Transport, status: StatusCode, reason: &str) -> io::Result<()> {
+    let headers = "connection: close\r\ncontent-type: text/plain\r\nsec-websocket-version: 13";
+    let length = reason.len() + 1;
+    let response =
+        format!("HTTP/1.1 {status}\r\n{headers}\r\ncontent-length: {length}\r\n\r\n{reason}\n");
+    send(transport, response.as_bytes())
+}
+
+/// Writes a response. A new connection has buffer space for it, so a short write is a failure.
 fn send(transport: &mut Transport, response: &[u8]) -> io::Result<()> {
     let written = transport.write(&[IoSlice::new(response)])?;
     if written == response.len() {
@@ -169,6 +197,7 @@ fn accept(request: &Request, options: &WebSocketOptions) -> Result<Vec<u8>, Refu
         );
         return Err(Refusal(StatusCode::BAD_REQUEST, reason));
     }
+
     let mut bytes = Vec::new();
     write_response(&mut bytes, &response)?;
     Ok(bytes)
@@ -176,8 +205,8 @@ fn accept(request: &Request, options: &WebSocketOptions) -> Result<Vec<u8>, Refu
 
 /// Keeps web pages from using a browser's network position or client certificate.
 ///
-/// Other clients send no origin, or the listener's own. So does a page that points its DNS name at loopback, which
-/// is why a `rebindable` connection must use an address or `localhost`.
+/// Other clients send no origin, or the listener's own. So does a page that points its DNS name at
+/// loopback, which is why a `rebindable` connection must use an address or `localhost`.
 fn check_origin(
     request: &Request,
     options: &WebSocketOptions,
@@ -187,21 +216,20 @@ fn check_origin(
         return Ok(());
     };
     let origin = origin.trim_end_matches('/');
+
     let is_own = |host: Authority| {
-        let is_local = host.host() == "localhost"
-            || host
-                .host()
-                .trim_matches(['[', ']'])
-                .parse::<IpAddr>()
-                .is_ok();
-        origin
+        let name = host.host();
+        let is_local =
+            name == "localhost" || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+        let is_same = origin
             .split_once("://")
-            .is_some_and(|(_, authority)| host == authority)
-            && (is_local || !rebindable)
+            .is_some_and(|(_, authority)| host == authority);
+        is_same && (is_local || !rebindable)
     };
     let is_listed = |allowed: &String| {
         allowed == "*" || allowed.trim_end_matches('/').eq_ignore_ascii_case(origin)
     };
+
     if options.allowed_origins.iter().any(is_listed)
         || values(request, header::HOST)
             .flat_map(str::parse)

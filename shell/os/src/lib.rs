@@ -1,4 +1,8 @@
-//! The calls that differ between operating systems. All other product code is portable across Unix systems.
+//! The calls that differ between operating systems. All other product code is portable across Unix
+//! systems.
+//!
+//! Start with `linux.rs`. `ring.rs` has [`WriteRing`], for direct writes through io_uring, and
+//! `portable.rs` has the fallbacks for both.
 
 #[cfg(target_os = "linux")]
 mod linux;
@@ -17,8 +21,8 @@ pub use ring::*;
 use std::fs::File;
 use std::io;
 
-/// Makes a file's contents survive a power cut. On macOS that takes `F_FULLFSYNC`, because `fsync` leaves data in the
-/// drive's cache.
+/// Makes a file's contents survive a power cut. On macOS that takes `F_FULLFSYNC`, because `fsync`
+/// leaves data in the drive's cache.
 pub fn sync_data(file: &File) -> io::Result<()> {
     #[cfg(target_os = "macos")]
     return Ok(rustix::io::retry_on_intr(|| {
@@ -28,10 +32,12 @@ pub fn sync_data(file: &File) -> io::Result<()> {
     file.sync_data()
 }
 
-/// Direct I/O needs buffers, offsets and lengths that are multiples of the device's sector size, which divides this.
+/// Direct I/O needs buffers, offsets and lengths that are multiples of the device's sector size,
+/// which divides this.
 pub const DIRECT_ALIGNMENT: usize = 4096;
 
-/// Copies `pieces` to the first aligned address in `buffer`, which must be [`DIRECT_ALIGNMENT`] longer than they are.
+/// Copies `pieces` to the first aligned address in `buffer`, which must be [`DIRECT_ALIGNMENT`]
+/// longer than they are.
 pub fn gather_aligned<'a>(buffer: &'a mut [u8], pieces: &[impl AsRef<[u8]>]) -> &'a [u8] {
     let start = buffer.as_ptr().align_offset(DIRECT_ALIGNMENT);
     let mut end = start;

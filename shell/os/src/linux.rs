@@ -8,8 +8,8 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 
-/// Drops a file's clean pages, so that the next read shows what the medium holds. If the file system refuses, its
-/// cache is trusted.
+/// Drops a file's clean pages, so that the next read shows what the medium holds. If the file
+/// system refuses, its cache is trusted.
 pub fn evict_cached_pages(file: &File) {
     let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
 }
@@ -24,18 +24,20 @@ pub fn lock_holder(file: &File) -> Option<u32> {
         rustix::fs::minor(device)
     );
     let inode = format!(":{}", metadata.ino());
+
     let locks = fs::read_to_string("/proc/locks").ok()?;
     // A line reads "1: FLOCK ADVISORY WRITE 4711 fe:00:1234 0 EOF".
-    let holders =
-        locks.lines().filter_map(
-            |line| match line.split_whitespace().collect::<Vec<_>>()[..] {
-                [_, "FLOCK", _, _, pid, place, ..] => {
-                    Some((place.strip_suffix(&inode)? == device, pid.parse().ok()?))
-                }
-                _ => None,
-            },
-        );
-    // Btrfs and overlayfs list another device than `stat` reports, so a matching device is preferred but not required.
+    let holders = locks.lines().filter_map(|line| {
+        let fields: Vec<_> = line.split_whitespace().collect();
+        let [_, "FLOCK", _, _, pid, location, ..] = fields[..] else {
+            return None;
+        };
+        let is_same_device = location.strip_suffix(&inode)? == device;
+        Some((is_same_device, pid.parse().ok()?))
+    });
+
+    // Btrfs and overlayfs list another device than `stat` reports, so a matching device is
+    // preferred but not required.
     holders.max().map(|(_, pid)| pid).filter(|pid| *pid > 0)
 }
 
@@ -81,7 +83,8 @@ pub fn memory_limit() -> Option<u64> {
     )
 }
 
-/// `memberships` has a line `id:controllers:path` for each hierarchy. Cgroup v2 lists no controllers.
+/// `memberships` has a line `id:controllers:path` for each hierarchy. Cgroup v2 lists no
+/// controllers.
 fn cgroup_limit(memberships: &str, mount: &Path) -> Option<u64> {
     let limit_of = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
@@ -90,7 +93,9 @@ fn cgroup_limit(memberships: &str, mount: &Path) -> Option<u64> {
             _ if controllers.split(',').any(|name| name == "memory") => &["memory.limit_in_bytes"],
             _ => return None,
         };
-        // A container may have its own group mounted as the root, so that only the last ancestor exists.
+
+        // A container may have its own group mounted as the root, so that only the last ancestor
+        // exists.
         let groups = Path::new(group)
             .ancestors()
             .map(|group| mount.join(controllers).join(group));
@@ -99,6 +104,7 @@ fn cgroup_limit(memberships: &str, mount: &Path) -> Option<u64> {
             .filter_map(|path| fs::read_to_string(path).ok()?.trim().parse::<u64>().ok())
             .min()
     };
+
     memberships.lines().filter_map(limit_of).min()
 }
 

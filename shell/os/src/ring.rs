@@ -14,7 +14,8 @@ const IN_PLACE_FILE_SYSTEMS: [i128; 2] = [0xEF53, 0x5846_5342];
 /// The flag that opens a file for direct I/O.
 pub const DIRECT: OFlags = OFlags::DIRECT;
 
-/// Returns whether a file's file system overwrites in place, so that a direct write goes straight to the device.
+/// Returns whether a file's file system overwrites in place, so that a direct write goes straight
+/// to the device.
 pub fn suits_direct_writes(file: &File) -> bool {
     rustix::fs::fstatfs(file).is_ok_and(|stat| IN_PLACE_FILE_SYSTEMS.contains(&stat.f_type.into()))
 }
@@ -37,6 +38,7 @@ impl WriteRing {
         if !ring.params().is_feature_native_workers() {
             return Err(io::Error::other("Linux 5.12 or later is required"));
         }
+
         // A filter may allow the setup and forbid this call.
         ring.submit()?;
         Ok(WriteRing {
@@ -69,10 +71,9 @@ impl WriteRing {
         pieces: &[impl AsRef<[u8]>],
         sync: bool,
     ) -> io::Result<()> {
-        assert!(
-            !std::mem::replace(&mut self.is_busy, true),
-            "one write runs at a time"
-        );
+        assert!(!self.is_busy, "one write runs at a time");
+        self.is_busy = true;
+
         let buffer = gather_aligned(&mut self.buffer, pieces);
         let flags = if sync {
             ReadWriteFlags::DSYNC.bits().cast_signed()
@@ -85,8 +86,9 @@ impl WriteRing {
             buffer.len() as u32,
         );
         let entry = write.offset(offset).rw_flags(flags).build();
-        // SAFETY: the buffer is neither changed nor freed while `is_busy`, which lasts until the completion is taken. The
-        // kernel takes its own reference to the file in `submit`.
+
+        // SAFETY: the buffer is neither changed nor freed while `is_busy`, which lasts until the
+        // completion is taken. The kernel takes its own reference to the file in `submit`.
         unsafe { self.ring.submission().push(&entry) }.expect("the submission queue is empty");
         if self.ring.submit()? == 1 {
             Ok(())

@@ -1,10 +1,15 @@
-//! Polls briefly before a thread sleeps, because waking a core can take longer than the wait itself.
+//! Polls briefly before a thread sleeps, because waking a core can take longer than the wait
+//! itself.
+//!
+//! A thread calls [`BusyPoll::begin`], then [`BusyPoll::poll`] if that is worthwhile, sleeps if it
+//! must, and calls [`BusyPoll::end`].
 
 use std::time::{Duration, Instant};
 
 /// A yield that takes this long has given a whole time slice to another program.
 const CONTENDED: Duration = Duration::from_millis(2);
-/// Polling then pauses for this multiple of the lost time, so that it costs a busy machine about 3 %.
+/// Polling then pauses for this multiple of the lost time, so that it costs a busy machine about 3
+/// %.
 const BACK_OFF: u32 = 32;
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
@@ -29,7 +34,9 @@ impl BusyPoll {
     /// Begins a wait, and returns whether [`BusyPoll::poll`] is likely to end it.
     pub fn begin(&mut self, now: Instant) -> bool {
         self.began = Some(now);
-        self.paused_until.take_if(|until| *until <= now);
+        if self.paused_until.is_some_and(|until| until <= now) {
+            self.paused_until = None;
+        }
         self.was_short && self.paused_until.is_none()
     }
 
@@ -38,6 +45,7 @@ impl BusyPoll {
         let Some(began) = self.began else {
             return false;
         };
+
         let mut before = began;
         loop {
             if is_ready() {
@@ -46,6 +54,7 @@ impl BusyPoll {
             if before - began >= self.limit {
                 return false;
             }
+
             std::thread::yield_now();
             let now = Instant::now();
             self.on_yield(now - before, now);

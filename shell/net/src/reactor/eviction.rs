@@ -1,6 +1,6 @@
 //! At the connection limit, closes the connections that have had time to log in and have not.
 
-use super::{Reactor, lost};
+use super::{Ending, Reactor, lost};
 use crate::accept::LogThrottle;
 use crate::admission::{GRACE_US, RECHECK_US};
 use crate::{Host, Machine};
@@ -25,7 +25,11 @@ impl Newcomers {
     }
 
     pub(super) fn next_deadline(&self) -> Option<u64> {
-        self.queue.front().map(|_| self.next_check_us)
+        if self.queue.is_empty() {
+            None
+        } else {
+            Some(self.next_check_us)
+        }
     }
 }
 
@@ -39,6 +43,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             return;
         }
         self.newcomers.next_check_us = now.mono_us + RECHECK_US;
+
         let is_crowded = self.dealer.is_crowded();
         self.newcomers.queue.retain(|&(id, grace_ends_us)| {
             let Some(connection) = self.connections.get_mut(&id.0) else {
@@ -51,7 +56,13 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             if !is_crowded || now.mono_us < grace_ends_us {
                 return true;
             }
-            if connection.is_open() && !self.ending.contains(&(id.0, true)) {
+
+            // The machine has already been told about a connection that was reset.
+            let reset = Ending {
+                id: id.0,
+                abort: true,
+            };
+            if connection.is_open() && !self.ending.contains(&reset) {
                 self.machine.handle(
                     lost(id.0, Lost::Error(REASON.into())),
                     now,

@@ -10,8 +10,9 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         if self.host.may_serve() || self.connections.is_empty() {
             return;
         }
+
         for (id, connection) in self.connections.drain() {
-            if connection.is_open() && !self.ending.iter().any(|(ending, _)| *ending == id) {
+            if connection.is_open() && !self.ending.iter().any(|ending| ending.id == id) {
                 self.machine.handle(
                     lost(id, Lost::Error("the broker is suspended".into())),
                     now,
@@ -19,7 +20,8 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                 );
             }
         }
-        // The machine's turn may be over, and the losses need another.
+
+        // The machine needs another turn to act on the lost connections.
         self.mailboxes[usize::from(self.shard.0)].wake();
     }
 }

@@ -11,7 +11,8 @@ use std::time::Duration;
 pub(crate) struct Tcp {
     pub(super) stream: TcpStream,
     pub(super) readable: bool,
-    /// An end of stream or an error follows the unread bytes, and no further event will announce it.
+    /// An end of stream or an error follows the unread bytes, and no further event will announce
+    /// it.
     end_pending: bool,
     pub(super) writable: bool,
 }
@@ -25,6 +26,7 @@ impl Tcp {
             .with_time(Duration::from_secs(60))
             .with_interval(Duration::from_secs(10));
         let _ = socket.set_tcp_keepalive(&probes);
+
         Tcp {
             stream,
             readable: false,
@@ -69,13 +71,18 @@ impl Write for Tcp {
             [bytes] => socket.send(bytes),
             _ => socket.send_vectored(slices),
         };
+
         match result.as_ref().map_err(io::Error::kind) {
             Ok(&bytes) => {
                 self.writable = bytes == slices.iter().map(|slice| slice.len()).sum::<usize>()
             }
             Err(ErrorKind::WouldBlock) => self.writable = false,
             Err(ErrorKind::Interrupted) => {}
-            Err(_) => (self.readable, self.end_pending) = (true, true),
+            Err(_) => {
+                // Make the reactor read the remaining input, up to the error.
+                self.readable = true;
+                self.end_pending = true;
+            }
         }
         result
     }

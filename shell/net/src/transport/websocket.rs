@@ -1,4 +1,5 @@
-//! A byte stream carried in WebSocket messages. The boundaries of incoming messages have no meaning.
+//! A byte stream carried in WebSocket messages. The boundaries of incoming messages have no
+//! meaning.
 
 use super::Transport;
 use crate::WebSocketOptions;
@@ -10,11 +11,13 @@ use tungstenite::{Bytes, Error, Message};
 
 /// Size of one read from the lower transport, and of an idle connection's buffer.
 const READ_BYTES: usize = 8 << 10;
-/// Reads from the lower transport per call. Without a limit, endless empty fragments would occupy the shard.
+/// Reads from the lower transport per call. Without a limit, endless empty fragments would occupy
+/// the shard.
 const READS_PER_CALL: u8 = 8;
 /// Maximum size of an outgoing message. Common clients refuse larger ones by default.
 const WRITE_BYTES: usize = 32 << 10;
-/// The same with [`WebSocketOptions::text_frames`]. Some of those clients cannot join a frame from several messages.
+/// The same with [`WebSocketOptions::text_frames`]. Some of those clients cannot join a frame from
+/// several messages.
 const WRITE_FRAME_BYTES: usize = 2 << 20;
 
 /// The server's side of an upgraded connection.
@@ -36,20 +39,19 @@ impl WebSocket {
         received: Vec<u8>,
         options: &WebSocketOptions,
     ) -> WebSocket {
+        let max_write_bytes = if options.text_frames {
+            WRITE_FRAME_BYTES
+        } else {
+            WRITE_BYTES
+        };
         let limit = Some(options.max_message_before_login_bytes);
         let config = WebSocketConfig::default()
             .read_buffer_size(READ_BYTES)
             .write_buffer_size(0)
-            .max_write_buffer_size(
-                WRITE_BYTES
-                    + if options.text_frames {
-                        WRITE_FRAME_BYTES
-                    } else {
-                        WRITE_BYTES
-                    },
-            )
+            .max_write_buffer_size(WRITE_BYTES + max_write_bytes)
             .max_frame_size(limit)
             .max_message_size(limit);
+
         let lower = Lower {
             transport,
             reads_left: 0,
@@ -61,6 +63,7 @@ impl WebSocket {
             Role::Server,
             Some(config),
         );
+
         WebSocket {
             socket,
             unread: Bytes::new(),
@@ -79,9 +82,11 @@ impl WebSocket {
     }
 
     pub(super) fn update_limits(&mut self, is_authenticated: impl FnOnce() -> bool) {
-        if let limit @ Some(_) = self.limit_after_login.take_if(|_| is_authenticated()) {
+        if self.limit_after_login.is_some() && is_authenticated() {
+            let limit = self.limit_after_login.take();
             self.socket.set_config(|config| {
-                (config.max_frame_size, config.max_message_size) = (limit, limit)
+                config.max_frame_size = limit;
+                config.max_message_size = limit;
             });
         }
     }
@@ -101,6 +106,7 @@ impl WebSocket {
             };
             self.unread = message;
         }
+
         let bytes = self.unread.split_to(buffer.len().min(self.unread.len()));
         buffer[..bytes.len()].copy_from_slice(&bytes);
         Ok(bytes.len())
@@ -111,6 +117,7 @@ impl WebSocket {
         self.socket.get_mut().reads_left = READS_PER_CALL;
         let message = self.socket.read();
         self.has_input = message.is_ok();
+
         let (code, reason) = match message {
             Ok(Message::Binary(bytes)) if !bytes.is_empty() => return Ok(Some(bytes)),
             Ok(Message::Text(text)) if self.text_frames && !text.is_empty() => {
@@ -126,9 +133,10 @@ impl WebSocket {
             Ok(_) => return Err(ErrorKind::WouldBlock.into()),
             Err(Error::Io(error)) => return Err(error),
             Err(Error::Capacity(CapacityError::MessageTooLong { size, max_size })) => {
-                let rule = self
-                    .limit_after_login
-                    .map_or("(websocket.max_message_bytes)", |_| "before the login");
+                let rule = match self.limit_after_login {
+                    Some(_) => "before the login",
+                    None => "(websocket.max_message_bytes)",
+                };
                 (
                     CloseCode::Size,
                     format!(
@@ -138,6 +146,7 @@ impl WebSocket {
             }
             Err(error) => (CloseCode::Protocol, error.to_string()),
         };
+
         // The connection ends whether or not the peer can be told why.
         let _ = self.close(code, &reason);
         Err(io::Error::new(ErrorKind::InvalidData, reason))
@@ -148,6 +157,7 @@ impl WebSocket {
             sent(self.socket.flush())?;
             self.socket.get_mut().flush()?;
         }
+
         let mut lengths = slices.iter().map(|slice| slice.len());
         let length = if self.text_frames {
             lengths
@@ -157,10 +167,12 @@ impl WebSocket {
         } else {
             lengths.sum::<usize>().min(WRITE_BYTES)
         };
+
         // No data may follow the peer's close frame, so it is dropped.
         if length == 0 || !self.socket.can_write() {
             return Ok(length);
         }
+
         let mut message = Vec::with_capacity(length);
         for slice in slices {
             message.extend_from_slice(&slice[..slice.len().min(length - message.len())]);
@@ -171,6 +183,7 @@ impl WebSocket {
         } else {
             Message::binary(message)
         };
+
         match sent(self.socket.write(message)) {
             Err(error) if error.kind() != ErrorKind::WouldBlock => Err(error),
             _ => Ok(length),

@@ -57,6 +57,7 @@ impl Server {
                 linger: NEVER,
             },
         );
+
         let dir = tempfile::tempdir().unwrap();
         let ca = Authority::new(&dir);
         let files = ca.server(&["localhost"]);
@@ -64,14 +65,17 @@ impl Server {
         tls.cert_file = files.cert;
         tls.key_file = Some(files.key);
         tls.client_ca_file = Some(ca.cert.clone());
+
         let mut websocket = WebSocketOptions::new(&["lines"]);
         websocket.allowed_origins = vec!["https://App.example/".into()];
         websocket.max_message_bytes = 200_000;
+
         let mut layers = Layers::default();
         layers.tls = (scheme != Scheme::Ws).then(|| SharedServerTls::new(tls.load().unwrap()));
         layers.tls_preamble = Some(*b"STARTTLS");
         layers.websocket = (scheme != Scheme::Tls).then(|| websocket.into());
         adjust(&mut layers);
+
         let bound = Bound::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = bound.address();
         let listeners = vec![(bound.listen().unwrap(), layers)];
@@ -82,6 +86,7 @@ impl Server {
             Arc::clone(&world.host),
         )
         .unwrap();
+
         Server {
             world,
             scheme,
@@ -128,7 +133,7 @@ impl Server {
             .last()
             .is_some_and(|report: &String| report.contains(expected))
         {
-            let report = self.world.told.recv_timeout(Duration::from_secs(60));
+            let report = self.world.reports.recv_timeout(Duration::from_secs(60));
             reports.push(report.unwrap_or_else(|_| panic!("no {expected:?} in {reports:?}")));
         }
     }
@@ -158,6 +163,7 @@ fn tls_carries_bulk_data_through_a_pause_and_ends_with_close_notify() {
         format!("junk {:5000}\n", "").repeat(200)
     );
     stream.write_all(sent.as_bytes()).unwrap();
+
     let expected = [
         b"paused\n",
         &pattern(BIG)[..],
@@ -167,6 +173,7 @@ fn tls_carries_bulk_data_through_a_pause_and_ends_with_close_notify() {
     let mut received = vec![0; expected.len()];
     stream.read_exact(&mut received).unwrap();
     assert!(received == expected);
+
     stream.write_all(b"big 4000000\nclose\n").unwrap();
     assert_eq!(stream.read_to_end(&mut received).unwrap(), 4_000_004);
 }
@@ -176,12 +183,14 @@ fn a_preamble_is_echoed_even_if_it_arrives_in_pieces() {
     let server = Server::start(Scheme::Tls);
     let mut tcp = server.tcp();
     let mut answer = [0; 8];
+
     tcp.write_all(b"START").unwrap();
     // By the end of a later handshake, the server has seen the first piece.
     server.stream().write_all(b"junk\n").unwrap();
     tcp.write_all(b"TLS").unwrap();
     tcp.read_exact(&mut answer).unwrap();
     assert_eq!(&answer, b"STARTTLS");
+
     let mut stream = server.encrypt(tcp);
     stream.write_all(b"close\n").unwrap();
     assert_eq!(std::io::read_to_string(stream).unwrap(), "bye\n");
@@ -196,6 +205,7 @@ fn only_a_get_request_is_taken_for_websocket() {
             ask(&mut server.websocket(), "close\n"),
             Message::binary("bye\n")
         );
+
         let mut stream = server.stream();
         stream.write_all(b"GARBAGE\nclose\n").unwrap();
         assert_eq!(std::io::read_to_string(stream).unwrap(), "bye\n");
@@ -209,8 +219,11 @@ fn websocket_messages_form_one_stream() {
         let fragment = |text: &'static str, kind, last| {
             Message::Frame(Frame::message(text, OpCode::Data(kind), last))
         };
+
         socket.write(fragment("ec", Data::Binary, false)).unwrap();
-        (0..20_000).for_each(|_| socket.write(fragment("", Data::Continue, false)).unwrap());
+        for _ in 0..20_000 {
+            socket.write(fragment("", Data::Continue, false)).unwrap();
+        }
         for message in [
             Message::Ping("p".into()),
             fragment("ho", Data::Continue, true),
@@ -222,11 +235,13 @@ fn websocket_messages_form_one_stream() {
             ask(&mut socket, format!(" a\nbig {BIG}\n")),
             Message::Pong("p".into())
         );
+
         let mut received = Vec::new();
         while received.len() < BIG + 2 {
             received.extend_from_slice(&socket.read().unwrap().into_data());
         }
         assert!(received == [b"a\n", &pattern(BIG)[..]].concat());
+
         assert_eq!(ask(&mut socket, "close\n"), Message::binary("bye\n"));
         assert!(socket.read().unwrap().is_close());
 
@@ -250,6 +265,7 @@ fn a_websocket_message_must_be_binary_and_within_the_limit() {
             ),
             Message::binary("\n")
         );
+
         let header = [
             &[0x82, 0xff][..],
             &(limit as u64 + 1).to_be_bytes(),
@@ -265,6 +281,7 @@ fn a_websocket_message_must_be_binary_and_within_the_limit() {
             "{close}"
         );
     }
+
     let mut socket = server.websocket();
     socket.send(Message::text("echo\n")).unwrap();
     assert!(
@@ -281,6 +298,7 @@ fn an_upgrade_needs_an_allowed_origin_and_subprotocol() {
              Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n{headers}\r\n\r\n"
         )
     };
+
     for (request, expected) in [
         (
             upgrade("Sec-WebSocket-Protocol: binary, lines"),
@@ -325,11 +343,13 @@ fn stalled_handshakes_make_room_for_good_clients() {
         let mut stalled: Vec<_> = (0..40).map(|_| server.tcp()).collect();
         stalled.drain(..34).for_each(assert_closed);
         server.await_report("6 unfinished handshakes");
+
         let mut good: Vec<_> = (0..8).map(|_| server.websocket()).collect();
         server.handshaker.stop();
         stalled.into_iter().for_each(assert_closed);
-        good.iter_mut()
-            .for_each(|socket| assert_eq!(ask(socket, "echo a\n"), Message::binary("a\n")));
+        for socket in &mut good {
+            assert_eq!(ask(socket, "echo a\n"), Message::binary("a\n"));
+        }
     }
 }
 
@@ -366,6 +386,7 @@ fn a_dial_connects_or_says_why_not() {
         [&server.ca.cert, &client.cert, &client.key, &stranger.cert].map(|path| path.display());
     let mut control = server.world.connect();
     let port = server.address.port();
+
     for (arguments, expected) in [
         (
             format!("localhost {}", server.world.address.port()),

@@ -1,4 +1,5 @@
-//! The loop over real sockets, with a puppet in the place of the shard: it obeys lines that the test sends.
+//! Tests the reactor over real sockets. A fake shard executes the command lines that the test
+//! sends.
 
 mod layers;
 
@@ -12,9 +13,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
-/// What a puppet keeps of a connection.
+/// The fake shard's state of a connection.
 #[derive(Default)]
-struct Strings {
+struct Peer {
     line: Vec<u8>,
     received: usize,
     authenticated: bool,
@@ -22,12 +23,13 @@ struct Strings {
     resume_at: Option<u64>,
 }
 
-/// Obeys lines: `echo X`, `big N` (N bytes), `pause` (reads on 20 ms later), `count` (bytes received), `close`,
-/// `login`, `tell`, `dial HOST PORT [CA CERT KEY]`.
-struct Puppet {
-    connections: BTreeMap<u64, Strings>,
+/// Executes the lines `echo X`, `big N` (sends N bytes), `pause` (stops reading for 20 ms), `count`
+/// (sends the number of bytes received), `close`, `login`, `tell` and
+/// `dial HOST PORT [CA CERT KEY]`.
+struct FakeShard {
+    connections: BTreeMap<u64, Peer>,
     turns: Arc<AtomicU64>,
-    told: mpsc::Sender<String>,
+    reports: mpsc::Sender<String>,
     stopping: bool,
 }
 
@@ -52,17 +54,17 @@ fn dial(arguments: &str) -> Effect {
     }
 }
 
-impl Puppet {
-    fn obey(&mut self, id: u64, line: &str, now: Now, out: &mut Vec<Effect>) {
+impl FakeShard {
+    fn execute(&mut self, id: u64, line: &str, now: Now, out: &mut Vec<Effect>) {
         let connection = ConnectionId(id);
-        let strings = self.connections.get_mut(&id).unwrap();
+        let peer = self.connections.get_mut(&id).unwrap();
         let (verb, rest) = line.split_once(' ').unwrap_or((line, ""));
-        let said = match verb {
+        let reply = match verb {
             "echo" => format!("{rest}\n").into_bytes(),
             "big" => pattern(rest.parse().unwrap()),
-            "count" => format!("{}\n", strings.received).into_bytes(),
+            "count" => format!("{}\n", peer.received).into_bytes(),
             "pause" => {
-                strings.resume_at = Some(now.mono_us + 20_000);
+                peer.resume_at = Some(now.mono_us + 20_000);
                 out.push(Effect::Reading {
                     connection,
                     paused: true,
@@ -70,7 +72,7 @@ impl Puppet {
                 b"paused\n".to_vec()
             }
             "tell" => {
-                self.told.send("round trip".into()).unwrap();
+                self.reports.send("round trip".into()).unwrap();
                 Vec::new()
             }
             "close" => {
@@ -78,7 +80,7 @@ impl Puppet {
                 b"bye\n".to_vec()
             }
             "login" => {
-                strings.authenticated = true;
+                peer.authenticated = true;
                 b"welcome\n".to_vec()
             }
             "dial" => {
@@ -88,21 +90,23 @@ impl Puppet {
             "junk" | "GARBAGE" => Vec::new(),
             other => panic!("{other}"),
         };
-        for piece in said.chunks(10_000) {
-            strings.output.push(piece.to_vec());
+
+        for piece in reply.chunks(10_000) {
+            peer.output.push(piece.to_vec());
         }
         out.push(Effect::Output { connection });
         out.push(Effect::Output { connection });
     }
 }
 
-impl Machine for Puppet {
+impl Machine for FakeShard {
     fn handle(&mut self, input: Input<'_>, now: Now, out: &mut Vec<Effect>) {
         if let Input::Established { security, .. } = &input
             && let Some(identity) = &security.identity
         {
-            self.told.send(format!("identity {identity}")).unwrap();
+            self.reports.send(format!("identity {identity}")).unwrap();
         }
+
         match input {
             Input::Accepted {
                 connection,
@@ -114,12 +118,12 @@ impl Machine for Puppet {
                 ..
             } => {
                 assert!(endpoint.loopback);
-                self.connections.insert(connection.0, Strings::default());
+                self.connections.insert(connection.0, Peer::default());
             }
             Input::Received { connection, bytes } => {
-                let strings = self.connections.get_mut(&connection.0).unwrap();
-                strings.received += bytes.len();
-                strings.line.extend_from_slice(bytes);
+                let peer = self.connections.get_mut(&connection.0).unwrap();
+                peer.received += bytes.len();
+                peer.line.extend_from_slice(bytes);
                 while let Some(end) = self.connections[&connection.0]
                     .line
                     .iter()
@@ -132,7 +136,7 @@ impl Machine for Puppet {
                         .line
                         .drain(..=end)
                         .collect();
-                    self.obey(
+                    self.execute(
                         connection.0,
                         std::str::from_utf8(&line[..end]).unwrap(),
                         now,
@@ -145,8 +149,8 @@ impl Machine for Puppet {
                 let received = self
                     .connections
                     .get(&connection.0)
-                    .map_or(0, |s| s.received);
-                self.told
+                    .map_or(0, |peer| peer.received);
+                self.reports
                     .send(format!("lost {how} after {received}"))
                     .unwrap();
             }
@@ -157,21 +161,21 @@ impl Machine for Puppet {
                     reply: Box::new(Reply::Deleted { messages: id }),
                 });
             }
-            Input::Mail(_) => unreachable!("puppets write no letters"),
+            Input::Mail(_) => unreachable!("the fake shard sends no mail"),
             Input::Connected {
                 token, connection, ..
             } => {
                 assert_eq!(token, 7);
                 assert!(
                     self.connections
-                        .insert(connection.0, Strings::default())
+                        .insert(connection.0, Peer::default())
                         .is_none()
                 );
-                // The other puppet echoes `tell`, which proves both directions.
-                self.obey(connection.0, "echo echo tell", now, out);
+                // The other end echoes `tell`, which proves that both directions work.
+                self.execute(connection.0, "echo echo tell", now, out);
             }
             Input::ConnectFailed { token, error } => {
-                self.told.send(format!("dial {token}: {error}")).unwrap()
+                self.reports.send(format!("dial {token}: {error}")).unwrap()
             }
             Input::Stop => self.stopping = true,
         }
@@ -179,15 +183,16 @@ impl Machine for Puppet {
 
     fn end_turn(&mut self, now: Now, out: &mut Vec<Effect>) {
         self.turns.fetch_add(1, Ordering::Relaxed);
-        for (id, strings) in &mut self.connections {
-            if strings.resume_at.is_some_and(|at| at <= now.mono_us) {
-                strings.resume_at = None;
+        for (id, peer) in &mut self.connections {
+            if peer.resume_at.is_some_and(|at| at <= now.mono_us) {
+                peer.resume_at = None;
                 out.push(Effect::Reading {
                     connection: ConnectionId(*id),
                     paused: false,
                 });
             }
         }
+
         if std::mem::take(&mut self.stopping) {
             for id in self.connections.keys() {
                 out.push(Effect::Close {
@@ -203,7 +208,10 @@ impl Machine for Puppet {
     }
 
     fn next_deadline(&self) -> Option<u64> {
-        self.connections.values().filter_map(|s| s.resume_at).min()
+        self.connections
+            .values()
+            .filter_map(|peer| peer.resume_at)
+            .min()
     }
 
     fn output<'a>(&'a self, connection: ConnectionId, slices: &mut [IoSlice<'a>]) -> usize {
@@ -211,7 +219,7 @@ impl Machine for Puppet {
             .connections
             .get(&connection.0)
             .into_iter()
-            .flat_map(|s| &s.output);
+            .flat_map(|peer| &peer.output);
         pieces
             .zip(slices)
             .map(|(piece, slice)| *slice = IoSlice::new(piece))
@@ -233,7 +241,7 @@ impl Machine for Puppet {
 
 struct Process {
     start: Instant,
-    told: Mutex<mpsc::Sender<String>>,
+    reports: Mutex<mpsc::Sender<String>>,
 }
 
 impl Host for Process {
@@ -245,7 +253,7 @@ impl Host for Process {
     }
 
     fn reply(&self, id: u64, reply: Reply) {
-        self.told
+        self.reports
             .lock()
             .unwrap()
             .send(format!("reply {id} {reply:?}"))
@@ -253,7 +261,7 @@ impl Host for Process {
     }
 
     fn log(&self, _: ShardId, _: Level, _: Option<ConnectionId>, text: &str) {
-        self.told
+        self.reports
             .lock()
             .unwrap()
             .send(format!("log {text}"))
@@ -261,7 +269,7 @@ impl Host for Process {
     }
 
     fn stopped(&self, shard: ShardId) {
-        self.told
+        self.reports
             .lock()
             .unwrap()
             .send(format!("stopped {}", shard.0))
@@ -277,7 +285,7 @@ struct World {
     host: Arc<Process>,
     admission: Admission,
     address: SocketAddr,
-    told: mpsc::Receiver<String>,
+    reports: mpsc::Receiver<String>,
     turns: Arc<AtomicU64>,
     mailboxes: Arc<[Arc<Mailbox>]>,
     threads: Vec<std::thread::JoinHandle<()>>,
@@ -289,28 +297,30 @@ const LIMITS: Limits = Limits {
 };
 
 fn world(shards: u16, limits: Limits) -> World {
-    let (tell, told) = mpsc::channel();
+    let (reporter, reports) = mpsc::channel();
     let turns = Arc::new(AtomicU64::new(0));
     let host = Arc::new(Process {
         start: Instant::now(),
-        told: Mutex::new(tell.clone()),
+        reports: Mutex::new(reporter.clone()),
     });
+
     let doors = doors(shards).unwrap();
     let mailboxes = doors[0].mailboxes();
     let admission = doors[0].admission();
     let threads = doors
         .into_iter()
         .map(|door| {
-            let puppet = Puppet {
+            let shard = FakeShard {
                 connections: BTreeMap::new(),
                 turns: Arc::clone(&turns),
-                told: tell.clone(),
+                reports: reporter.clone(),
                 stopping: false,
             };
-            let reactor = Reactor::new(door, puppet, Arc::clone(&host), limits);
+            let reactor = Reactor::new(door, shard, Arc::clone(&host), limits);
             std::thread::spawn(move || reactor.run().unwrap())
         })
         .collect();
+
     let bound = Bound::bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let address = bound.address();
     mailboxes[0].post(Post::Listen(vec![bound.listen().unwrap()]));
@@ -318,7 +328,7 @@ fn world(shards: u16, limits: Limits) -> World {
         host,
         admission,
         address,
-        told,
+        reports,
         turns,
         mailboxes,
         threads,
@@ -328,25 +338,27 @@ fn world(shards: u16, limits: Limits) -> World {
 impl World {
     fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(self.address).unwrap();
-        // A failing test ends, it does not hang.
+        // The timeout keeps a failing test from hanging.
         stream
             .set_read_timeout(Some(Duration::from_secs(30)))
             .unwrap();
         stream
     }
 
-    fn told(&self) -> String {
-        self.told.recv_timeout(Duration::from_secs(30)).unwrap()
+    fn next_report(&self) -> String {
+        self.reports.recv_timeout(Duration::from_secs(30)).unwrap()
     }
 
     fn stop(self) {
         for mailbox in &self.mailboxes[..] {
             mailbox.post(Post::Stop);
         }
+
         let mut stopped = 0;
         while stopped < self.threads.len() {
-            stopped += usize::from(self.told().starts_with("stopped"));
+            stopped += usize::from(self.next_report().starts_with("stopped"));
         }
+
         for mailbox in &self.mailboxes[..] {
             mailbox.post(Post::Exit);
         }
@@ -374,6 +386,7 @@ fn many_connections_are_dealt_to_all_shards_and_answered() {
     for shards in [1, 2] {
         let world = world(shards, LIMITS);
         let streams: Vec<_> = (0..300).map(|_| world.connect()).collect();
+
         for round in 0..3 {
             for (n, mut stream) in streams.iter().enumerate() {
                 stream
@@ -384,8 +397,9 @@ fn many_connections_are_dealt_to_all_shards_and_answered() {
                 assert_eq!(line(stream), format!("{round} {n}"));
             }
         }
+
         world.stop();
-        // The orderly stop has closed every one of them.
+        // The graceful shutdown has closed every connection.
         for mut stream in streams {
             assert_eq!(stream.read(&mut [0]).unwrap(), 0);
         }
@@ -399,10 +413,12 @@ fn partial_writes_go_on_when_the_peer_reads_again() {
     let bytes = 12 << 20;
     slow.write_all(format!("big {bytes}\necho end\n").as_bytes())
         .unwrap();
-    // While it does not read, others are served.
+
+    // While the slow peer does not read, others are served.
     let mut other = world.connect();
     other.write_all(b"echo hello\n").unwrap();
     assert_eq!(line(&other), "hello");
+
     let mut all = vec![0; bytes];
     slow.read_exact(&mut all).unwrap();
     assert!(all == pattern(bytes), "bytes in order");
@@ -423,11 +439,12 @@ fn everything_before_the_end_of_the_stream_counts_and_is_answered() {
             stream.shutdown(Shutdown::Write).unwrap();
         })
     };
+
     let mut answer = String::new();
     stream.read_to_string(&mut answer).unwrap();
     assert_eq!(answer, "700012\n");
     writer.join().unwrap();
-    assert_eq!(world.told(), "lost eof after 700012");
+    assert_eq!(world.next_report(), "lost eof after 700012");
     world.stop();
 }
 
@@ -443,11 +460,18 @@ fn a_reset_is_told_and_frees_the_place() {
     let mut stream = world.connect();
     stream.write_all(b"echo here\n").unwrap();
     assert_eq!(line(&stream), "here");
-    // The house is full: the next is closed at once, and the log says why.
+
+    // At the limit, the next connection is closed at once, and the log says why.
     assert_eq!(world.connect().read(&mut [0]).unwrap_or(0), 0);
-    assert!(world.told().contains("amqp.max_connections = 1 are open"));
+    assert!(
+        world
+            .next_report()
+            .contains("amqp.max_connections = 1 are open")
+    );
+
     reset(stream);
-    assert!(world.told().starts_with("lost "));
+    assert!(world.next_report().starts_with("lost "));
+
     let served = (0..10_000).any(|_| {
         let mut next = world.connect();
         let mut reply = String::new();
@@ -459,7 +483,7 @@ fn a_reset_is_told_and_frees_the_place() {
     world.stop();
 }
 
-/// Ends a connection by a reset: what is unread makes the system send one.
+/// Resets a connection, by closing it with unread input.
 fn reset(mut stream: TcpStream) {
     stream.write_all(b"echo unread\n").unwrap();
     stream.peek(&mut [0]).unwrap();
@@ -473,7 +497,7 @@ fn a_paused_peer_that_resets_is_told_too() {
     stream.write_all(b"pause\n").unwrap();
     stream.peek(&mut [0]).unwrap();
     drop(stream);
-    assert!(world.told().starts_with("lost "));
+    assert!(world.next_report().starts_with("lost "));
     world.stop();
 }
 
@@ -483,7 +507,8 @@ fn reading_goes_on_after_a_pause() {
     let mut stream = world.connect();
     stream.write_all(b"pause\n").unwrap();
     assert_eq!(line(&stream), "paused");
-    // Comes while nobody reads; the poll tells of it once only.
+
+    // This arrives during the pause, and the poll reports it only once.
     stream.write_all(b"echo later\n").unwrap();
     assert_eq!(line(&stream), "later");
     world.stop();
@@ -500,10 +525,11 @@ fn closing_sends_what_is_left_first() {
     );
     let mut stream = world.connect();
     let bytes = 3 << 20;
-    // Bytes that come after the close are dropped and do not cost the peer what we sent last.
+    // Input after the close is discarded, and must not cost the peer its last output.
     stream
         .write_all(format!("big {bytes}\nclose\necho {}\n", "y".repeat(20_000)).as_bytes())
         .unwrap();
+
     let mut all = Vec::new();
     stream.read_to_end(&mut all).unwrap();
     assert!(all[..bytes] == pattern(bytes));
@@ -523,7 +549,8 @@ fn a_peer_that_does_not_take_the_end_is_cut_after_the_linger() {
     );
     let mut stream = world.connect();
     stream.write_all(b"big 8000000\nclose\n").unwrap();
-    // There is room again although this peer never reads and never closes.
+
+    // The slot becomes free although this peer never reads and never closes.
     let served = (0..100_000).any(|_| {
         let mut next = world.connect();
         let mut reply = String::new();
@@ -548,11 +575,13 @@ fn a_flood_does_not_starve_others() {
             })
         })
         .collect();
+
     let mut stream = world.connect();
     for n in 0..50 {
         stream.write_all(format!("echo {n}\n").as_bytes()).unwrap();
         assert_eq!(line(&stream), n.to_string());
     }
+
     world.stop();
     for thread in flood {
         thread.join().unwrap();
@@ -567,8 +596,9 @@ fn commands_and_wake_ups_reach_the_machine_and_idleness_costs_no_turns() {
         id: 7,
         command: Command::Status,
     });
-    assert_eq!(world.told(), "reply 7 Deleted { messages: 7 }");
-    // Settles: the turns of the start are over when none comes for a while. A sleep, for there is nothing to wait for.
+    assert_eq!(world.next_report(), "reply 7 Deleted { messages: 7 }");
+
+    // Wait until the turns of the start have ceased. No event signals that, so this sleeps.
     let mut before = world.turns.load(Ordering::Relaxed);
     loop {
         #[expect(
@@ -583,6 +613,7 @@ fn commands_and_wake_ups_reach_the_machine_and_idleness_costs_no_turns() {
         assert!(after < before + 50, "busy while idle");
         before = after;
     }
+
     world.mailboxes[0].wake();
     while world.turns.load(Ordering::Relaxed) == before {
         std::thread::yield_now();
