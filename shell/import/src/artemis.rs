@@ -1,8 +1,8 @@
-//! `broker.xml`.
+//! Translates the `broker.xml` of ActiveMQ Artemis.
 
 use crate::output::{Convert, Output, count, duration, factor, flag, millis, size, table, text};
 use crate::reasons;
-use crate::source::{Element, Item};
+use crate::source::{Element, Item, Url};
 use packhorse_artemis::{Filter, SubscriptionName};
 use packhorse_model::Pattern;
 use packhorse_selector::Selector;
@@ -34,13 +34,28 @@ const ADDRESS_SETTINGS: [(&str, &str, Convert); 10] = [
 ];
 
 pub(crate) fn translate(core: Element<'_>, out: &mut Output<'_>) {
-    [
+    broker_settings(core, out);
+    for acceptor in core.all("acceptors/acceptor") {
+        listener(acceptor, out);
+    }
+    address_settings(core, out);
+
+    // Diverts come after the addresses, which tell whether a name is a queue or a topic.
+    addresses(core, out);
+    for divert in core.all("diverts/divert") {
+        crate::forwarding::divert(divert, out);
+    }
+}
+
+fn broker_settings(core: Element<'_>, out: &mut Output<'_>) {
+    for name in [
         "persistence-enabled",
         "journal-datasync",
         "persist-id-cache",
-    ]
-    .into_iter()
-    .for_each(|name| core.expect(name, "true"));
+    ] {
+        core.expect(name, "true");
+    }
+
     out.set("broker", "name", core.get("name"), text);
     out.set(
         "auth",
@@ -56,18 +71,19 @@ pub(crate) fn translate(core: Element<'_>, out: &mut Output<'_>) {
         core.get("transaction-timeout"),
         millis,
     );
-    core.all("acceptors/acceptor")
-        .into_iter()
-        .for_each(|acceptor| listener(acceptor, out));
+}
+
+fn address_settings(core: Element<'_>, out: &mut Output<'_>) {
     let syntax = core.all("wildcard-addresses").pop();
     let differs = |(name, ours)| {
         syntax
-            .and_then(|it| it.get(name))
+            .and_then(|syntax| syntax.get(name))
             .is_some_and(|item| item.text != ours)
     };
     let has_own_syntax = [("delimiter", "."), ("any-words", "#"), ("single-word", "*")]
         .map(differs)
         .contains(&true);
+
     let mut settings: Vec<AddressSetting<'_>> = Vec::new();
     for element in core.all("address-settings/address-setting") {
         let Some(Item { text: pattern, .. }) = element.require("match") else {
@@ -91,38 +107,42 @@ pub(crate) fn translate(core: Element<'_>, out: &mut Output<'_>) {
         size_limits(&setting.pattern, &hierarchy, out);
         auto_delete(&setting.pattern, &hierarchy, scan_period_ms, out);
     }
+}
 
+fn addresses(core: Element<'_>, out: &mut Output<'_>) {
     for address in core.all("addresses/address") {
         let Some(name) = address.require("name") else {
             continue;
         };
-        address
-            .all("anycast/queue")
-            .into_iter()
-            .for_each(|element| _ = queue(element, &name, false, out));
-        address
-            .all("multicast/queue")
-            .into_iter()
-            .for_each(|element| _ = queue(element, &name, true, out));
+
+        for element in address.all("anycast/queue") {
+            queue(element, &name, false, out);
+        }
+        for element in address.all("multicast/queue") {
+            queue(element, &name, true, out);
+        }
         if !address.all("multicast").is_empty() && !name.text.contains(['*', '#']) {
             out.destination("topic", &name, Table::new());
         }
     }
-    core.all("diverts/divert")
-        .into_iter()
-        .for_each(|divert| _ = crate::forwarding::divert(divert, out));
 }
 
 fn listener(acceptor: Element<'_>, out: &mut Output<'_>) {
+    // Reading the name keeps it out of the omissions.
     acceptor.get("name");
     let Some(url) = acceptor.text() else { return };
-    let (scheme, _, mut options) = url.url();
+    let Url {
+        scheme,
+        mut options,
+        ..
+    } = url.url();
     if options
         .remove("sslEnabled")
         .is_some_and(|option| option.text.eq_ignore_ascii_case("true"))
     {
         return acceptor.omit(reasons::TLS);
     }
+
     let protocols = options
         .remove("protocols")
         .map_or("CORE,AMQP".into(), |option| {
@@ -138,6 +158,7 @@ fn listener(acceptor: Element<'_>, out: &mut Output<'_>) {
         }
     }
     sections.dedup();
+
     match sections[..] {
         _ if scheme != "tcp" => {
             return acceptor.omit(format!("the transport {scheme:.20} is not supported"));
@@ -146,9 +167,10 @@ fn listener(acceptor: Element<'_>, out: &mut Output<'_>) {
         [section] => out.listen(section, &url),
         _ => out.listen("auto", &url),
     }
-    options
-        .iter()
-        .for_each(|(name, option)| option.omit(reasons::of(name)));
+
+    for (name, option) in &options {
+        option.omit(reasons::of(name));
+    }
 }
 
 struct AddressSetting<'a> {
@@ -173,13 +195,10 @@ impl<'a> Hierarchy<'a> {
         // The more of the others a pattern covers, the more general it is.
         let mut ordered = parents.clone();
         ordered.sort_by_key(|parent| parents.iter().filter(|other| covers(parent, other)).count());
-        Hierarchy(
-            [setting]
-                .into_iter()
-                .chain(ordered)
-                .map(|setting| setting.element)
-                .collect(),
-        )
+
+        let mut elements = vec![setting.element];
+        elements.extend(ordered.iter().map(|parent| parent.element));
+        Hierarchy(elements)
     }
 
     /// Returns the element whose value for `name` applies.
@@ -256,7 +275,8 @@ fn size_limit(text: &str) -> Result<toml::Value, &'static str> {
     }
 }
 
-/// Artemis deletes a queue in the second scan that finds its delay over, and never if it does not scan.
+/// Artemis deletes a queue in the second scan that finds its delay over, and never if it does not
+/// scan.
 fn auto_delete(
     pattern: &str,
     hierarchy: &Hierarchy<'_>,
@@ -290,14 +310,8 @@ fn auto_delete(
     }
 }
 
-fn queue(
-    queue: Element<'_>,
-    address: &Item<'_>,
-    is_multicast: bool,
-    out: &mut Output<'_>,
-) -> Option<()> {
-    let name = queue.require("name")?;
-    let mut fields = Table::new();
+/// Translates the attributes of a `<queue>` into the settings of a queue or subscription.
+fn queue_settings(queue: Element<'_>, out: &Output<'_>) -> Table {
     for (setting, usual) in [
         ("durable", "true"),
         ("enabled", "true"),
@@ -306,19 +320,16 @@ fn queue(
     ] {
         queue.expect(setting, usual);
     }
-    fields.extend(
-        queue
-            .is("last-value", "true")
-            .then(|| ("last_value_key".into(), LAST_VALUE_KEY.into())),
-    );
+
+    let mut fields = Table::new();
+    if queue.is("last-value", "true") {
+        fields.insert("last_value_key".into(), LAST_VALUE_KEY.into());
+    }
     fields.extend(out.setting("#", "last_value_key", queue.get("last-value-key"), text));
     fields.extend(out.setting("#", "exclusive", queue.get("exclusive"), flag));
-    if let Some(limit) = out.setting(
-        "#",
-        "max_messages",
-        queue.get("ring-size").filter(|item| item.text != "-1"),
-        size_limit,
-    ) {
+
+    let ring_size = queue.get("ring-size").filter(|item| item.text != "-1");
+    if let Some(limit) = out.setting("#", "max_messages", ring_size, size_limit) {
         fields.extend([
             limit,
             ("full".into(), "drop-oldest".into()),
@@ -334,6 +345,17 @@ fn queue(
             fields.insert("max_bytes".into(), "none".into());
         }
     }
+    fields
+}
+
+/// Defines an anycast queue as a queue, and a multicast queue as a subscription.
+fn queue(queue: Element<'_>, address: &Item<'_>, is_multicast: bool, out: &mut Output<'_>) {
+    let Some(name) = queue.require("name") else {
+        return;
+    };
+    let mut fields = queue_settings(queue, out);
+
+    // `Some(None)` is a `<filter>` without a usable expression.
     let filter = queue
         .all("filter")
         .pop()
@@ -343,6 +365,7 @@ fn queue(
             && filter.no_local.is_none()
             && Selector::parse(&filter.selector).is_ok()
     };
+
     match filter {
         _ if !is_multicast && (filter.is_some() || name.text != address.text) => {
             queue.omit("an anycast queue must have the name of its address, and no filter")
@@ -357,18 +380,13 @@ fn queue(
                 ("name", subscription.name.into()),
                 ("topic", address.text.clone().into()),
             ]));
-            fields.extend(
-                subscription
-                    .client_id
-                    .map(|id| ("client_id".into(), id.into())),
-            );
-            fields.extend(
-                filter
-                    .flatten()
-                    .map(|filter| ("selector".into(), filter.selector.into())),
-            );
+            if let Some(id) = subscription.client_id {
+                fields.insert("client_id".into(), id.into());
+            }
+            if let Some(filter) = filter.flatten() {
+                fields.insert("selector".into(), filter.selector.into());
+            }
             out.define("subscription", &name.text, fields);
         }
     }
-    Some(())
 }

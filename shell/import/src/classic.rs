@@ -1,10 +1,10 @@
-//! `activemq.xml`.
+//! Translates the `activemq.xml` of ActiveMQ Classic.
 
 use crate::output::{
     Convert, Output, count, duration, factor, flag, integer, millis, size, table, text,
 };
 use crate::reasons;
-use crate::source::Element;
+use crate::source::{Element, Url};
 use toml::{Table, Value};
 
 const RECOVERY: &str = "subscriptionRecoveryPolicy";
@@ -18,11 +18,26 @@ const REDELIVERY_DELAY_MS: i64 = 1_000;
 struct Entry<'a> {
     pattern: String,
     element: Element<'a>,
-    /// It applies to topics too.
+    /// Whether this is the map's default entry, which applies to topics too.
     is_default: bool,
 }
 
 pub(crate) fn translate(broker: Element<'_>, out: &mut Output<'_>) {
+    classic_defaults(out);
+    broker_settings(broker, out);
+    for connector in broker.all("transportConnectors/transportConnector") {
+        listener(connector, out);
+    }
+
+    destinations(broker, out);
+    policies(broker, out);
+    retention(broker, out);
+    crate::forwarding::composites(broker, out);
+    plugins(broker, out);
+}
+
+/// Sets the defaults in which Classic differs from this broker.
+fn classic_defaults(out: &mut Output<'_>) {
     // Classic leaves the limit of redeliveries to its client.
     *out.section("queues") = table([
         ("dead_letter", DEAD_LETTERS.into()),
@@ -34,10 +49,15 @@ pub(crate) fn translate(broker: Element<'_>, out: &mut Output<'_>) {
     // Classic lets a branch stay open for any time.
     out.section("transactions")
         .insert("branch_timeout_ms".into(), 0.into());
+}
+
+fn broker_settings(broker: Element<'_>, out: &mut Output<'_>) {
+    // Reading the id keeps it out of the omissions.
     broker.get("id");
-    ["persistent", "schedulerSupport", "useVirtualTopics"]
-        .into_iter()
-        .for_each(|name| broker.expect(name, "true"));
+    for name in ["persistent", "schedulerSupport", "useVirtualTopics"] {
+        broker.expect(name, "true");
+    }
+
     out.set("broker", "name", broker.get("brokerName"), text);
     out.set(
         "auth",
@@ -48,22 +68,20 @@ pub(crate) fn translate(broker: Element<'_>, out: &mut Output<'_>) {
     for usage in broker.all("systemUsage/systemUsage/memoryUsage/memoryUsage") {
         out.set("limits", "memory_bytes", usage.get("limit"), size);
     }
-    broker
-        .all("transportConnectors/transportConnector")
-        .into_iter()
-        .for_each(|connector| listener(connector, out));
+}
+
+fn destinations(broker: Element<'_>, out: &mut Output<'_>) {
     for kind in ["queue", "topic"] {
         for destination in broker.all(&format!("destinations/{kind}")) {
             destination.get("name");
-            destination
-                .require("physicalName")
-                .iter()
-                .for_each(|name| out.destination(kind, name, Table::new()));
+            if let Some(name) = destination.require("physicalName") {
+                out.destination(kind, &name, Table::new());
+            }
         }
     }
-    policies(broker, out);
-    retention(broker, out);
-    crate::forwarding::composites(broker, out);
+}
+
+fn plugins(broker: Element<'_>, out: &mut Output<'_>) {
     for map in broker.all("plugins/redeliveryPlugin/redeliveryPolicyMap/redeliveryPolicyMap") {
         // Without a policy, a message that the client gives up is dead-lettered at once.
         let mut for_topics = table([
@@ -91,6 +109,7 @@ pub(crate) fn translate(broker: Element<'_>, out: &mut Output<'_>) {
             }
         }
     }
+
     for plugin in broker.all("plugins/timeStampingBrokerPlugin") {
         out.rule("#", "ttl_ms", plugin, "zeroExpirationOverride", millis);
     }
@@ -101,7 +120,10 @@ fn listener(connector: Element<'_>, out: &mut Output<'_>) {
     let Some(url) = connector.require("uri") else {
         return;
     };
-    let (scheme, _, options) = url.url();
+
+    let Url {
+        scheme, options, ..
+    } = url.url();
     let section = match scheme.trim_end_matches("+nio") {
         "tcp" | "nio" => "openwire",
         "amqp" => "amqp",
@@ -110,10 +132,11 @@ fn listener(connector: Element<'_>, out: &mut Output<'_>) {
         _ if scheme.ends_with("ssl") || scheme == "wss" => return connector.omit(reasons::TLS),
         _ => return connector.omit(format!("the transport {scheme:.20} is not supported")),
     };
+
     out.listen(section, &url);
-    options
-        .iter()
-        .for_each(|(name, option)| option.omit(reasons::of(name)));
+    for (name, option) in &options {
+        option.omit(reasons::of(name));
+    }
 }
 
 /// Returns the entries of a destination map that apply to queues, the default one first.
@@ -213,13 +236,10 @@ fn policies(broker: Element<'_>, out: &mut Output<'_>) {
     }
 }
 
-fn policy(
-    Entry {
+fn policy(entry: &Entry<'_>, purge_period_ms: Option<i64>, out: &mut Output<'_>) {
+    let Entry {
         pattern, element, ..
-    }: &Entry<'_>,
-    purge_period_ms: Option<i64>,
-    out: &mut Output<'_>,
-) {
+    } = entry;
     out.rule(
         pattern,
         "prioritized",
@@ -244,12 +264,12 @@ fn policy(
         let prefix = strategy
             .get("queuePrefix")
             .map_or(format!("{DEAD_LETTERS}.Queue."), |item| item.text);
-        let name = prefix
-            + pattern
-            + &strategy
-                .get("queueSuffix")
-                .map(|item| item.text)
-                .unwrap_or_default();
+        let suffix = strategy
+            .get("queueSuffix")
+            .map(|item| item.text)
+            .unwrap_or_default();
+        let name = format!("{prefix}{pattern}{suffix}");
+
         if pattern.contains(['*', '#', ',']) {
             strategy.omit(format!(
                 "a pattern has one dead-letter queue, so these queues use {DEAD_LETTERS}; set dead_letter for each"
@@ -304,10 +324,7 @@ fn retention(broker: Element<'_>, out: &mut Output<'_>) {
             .map_or("#".into(), |item| item.text.replace('>', "#"));
         for (kind, default) in [("lastImage", 1), ("fixedCount", 100)] {
             for policy in entry.all(&format!("{RECOVERY}/{kind}SubscriptionRecoveryPolicy")) {
-                out.rules
-                    .entry(pattern.clone())
-                    .or_default()
-                    .insert("retroactive_messages".into(), default.into());
+                out.put_rule(&pattern, "retroactive_messages", default);
                 out.rule(
                     &pattern,
                     "retroactive_messages",
@@ -322,17 +339,17 @@ fn retention(broker: Element<'_>, out: &mut Output<'_>) {
 
 fn dead_letters(strategy: Element<'_>, pattern: &str, queue: String, out: &mut Output<'_>) {
     strategy.expect("processNonPersistent", "true");
+    let negated: Convert = |text| Ok(Value::from(flag(text)? == Value::from(false)));
     out.rule(
         pattern,
         "discard_expired",
         strategy,
         "processExpired",
-        |text| Ok((flag(text)? == false.into()).into()),
+        negated,
     );
-    out.rules.entry(pattern.into()).or_default().extend(table([
-        ("dead_letter", queue.clone().into()),
-        ("expiry", queue.into()),
-    ]));
+
+    out.put_rule(pattern, "dead_letter", queue.clone());
+    out.put_rule(pattern, "expiry", queue);
 }
 
 /// Returns every setting of a redelivery policy, so that it inherits none from another pattern.
@@ -346,7 +363,8 @@ fn redelivery(policy: Element<'_>, out: &Output<'_>) -> Table {
     let later_ms = delay_ms("redeliveryDelay");
     let backs_off = policy.is("useExponentialBackOff", "true");
 
-    // There is one delay here, and without any, a message that the client gives up would get no further attempt.
+    // This broker has one base delay. If that were 0, a message that the client gives up would get
+    // no further attempt.
     let first_ms = if backs_off && initial_ms > 0 {
         initial_ms
     } else {
@@ -359,22 +377,17 @@ fn redelivery(policy: Element<'_>, out: &Output<'_>) -> Table {
     };
 
     // An unusable number of attempts stands for no limit.
+    let max_deliveries = if policy.has("maximumRedeliveries") {
+        0
+    } else {
+        7
+    };
+    let default_multiplier = if backs_off { 5 } else { 1 };
     let mut settings = table([
-        (
-            "max_deliveries",
-            if policy.has("maximumRedeliveries") {
-                0
-            } else {
-                7
-            }
-            .into(),
-        ),
+        ("max_deliveries", max_deliveries.into()),
         ("redelivery_delay_ms", duration(first_ms)),
         ("max_redelivery_delay_ms", duration(longest_ms)),
-        (
-            "redelivery_multiplier",
-            if backs_off { 5 } else { 1 }.into(),
-        ),
+        ("redelivery_multiplier", default_multiplier.into()),
     ]);
 
     let deliveries: Convert = |text| Ok(integer(text)?.saturating_add(1).max(0).into());

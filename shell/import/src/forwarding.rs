@@ -14,17 +14,16 @@ struct Rule {
     redirect: bool,
 }
 
-fn define(
-    element: Element<'_>,
-    Rule {
+/// Adds a forwarding rule, or lists its element as omitted if the rule is invalid.
+fn define(element: Element<'_>, rule: Rule, out: &mut Output<'_>) {
+    let Rule {
         name,
         from,
         to,
         selector,
         redirect,
-    }: Rule,
-    out: &mut Output<'_>,
-) {
+    } = rule;
+
     if let Some(why) = to
         .iter()
         .chain([&from])
@@ -38,17 +37,21 @@ fn define(
     if to.contains(&from) {
         return element.omit("a forwarding rule cannot send to its own source");
     }
+
     let mut fields = table([
         ("name", name.clone().into()),
         ("from", from.into()),
         ("to", to.into()),
         ("redirect", redirect.into()),
     ]);
-    fields.extend(selector.map(|text| ("selector".into(), text.into())));
+    if let Some(selector) = selector {
+        fields.insert("selector".into(), selector.into());
+    }
     out.define("forward", &name, fields);
 }
 
-/// An address is a topic if the file defines it as one. The addresses must have been translated.
+/// Translates a divert, and returns `None` if a part of it is unusable. The addresses must have
+/// been translated, because a name is a topic only if the file defines it as one.
 pub(crate) fn divert(divert: Element<'_>, out: &mut Output<'_>) -> Option<()> {
     let name = divert.require("name")?.text;
     let from = divert.require("address")?;
@@ -61,6 +64,7 @@ pub(crate) fn divert(divert: Element<'_>, out: &mut Output<'_>) -> Option<()> {
         let is_topic = routing == "MULTICAST" || routing != "ANYCAST" && out.defines("topic", name);
         format!("{}://{name}", if is_topic { "topic" } else { "queue" })
     };
+
     let filter = match divert.all("filter").pop() {
         Some(filter) => Some(Filter::parse(&filter.require("string")?.text)),
         None => None,
@@ -72,6 +76,7 @@ pub(crate) fn divert(divert: Element<'_>, out: &mut Output<'_>) -> Option<()> {
         divert.omit("its filter is not a JMS selector");
         return None;
     }
+
     let from = qualify(&from.text, "");
     let to = to
         .text
@@ -82,13 +87,54 @@ pub(crate) fn divert(divert: Element<'_>, out: &mut Output<'_>) -> Option<()> {
         name,
         from,
         to,
-        selector: filter.map(|it| it.selector),
+        selector: filter.map(|filter| filter.selector),
         redirect: divert.is("exclusive", "true"),
     };
     define(divert, rule, out);
     Some(())
 }
 
+/// A destination that a composite forwards to.
+struct Member<'a> {
+    element: Element<'a>,
+    address: String,
+    selector: Option<String>,
+}
+
+fn members(composite: Element<'_>) -> Vec<Member<'_>> {
+    let mut members = Vec::new();
+    for kind in ["queue", "topic"] {
+        for element in composite.all(&format!("forwardTo/{kind}")) {
+            if let Some(name) = element.require("physicalName") {
+                members.push(Member {
+                    element,
+                    address: format!("{kind}://{}", name.text),
+                    selector: None,
+                });
+            }
+        }
+    }
+
+    for element in composite.all("forwardTo/filteredDestination") {
+        let kind = if element.get("topic").is_some() {
+            "topic"
+        } else {
+            "queue"
+        };
+        if let Some(name) = element.require(kind)
+            && let Some(selector) = element.require("selector")
+        {
+            members.push(Member {
+                element,
+                address: format!("{kind}://{}", name.text),
+                selector: Some(selector.text),
+            });
+        }
+    }
+    members
+}
+
+/// Translates each composite destination into one rule per member.
 pub(crate) fn composites(broker: Element<'_>, out: &mut Output<'_>) {
     for (element, kind) in [("compositeQueue", "queue"), ("compositeTopic", "topic")] {
         let path = format!(
@@ -99,47 +145,21 @@ pub(crate) fn composites(broker: Element<'_>, out: &mut Output<'_>) {
                 continue;
             };
             let from = format!("{kind}://{source}");
-            let redirect = !composite.is("forwardOnly", "false");
-            let plain = ["queue", "topic"].into_iter().flat_map(|kind| {
-                let members = composite.all(&format!("forwardTo/{kind}")).into_iter();
-                members.filter_map(move |it| {
-                    Some((
-                        it,
-                        format!("{kind}://{}", it.require("physicalName")?.text),
-                        None,
-                    ))
-                })
-            });
-            let filtered = composite
-                .all("forwardTo/filteredDestination")
-                .into_iter()
-                .filter_map(|it| {
-                    let kind = if it.get("topic").is_some() {
-                        "topic"
-                    } else {
-                        "queue"
-                    };
-                    Some((
-                        it,
-                        format!("{kind}://{}", it.require(kind)?.text),
-                        Some(it.require("selector")?.text),
-                    ))
-                });
-            let members = Vec::from_iter(plain.chain(filtered));
-            let redirect = redirect && members.iter().all(|(_, to, _)| *to != from);
-            for (number, (member, to, selector)) in (1..).zip(members) {
-                let name = format!("{kind}-{source}-{number}");
-                define(
-                    member,
-                    Rule {
-                        name,
-                        from: from.clone(),
-                        to: vec![to],
-                        selector,
-                        redirect,
-                    },
-                    out,
-                );
+
+            // A composite that lists itself as a member keeps its messages.
+            let forward_only = !composite.is("forwardOnly", "false");
+            let members = members(composite);
+            let redirect = forward_only && members.iter().all(|member| member.address != from);
+
+            for (number, member) in (1..).zip(members) {
+                let rule = Rule {
+                    name: format!("{kind}-{source}-{number}"),
+                    from: from.clone(),
+                    to: vec![member.address],
+                    selector: member.selector,
+                    redirect,
+                };
+                define(member.element, rule, out);
             }
         }
     }

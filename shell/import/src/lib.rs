@@ -1,6 +1,12 @@
-//! Translates `activemq.xml` and `broker.xml` into a configuration file and definitions.
+//! Translates the configuration of other brokers into Packhorse's configuration file and
+//! definitions.
 //!
-//! Whatever a translator has not read is listed as omitted. No other file is opened, and a DTD is refused.
+//! [`translate`] takes the `activemq.xml` of Classic or the `broker.xml` of Artemis, and returns a
+//! [`Translation`]. [`rabbitmq::translate`] takes RabbitMQ's `definitions.json`. No other file is
+//! opened, and a DTD is refused.
+//!
+//! Start with `source.rs`. It records what a translator reads, so that everything else is reported
+//! as an [`Omission`].
 
 mod artemis;
 mod classic;
@@ -19,7 +25,8 @@ use std::collections::BTreeMap;
 pub struct Omission {
     /// The line of its element.
     pub line: usize,
-    /// The name of the element, attribute or option. Values are left out, because they may be secret.
+    /// The name of the element, attribute or option. Values are left out, because they may be
+    /// secret.
     pub what: String,
     /// Why, and what to do instead.
     pub reason: String,
@@ -32,7 +39,7 @@ pub struct Translation {
     pub configuration: String,
     /// The input of `packhorse definitions import`.
     pub definitions: String,
-    /// In the order of the file.
+    /// What was not translated, in the order of the file.
     pub omissions: Vec<Omission>,
 }
 
@@ -52,6 +59,7 @@ pub fn translate(
     let document = source::parse(&text)?;
     let source = Source::new(&text, properties);
     let mut output = Output::new(check);
+
     let root = source.element(document.root_element());
     let is_broker = |name: &str| matches!(name, "broker" | "core");
     let brokers = if is_broker(root.name()) {
@@ -69,6 +77,7 @@ pub fn translate(
             ));
         }
     }
+
     let (configuration, definitions) = output.finish();
     Ok(Translation {
         configuration,

@@ -28,7 +28,7 @@ pub(crate) fn integer(text: &str) -> Result<i64, &'static str> {
     text.parse().map_err(|_| "it must be a whole number")
 }
 
-/// Both brokers write -1 for no limit, where this one has 0.
+/// Converts a count. Classic and Artemis write -1 for no limit, where this broker has 0.
 pub(crate) fn count(text: &str) -> Result<Value, &'static str> {
     Ok(integer(text)?.max(0).into())
 }
@@ -59,13 +59,14 @@ pub(crate) fn factor(text: &str) -> Result<Value, &'static str> {
         .map_err(|_| "it must be a number")
 }
 
-/// Both brokers count in powers of 1,024, however the unit is spelled.
+/// Converts a size. Classic and Artemis count in powers of 1,024, however the unit is spelled.
 pub(crate) fn size(text: &str) -> Result<Value, &'static str> {
     let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
     let unit = unit.to_ascii_lowercase();
     let power = ["", "k", "m", "g", "t"]
         .iter()
         .position(|known| *known == unit.trim_end_matches(['b', 'i']));
+
     match (integer(number.trim()), power) {
         (Ok(..0), _) => Ok("none".into()),
         (Ok(number), Some(power)) => Ok(number.saturating_mul(1 << (10 * power)).into()),
@@ -110,11 +111,15 @@ impl<'a> Output<'a> {
         item: &Item<'_>,
         convert: impl Fn(&str) -> Result<Value, &'static str>,
     ) -> Option<Value> {
-        let value = convert(&item.text).map_err(|why| item.omit(why)).ok()?;
-        (self.check)(&format!("{context}\n{key} = {value}\n"))
-            .map_err(|why| item.omit(why))
-            .ok()
-            .map(|()| value)
+        let checked = convert(&item.text).map_err(String::from).and_then(|value| {
+            (self.check)(&format!("{context}\n{key} = {value}\n"))?;
+            Ok(value)
+        });
+
+        if let Err(why) = &checked {
+            item.omit(why);
+        }
+        checked.ok()
     }
 
     pub(crate) fn section(&mut self, name: &'static str) -> &mut Table {
@@ -128,8 +133,8 @@ impl<'a> Output<'a> {
         item: Option<Item<'_>>,
         convert: Convert,
     ) {
-        if let Some(value) =
-            item.and_then(|item| self.checked(&format!("[{section}]"), key, &item, convert))
+        if let Some(item) = item
+            && let Some(value) = self.checked(&format!("[{section}]"), key, &item, convert)
         {
             self.section(section).insert(key.into(), value);
         }
@@ -139,9 +144,10 @@ impl<'a> Output<'a> {
         let mut addresses = self
             .sections
             .get(section)
-            .and_then(|it| it.get("listen")?.as_array().cloned())
+            .and_then(|table| table.get("listen")?.as_array().cloned())
             .unwrap_or_default();
-        addresses.push(url.url().1.into());
+        addresses.push(url.url().address.into());
+
         if let Some(value) = self.checked(&format!("[{section}]"), "listen", url, |_| {
             Ok(addresses.clone().into())
         }) {
@@ -157,23 +163,20 @@ impl<'a> Output<'a> {
         item: Option<Item<'_>>,
         convert: Convert,
     ) -> Option<(String, Value)> {
-        Some((
-            key.into(),
-            self.checked(
-                &format!("[[address]]\nmatch = {}", Value::from(pattern)),
-                key,
-                &item?,
-                convert,
-            )?,
-        ))
+        let context = format!("[[address]]\nmatch = {}", Value::from(pattern));
+        let value = self.checked(&context, key, &item?, convert)?;
+        Some((key.into(), value))
     }
 
     /// Returns whether a pattern has a counterpart. Otherwise its element is listed.
     pub(crate) fn accepts_pattern(element: Element<'_>, pattern: &str) -> bool {
-        let parsed = pattern
-            .split(',')
-            .try_for_each(|part| Pattern::new(part.trim()).map(drop));
-        parsed.map_err(|why| element.omit(why.to_string())).is_ok()
+        for part in pattern.split(',') {
+            if let Err(why) = Pattern::new(part.trim()) {
+                element.omit(why.to_string());
+                return false;
+            }
+        }
+        true
     }
 
     pub(crate) fn put_rule(&mut self, pattern: &str, key: &str, value: impl Into<Value>) {
@@ -185,7 +188,8 @@ impl<'a> Output<'a> {
 
     /// Translates the attribute or child `name` into an address setting.
     ///
-    /// A limit with an unusable value is lifted, because the default or a more general pattern may be stricter.
+    /// A limit with an unusable value is lifted, because the default or a more general pattern may
+    /// be stricter.
     pub(crate) fn rule(
         &mut self,
         pattern: &str,
@@ -205,19 +209,16 @@ impl<'a> Output<'a> {
 
     /// Defines a queue or a topic.
     pub(crate) fn destination(&mut self, kind: &'static str, name: &Item<'_>, mut settings: Table) {
-        match QueueName::new(&name.text) {
-            Err(why) => name.omit(why.to_string()),
-            Ok(_)
-                if name.text.contains([',', '?'])
-                    || name.text.split('.').any(|it| matches!(it, "*" | "#" | ">")) =>
-            {
-                name.omit("a destination's own name cannot have wildcards, commas or options")
-            }
-            Ok(_) => {
-                settings.insert("name".into(), name.text.clone().into());
-                self.define(kind, &name.text, settings);
-            }
+        if let Err(why) = QueueName::new(&name.text) {
+            return name.omit(why.to_string());
         }
+        let is_wildcard = |segment| matches!(segment, "*" | "#" | ">");
+        if name.text.contains([',', '?']) || name.text.split('.').any(is_wildcard) {
+            return name.omit("a destination's own name cannot have wildcards, commas or options");
+        }
+
+        settings.insert("name".into(), name.text.clone().into());
+        self.define(kind, &name.text, settings);
     }
 
     pub(crate) fn define(&mut self, kind: &'static str, identity: &str, fields: Table) {
@@ -233,6 +234,7 @@ impl<'a> Output<'a> {
             .is_some_and(|all| all.contains_key(identity))
     }
 
+    /// Returns the texts of the configuration file and of the definitions.
     pub(crate) fn finish(self) -> (String, String) {
         let sections = self
             .sections
@@ -247,6 +249,7 @@ impl<'a> Output<'a> {
                 Value::from(&**pattern)
             )
         });
+
         let definitions = self.definitions.iter().flat_map(|(kind, all)| {
             all.values()
                 .map(move |table| format!("[[{kind}]]\n{table}"))

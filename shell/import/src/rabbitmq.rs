@@ -48,7 +48,7 @@ fn object(value: &Value) -> Map<String, Value> {
     value.as_object().cloned().unwrap_or_default()
 }
 
-/// The export of a single virtual host does not name it.
+/// Returns the virtual host of an item. The export of a single host does not name it.
 fn host(item: &Value) -> &str {
     item["vhost"].as_str().unwrap_or("/")
 }
@@ -84,6 +84,7 @@ pub fn translate(file: &[u8], check: Check<'_>) -> Result<Translation, String> {
             TRANSLATED.join(", ")
         ));
     }
+
     let mut translator = Translator {
         check,
         result: Translation::default(),
@@ -91,41 +92,50 @@ pub fn translate(file: &[u8], check: Check<'_>) -> Result<Translation, String> {
     };
     translator.hosts(&root);
     let policies = Policies::read(&mut translator, &root);
-    list(&root["queues"])
-        .iter()
-        .for_each(|queue| translator.queue(queue, &policies));
-    list(&root["exchanges"])
-        .iter()
-        .for_each(|exchange| translator.exchange(exchange));
-    list(&root["bindings"])
-        .iter()
-        .for_each(|binding| translator.binding(binding));
-    list(&root["users"])
-        .iter()
-        .for_each(|user| users::translate(&mut translator, &root, user));
-    for (key, items) in root
-        .as_object()
-        .into_iter()
-        .flatten()
-        .filter(|(key, _)| !TRANSLATED.contains(&key.as_str()))
-    {
-        for item in list(items)
-            .iter()
-            .filter(|item| !matches!(text(&item["component"]), "vhost-limits" | "operator_policy"))
-        {
-            let kind = item["component"].as_str().unwrap_or(key);
-            let why = if kind == "shovel" || kind.starts_with("federation") {
-                "define a bridge instead"
-            } else {
-                "it has no counterpart"
-            };
-            translator.omit(&describe(kind, item), why);
-        }
+    for queue in list(&root["queues"]) {
+        translator.queue(queue, &policies);
     }
+    for exchange in list(&root["exchanges"]) {
+        translator.exchange(exchange);
+    }
+
+    // Bindings and permissions refer to the queues and exchanges above.
+    for binding in list(&root["bindings"]) {
+        translator.binding(binding);
+    }
+    for user in list(&root["users"]) {
+        users::translate(&mut translator, &root, user);
+    }
+
+    translator.omit_untranslated(&root);
     Ok(translator.result)
 }
 
 impl Translator<'_> {
+    /// Reports the items of the lists that have no translation.
+    fn omit_untranslated(&mut self, root: &Value) {
+        for (key, items) in root.as_object().into_iter().flatten() {
+            if TRANSLATED.contains(&key.as_str()) {
+                continue;
+            }
+
+            for item in list(items) {
+                let kind = match item["component"].as_str() {
+                    // These parameters are translated with the hosts and the policies.
+                    Some("vhost-limits" | "operator_policy") => continue,
+                    Some(component) => component,
+                    None => key,
+                };
+                let why = if kind == "shovel" || kind.starts_with("federation") {
+                    "define a bridge instead"
+                } else {
+                    "it has no counterpart"
+                };
+                self.omit(&describe(kind, item), why);
+            }
+        }
+    }
+
     fn omit(&mut self, what: &str, why: &str) {
         self.result.omissions.push(format!("{what}: {why}"));
     }
@@ -146,7 +156,8 @@ impl Translator<'_> {
         Ok(table)
     }
 
-    /// Returns whether the name would put a queue or an exchange into another virtual host, and if so lists it.
+    /// Returns whether the name would put a queue or an exchange into another virtual host, and if
+    /// so lists it.
     fn leaves_host(&mut self, kind: &str, item: &Value) -> bool {
         let leaves = split_host(&full_name(item, "name")).0 != host_prefix(host(item));
         if leaves {
@@ -163,6 +174,7 @@ impl Translator<'_> {
         if self.defined.contains(&(kind, identity.clone())) {
             return self.omit(what, "it is repeated");
         }
+
         match self.checked_table(kind, fields) {
             Ok(table) if table.contains('\u{fffd}') => self.omit(what, "it must be UTF-8"),
             Ok(table) => {
@@ -178,24 +190,26 @@ impl Translator<'_> {
             .iter()
             .flat_map(|key| list(&root[key]))
             .map(host);
-        for name in BTreeSet::from_iter(
-            list(&root["vhosts"])
-                .iter()
-                .map(|it| text(&it["name"]))
-                .chain(named),
-        ) {
+        let declared = list(&root["vhosts"])
+            .iter()
+            .map(|vhost| text(&vhost["name"]));
+
+        for name in BTreeSet::from_iter(declared.chain(named)) {
             let own = list(&root["vhosts"])
                 .iter()
-                .filter(|it| it["name"] == name)
-                .map(|it| &it["limits"]);
-            let parameters = list(&root["parameters"])
-                .iter()
-                .filter(|it| it["component"] == "vhost-limits" && host(it) == name);
-            let limits = Vec::from_iter(own.chain(parameters.map(|it| &it["value"])));
-            let [connections, queues] = ["max-connections", "max-queues"]
-                .map(|key| limits.iter().find_map(|it| it[key].as_u64()));
-            let fields =
-                json!({ "name": name, "max_connections": connections, "max_queues": queues });
+                .filter(|vhost| vhost["name"] == name)
+                .map(|vhost| &vhost["limits"]);
+            let parameters = list(&root["parameters"]).iter().filter(|parameter| {
+                parameter["component"] == "vhost-limits" && host(parameter) == name
+            });
+            let limits = Vec::from_iter(own.chain(parameters.map(|parameter| &parameter["value"])));
+            let limit = |key: &str| limits.iter().find_map(|limits| limits[key].as_u64());
+
+            let fields = json!({
+                "name": name,
+                "max_connections": limit("max-connections"),
+                "max_queues": limit("max-queues"),
+            });
             self.define("vhost", name.into(), &format!("vhost {name:?}"), &fields);
         }
     }
@@ -227,7 +241,11 @@ impl Translator<'_> {
         }
 
         let name = full_name(queue, "name");
-        let declaration = json!({ "durable": queue["durable"] != false, "auto_delete": queue["auto_delete"] == true, "arguments": arguments });
+        let declaration = json!({
+            "durable": queue["durable"] != false,
+            "auto_delete": queue["auto_delete"] == true,
+            "arguments": arguments,
+        });
         let mut fields = json!({ "name": format!("queue://{name}"), "declaration": declaration });
 
         // A key of a policy that cannot apply must not cost the whole queue.
@@ -257,47 +275,58 @@ impl Translator<'_> {
         {
             return;
         }
+
         for key in object(arguments)
             .keys()
             .filter(|key| !matches!(key.as_str(), "alternate-exchange" | "x-delayed-type"))
         {
             self.omit(&what, &format!("its argument {key} is left out"));
         }
+
+        let alternate = arguments["alternate-exchange"]
+            .as_str()
+            .map(|other| host_prefix(host(exchange)) + other);
         let fields = json!({
-            "name": name, "type": if delayed { &arguments["x-delayed-type"] } else { &exchange["type"] }, "delayed": delayed,
-            "durable": exchange["durable"], "auto_delete": exchange["auto_delete"], "internal": exchange["internal"],
-            "alternate": arguments["alternate-exchange"].as_str().map(|other| host_prefix(host(exchange)) + other),
+            "name": name,
+            "type": if delayed { &arguments["x-delayed-type"] } else { &exchange["type"] },
+            "delayed": delayed,
+            "durable": exchange["durable"],
+            "auto_delete": exchange["auto_delete"],
+            "internal": exchange["internal"],
+            "alternate": alternate,
         });
         self.define("exchange", name, &what, &fields);
     }
 
     fn binding(&mut self, binding: &Value) {
-        let [source, destination] =
-            ["source", "destination"].map(|field| full_name(binding, field));
+        let source = full_name(binding, "source");
+        let destination = full_name(binding, "destination");
         let kind = if binding["destination_type"] == "exchange" {
             "exchange"
         } else {
             "queue"
         };
         let what = format!("binding from {source:?} to {destination:?}");
-        let is_missing = |(kind, name): &(&'static str, &String)| {
-            !(*kind == "exchange" && users::PREDEFINED.contains(&split_host(name).1)
-                || self.defined.contains(&(kind, (*name).clone())))
-        };
-        if let Some((kind, name)) = [("exchange", &source), (kind, &destination)]
-            .into_iter()
-            .find(is_missing)
-        {
-            return self.omit(&what, &format!("{kind} {name:?} is not imported"));
+
+        for (kind, name) in [("exchange", &source), (kind, &destination)] {
+            let is_predefined =
+                kind == "exchange" && users::PREDEFINED.contains(&split_host(name).1);
+            if !is_predefined && !self.defined.contains(&(kind, name.clone())) {
+                return self.omit(&what, &format!("{kind} {name:?} is not imported"));
+            }
         }
+
         let mut arguments = object(&binding["arguments"]);
         // TOML has no null. This is the encoded void value, which asks only that the header exists.
-        arguments
-            .values_mut()
-            .filter(|value| value.is_null())
-            .for_each(|value| *value = json!({ "base64": "Vg==" }));
+        for value in arguments.values_mut().filter(|value| value.is_null()) {
+            *value = json!({ "base64": "Vg==" });
+        }
+
         let fields = json!({
-            "source": source, "destination": destination, "to_exchange": kind == "exchange", "key": text(&binding["routing_key"]),
+            "source": source,
+            "destination": destination,
+            "to_exchange": kind == "exchange",
+            "key": text(&binding["routing_key"]),
             "arguments": arguments,
         });
         self.define("binding", fields.to_string(), &what, &fields);

@@ -14,10 +14,9 @@ pub(crate) fn decode(file: &[u8]) -> Result<String, String> {
         .trim_start()
         .strip_prefix("<?xml")
         .and_then(|rest| rest.split("?>").next());
-    let encoding = match (
-        file,
-        declaration.and_then(|text| text.split_once("encoding")?.1.split(['"', '\'']).nth(1)),
-    ) {
+    let declared =
+        declaration.and_then(|text| text.split_once("encoding")?.1.split(['"', '\'']).nth(1));
+    let encoding = match (file, declared) {
         ([b'<', 0, ..], _) => UTF_16LE,
         ([0, b'<', ..], _) => UTF_16BE,
         // A declaration that reads as ASCII is not in UTF-16, whatever it says.
@@ -26,20 +25,18 @@ pub(crate) fn decode(file: &[u8]) -> Result<String, String> {
             .output_encoding(),
         _ => UTF_8,
     };
+
     // Bytes of another encoding are harmless in comments. A value that has them is omitted.
-    let text = encoding
-        .decode(file)
-        .0
-        .replace("\r\n", "\n")
-        .replace('\r', "\n");
-    // Blank lines before the declaration are not XML, so the declaration goes.
-    match (
-        text.trim_start().starts_with("<?xml"),
-        text.split_once("?>"),
-    ) {
-        (true, Some((before, rest))) => Ok(before.matches('\n').chain([rest]).collect()),
-        _ => Ok(text),
+    let (text, ..) = encoding.decode(file);
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+
+    // XML allows no blank lines before the declaration, so remove it but keep the line numbers.
+    if text.trim_start().starts_with("<?xml")
+        && let Some((before, rest)) = text.split_once("?>")
+    {
+        return Ok(before.matches('\n').chain([rest]).collect());
     }
+    Ok(text)
 }
 
 pub(crate) fn parse(text: &str) -> Result<Document<'_>, String> {
@@ -54,7 +51,8 @@ pub(crate) fn parse(text: &str) -> Result<Document<'_>, String> {
 pub(crate) struct Source<'a> {
     properties: &'a BTreeMap<String, String>,
     line_ends: Vec<usize>,
-    /// Elements with an empty name, and their attributes.
+    /// What has been read, by node id and attribute name. The empty name stands for the element
+    /// itself.
     read: RefCell<BTreeSet<(u32, &'static str)>>,
     omitted_whole: RefCell<BTreeSet<u32>>,
     omissions: RefCell<BTreeSet<Omission>>,
@@ -62,13 +60,12 @@ pub(crate) struct Source<'a> {
 
 impl<'a> Source<'a> {
     pub(crate) fn new(text: &str, properties: &'a BTreeMap<String, String>) -> Source<'a> {
-        let (read, omitted_whole, omissions) = Default::default();
         Source {
             properties,
             line_ends: text.match_indices('\n').map(|(at, _)| at).collect(),
-            read,
-            omitted_whole,
-            omissions,
+            read: RefCell::default(),
+            omitted_whole: RefCell::default(),
+            omissions: RefCell::default(),
         }
     }
 
@@ -77,6 +74,7 @@ impl<'a> Source<'a> {
         Element { source: self, node }
     }
 
+    /// Returns the explicit omissions, and one for each element and attribute that was never read.
     pub(crate) fn omissions(&'a self, root: Node<'a, 'a>) -> Vec<Omission> {
         let read = self.read.borrow();
         let mut nodes = vec![root];
@@ -88,26 +86,26 @@ impl<'a> Source<'a> {
             } else if !self.omitted_whole.borrow().contains(&id) {
                 let names = node
                     .attributes()
-                    .filter(|it| it.namespace().is_none())
-                    .map(|it| it.name());
+                    .filter(|attribute| attribute.namespace().is_none())
+                    .map(|attribute| attribute.name());
                 let is_read = |name: &&str| {
                     read.range((id, "")..(id + 1, ""))
                         .any(|(_, known)| known == name)
                 };
-                names
-                    .filter(|name| !is_read(name))
-                    .for_each(|name| element.omit_part(name, reasons::of(name)));
+                for name in names.filter(|name| !is_read(name)) {
+                    element.omit_part(name, reasons::of(name));
+                }
                 nodes.extend(node.children().filter(Node::is_element));
             }
         }
         self.omissions.take().into_iter().collect()
     }
 
+    /// Replaces the placeholders `${name}` and `${name:default}`.
     fn expand(&self, mut text: &str) -> Result<String, String> {
         let mut out = String::new();
-        while let Some((before, (inside, after))) = text
-            .split_once("${")
-            .and_then(|(a, b)| Some((a, b.split_once('}')?)))
+        while let Some((before, rest)) = text.split_once("${")
+            && let Some((inside, after)) = rest.split_once('}')
         {
             let (name, default) = inside
                 .split_once(':')
@@ -116,16 +114,19 @@ impl<'a> Source<'a> {
                 .properties
                 .get(name)
                 .map(String::as_str)
-                .or(default.filter(|it| !it.contains("${")));
-            out.extend([
-                before,
-                value.ok_or(format!(
+                .or(default.filter(|default| !default.contains("${")));
+            let Some(value) = value else {
+                return Err(format!(
                     "the placeholder has no value; pass --define {name}=VALUE"
-                ))?,
-            ]);
+                ));
+            };
+
+            out.push_str(before);
+            out.push_str(value);
             text = after;
         }
         out.push_str(text);
+
         if out.contains(char::REPLACEMENT_CHARACTER) {
             Err("the value is not in the file's encoding".into())
         } else {
@@ -147,6 +148,13 @@ pub(crate) struct Item<'a> {
     name: String,
 }
 
+/// The URL of a listener.
+pub(crate) struct Url<'t, 'a> {
+    pub(crate) scheme: &'t str,
+    pub(crate) address: &'t str,
+    pub(crate) options: BTreeMap<&'t str, Item<'a>>,
+}
+
 impl<'a> Element<'a> {
     pub(crate) fn name(self) -> &'a str {
         self.node.tag_name().name()
@@ -164,28 +172,23 @@ impl<'a> Element<'a> {
     }
 
     fn item(self, name: &str, text: &str) -> Option<Item<'a>> {
-        let text = self
-            .source
-            .expand(text.trim())
-            .map_err(|why| self.omit_part(name, why))
-            .ok()?;
-        Some(Item {
-            text,
-            owner: self,
-            name: name.into(),
-        })
+        match self.source.expand(text.trim()) {
+            Ok(text) => Some(Item {
+                text,
+                owner: self,
+                name: name.into(),
+            }),
+            Err(why) => {
+                self.omit_part(name, why);
+                None
+            }
+        }
     }
 
     pub(crate) fn text(self) -> Option<Item<'a>> {
-        self.item(
-            "",
-            &String::from_iter(
-                self.node
-                    .children()
-                    .filter(Node::is_text)
-                    .filter_map(|node| node.text()),
-            ),
-        )
+        let parts = self.node.children().filter(Node::is_text);
+        let text: String = parts.filter_map(|node| node.text()).collect();
+        self.item("", &text)
     }
 
     /// Returns an attribute, or else the text of a child.
@@ -209,7 +212,8 @@ impl<'a> Element<'a> {
                 .any(|node| node.tag_name().name() == name)
     }
 
-    /// Returns a whole number, or `default` if it is absent. One that is unusable is listed, and gives `None`.
+    /// Returns a whole number, or `default` if it is absent. One that is unusable is listed, and
+    /// gives `None`.
     pub(crate) fn number(self, name: &'static str, default: i64) -> Option<i64> {
         if !self.has(name) {
             return Some(default);
@@ -221,10 +225,11 @@ impl<'a> Element<'a> {
 
     /// As [`Element::get`], for a value without which the whole element is omitted.
     pub(crate) fn require(self, name: &'static str) -> Option<Item<'a>> {
-        self.get(name).or_else(|| {
+        let item = self.get(name);
+        if item.is_none() {
             self.omit(format!("it has no usable {name}"));
-            None
-        })
+        }
+        item
     }
 
     pub(crate) fn is(self, name: &'static str, value: &str) -> bool {
@@ -234,10 +239,11 @@ impl<'a> Element<'a> {
 
     /// Accepts a setting that says what the broker does anyway.
     pub(crate) fn expect(self, name: &'static str, value: &str) {
-        self.get(name)
-            .filter(|item| !item.text.eq_ignore_ascii_case(value))
-            .iter()
-            .for_each(|item| item.omit(reasons::of(name)));
+        if let Some(item) = self.get(name)
+            && !item.text.eq_ignore_ascii_case(value)
+        {
+            item.omit(reasons::of(name));
+        }
     }
 
     pub(crate) fn omit(self, reason: impl Into<String>) {
@@ -249,11 +255,8 @@ impl<'a> Element<'a> {
     }
 
     pub(crate) fn omit_part(self, part: &str, reason: impl Into<String>) {
-        let line = self
-            .source
-            .line_ends
-            .partition_point(|end| *end < self.node.range().start)
-            + 1;
+        let start = self.node.range().start;
+        let line = 1 + self.source.line_ends.partition_point(|end| *end < start);
         let what = format!("<{}> {part}", self.name()).trim_end().into();
         self.source.omissions.borrow_mut().insert(Omission {
             line,
@@ -269,22 +272,26 @@ impl<'a> Item<'a> {
     }
 
     /// Splits a URL into its scheme, its address and its options.
-    pub(crate) fn url(&self) -> (&str, &str, BTreeMap<&str, Item<'a>>) {
+    pub(crate) fn url(&self) -> Url<'_, 'a> {
         let (start, query) = self.text.split_once('?').unwrap_or((&self.text, ""));
         let (scheme, address) = start.split_once("://").unwrap_or((start, ""));
         let pairs = query
             .split(['&', ';'])
             .filter_map(|pair| pair.trim().split_once('='));
-        let options = pairs.map(|(name, text)| {
-            (
-                name,
-                Item {
-                    text: text.into(),
-                    owner: self.owner,
-                    name: name.into(),
-                },
-            )
-        });
-        (scheme, address.trim_end_matches('/'), options.collect())
+
+        let mut options = BTreeMap::new();
+        for (name, text) in pairs {
+            let option = Item {
+                text: text.into(),
+                owner: self.owner,
+                name: name.into(),
+            };
+            options.insert(name, option);
+        }
+        Url {
+            scheme,
+            address: address.trim_end_matches('/'),
+            options,
+        }
     }
 }

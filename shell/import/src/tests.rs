@@ -15,7 +15,7 @@ fn omitted(translation: &Translation) -> Vec<(usize, &str)> {
     translation
         .omissions
         .iter()
-        .map(|it| (it.line, &*it.what))
+        .map(|omission| (omission.line, &*omission.what))
         .collect()
 }
 
@@ -28,6 +28,7 @@ fn a_classic_policy_inherits_nothing_and_no_secret_is_listed() {
         <transportConnector uri="nio://[${host}]:${port:7}?password=secret"/><transportConnector uri="ssl://x:1"/>
         </transportConnectors></broker></beans>"#)
     .unwrap();
+
     let expected = toml! {
         openwire = { listen = ["[::1]:7"] }
         queues = { dead_letter = "ActiveMQ.DLQ", expiry = "ActiveMQ.DLQ", delivery_limit = 0 }
@@ -38,6 +39,7 @@ fn a_classic_policy_inherits_nothing_and_no_secret_is_listed() {
         translation.configuration.parse::<Table>().unwrap(),
         expected
     );
+
     let broker = [(1, "<broker> brokerName")];
     let rest = [
         (2, "<policyEntry> memoryLimit"),
@@ -56,6 +58,7 @@ fn a_size_limits_an_artemis_queue_only_without_paging() {
         <address-setting match="a"><address-full-policy>FAIL</address-full-policy></address-setting>
         </address-settings><diverts><divert/></diverts></core>"##)
     .unwrap();
+
     let expected = toml! { address = [{ "match" = "#", max_bytes = "none" }, { "match" = "a", max_bytes = 10240, full = "reject" }] };
     assert_eq!(
         (
@@ -87,13 +90,16 @@ fn encodings_and_line_ends_do_not_change_the_result() {
             .flat_map(u16::to_le_bytes)
             .collect(),
     ];
+
     for file in files {
         let translation = run(&file).unwrap();
         assert_eq!(
             (&*translation.configuration, omitted(&translation)),
             ("[broker]\nname = \"é\"\n", vec![(3, "<x>")])
         );
-        (0..file.len()).for_each(|end| fuzz(&file[..end]));
+        for end in 0..file.len() {
+            fuzz(&file[..end]);
+        }
     }
 }
 
@@ -119,6 +125,7 @@ fn diverts_and_composites_become_forwarding_rules() {
     let composite = r#"<broker><destinationInterceptors><virtualDestinationInterceptor><virtualDestinations>
         <compositeQueue name="a"><forwardTo><filteredDestination selector="x = 1" queue="b"/></forwardTo></compositeQueue>
         </virtualDestinations></virtualDestinationInterceptor></destinationInterceptors></broker>"#;
+
     for file in [divert, composite] {
         let definitions = run(file).unwrap().definitions.parse::<Table>().unwrap();
         let mut rule = definitions["forward"][0].as_table().unwrap().clone();

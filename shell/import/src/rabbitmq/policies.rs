@@ -4,7 +4,8 @@ use super::{Translator, describe, host, list, object, text};
 use regex_lite::Regex;
 use serde_json::{Map, Value};
 
-/// The keys of a policy that are also arguments of a queue. A routing key follows its exchange, which it needs.
+/// The keys of a policy that are also arguments of a queue. A routing key follows its exchange,
+/// which it needs.
 const QUEUE_KEYS: [&str; 9] = [
     "message-ttl",
     "expires",
@@ -75,7 +76,7 @@ struct Policy<'v> {
     apply_to: &'v str,
     priority: i64,
     definition: Map<String, Value>,
-    /// It mirrors classic queues, which only RabbitMQ 3 does.
+    /// Whether the policy mirrors classic queues, which only RabbitMQ 3 does.
     mirrors: bool,
 }
 
@@ -130,12 +131,16 @@ impl<'v> Policy<'v> {
         } else {
             NOT_FOR_CLASSIC
         };
+        let has_unsupported_key = unsupported
+            .iter()
+            .chain(ONLY_FOR_STREAMS)
+            .any(|key| self.definition.contains_key(*key));
+        let applies_to_kind =
+            matches!(self.apply_to, "all" | "queues") || self.apply_to.starts_with(kind);
+
         self.host == host(queue)
-            && (matches!(self.apply_to, "all" | "queues") || self.apply_to.starts_with(kind))
-            && !unsupported
-                .iter()
-                .chain(ONLY_FOR_STREAMS)
-                .any(|key| self.definition.contains_key(*key))
+            && applies_to_kind
+            && !has_unsupported_key
             && !(self.mirrors && kind == "quorum")
             && self
                 .pattern
@@ -158,7 +163,8 @@ fn definition_for(policies: &[Policy<'_>], queue: &Value, kind: &str) -> Map<Str
         return first.definition.clone();
     }
 
-    // Any of them may apply, and may raise the default limit of a quorum queue.
+    // The top policy's pattern is unsupported, so any candidate may apply and raise the default
+    // delivery limit of a quorum queue.
     let mut definition = Map::new();
     if candidates
         .iter()

@@ -1,4 +1,5 @@
-//! Users and their permissions. A regular expression that no pattern can express grants less, never more.
+//! Users and their permissions. A regular expression that no pattern can express grants less, never
+//! more.
 
 use super::{Translator, host, list, text};
 use packhorse_model::{Pattern, host_prefix, split_host};
@@ -18,14 +19,14 @@ const DEFAULT_EXCHANGE: &str = "amq.default";
 const FIELDS: [&str; 3] = ["configure", "write", "read"];
 
 pub(super) fn translate(translator: &mut Translator<'_>, root: &Value, user: &Value) {
-    let (name, what) = (
-        text(&user["name"]),
-        format!("user {:?}", text(&user["name"])),
-    );
+    let name = text(&user["name"]);
+    let what = format!("user {name:?}");
     if name == "guest" {
         return translator
             .omit(&what, "RabbitMQ admits it only on loopback; `packhorse user add guest` admits it from anywhere");
     }
+
+    // The tags are either a list or one comma-separated string.
     let mut tags = Vec::from_iter(
         list(&user["tags"])
             .iter()
@@ -34,7 +35,12 @@ pub(super) fn translate(translator: &mut Translator<'_>, root: &Value, user: &Va
             .map(str::trim),
     );
     tags.retain(|tag| !matches!(*tag, "" | "management"));
-    let mut fields = json!({ "name": name, "password": user["password"], "max_connections": user["limits"]["max-connections"].as_u64() });
+
+    let mut fields = json!({
+        "name": name,
+        "password": user["password"],
+        "max_connections": user["limits"]["max-connections"].as_u64(),
+    });
     match text(&user["password_hash"]) {
         "" => {}
         _ if text(&user["hashing_algorithm"]).ends_with("md5") => {
@@ -78,7 +84,8 @@ fn grants(translator: &mut Translator<'_>, root: &Value, permission: &Value) -> 
     let mut grants = Vec::new();
     let topics = list(&root["topic_permissions"])
         .iter()
-        .filter(|it| it["user"] == permission["user"] && host(it) == host(permission));
+        .filter(|topic| topic["user"] == permission["user"] && host(topic) == host(permission));
+
     for field in FIELDS
         .into_iter()
         .filter(|field| !matches!(text(&permission[field]), "" | "^$"))
@@ -88,8 +95,9 @@ fn grants(translator: &mut Translator<'_>, root: &Value, permission: &Value) -> 
             text(&permission["user"]),
             host(permission)
         );
-        let is_limited = |it: &&Value| {
-            it[field]
+
+        let is_limited = |topic: &&Value| {
+            topic[field]
                 .as_str()
                 .is_some_and(|keys| exact_pattern(keys).as_deref() != Some("#"))
         };
@@ -97,16 +105,15 @@ fn grants(translator: &mut Translator<'_>, root: &Value, permission: &Value) -> 
             topics
                 .clone()
                 .filter(is_limited)
-                .map(|it| text(&it["exchange"])),
+                .map(|topic| text(&topic["exchange"])),
         );
-        withheld.iter().for_each(|name| {
-            translator.omit(
-                &what,
-                &format!(
-                    "exchange {name:?} is left out, because rights cannot depend on routing keys"
-                ),
-            )
-        });
+        for name in &withheld {
+            let why = format!(
+                "exchange {name:?} is left out, because rights cannot depend on routing keys"
+            );
+            translator.omit(&what, &why);
+        }
+
         let expression = text(&permission[field]);
         let regex = match Regex::new(expression) {
             Ok(regex) => regex,
@@ -129,7 +136,8 @@ fn grants(translator: &mut Translator<'_>, root: &Value, permission: &Value) -> 
             }
         };
 
-        // Only `write` on the default exchange lets a client send to a queue by its name, and then to every queue.
+        // Only `write` on the default exchange lets a client send to a queue by its name, and then
+        // to every queue.
         let sends_to_queues = field == "write" && regex.is_match(DEFAULT_EXCHANGE);
         if sends_to_queues
             && !names
@@ -155,7 +163,8 @@ fn grants(translator: &mut Translator<'_>, root: &Value, permission: &Value) -> 
     grants
 }
 
-/// Returns the names of the queues and exchanges in the host with this prefix, except those that read as wildcards.
+/// Returns the names of the queues and exchanges in the host with this prefix, except those that
+/// read as wildcards.
 fn defined_names(translator: &Translator<'_>, prefix: &str) -> Vec<String> {
     let mut names = Vec::from(PREDEFINED.map(String::from));
     for (kind, full_name) in &translator.defined {
@@ -178,11 +187,13 @@ fn exact_pattern(expression: &str) -> Option<String> {
     if let Some("" | "^") = open {
         return Some("#".into());
     }
+
     let rest = open.unwrap_or(expression).strip_prefix('^')?;
-    let (name, tail) = rest
-        .strip_suffix(r"\.")
-        .zip(Some(".*.#"))
-        .or(rest.strip_suffix('$').zip(Some("")))?;
+    let (name, tail) = match rest.strip_suffix(r"\.") {
+        Some(prefix) => (prefix, ".*.#"),
+        None => (rest.strip_suffix('$')?, ""),
+    };
+
     let is_literal = name.split(r"\.").all(|part| {
         !part.is_empty()
             && part
@@ -212,7 +223,7 @@ mod tests {
         assert!(
             ["^a.*", r"a\..*", "^a.b$", "^(a|b)$", r"^a\.*", ""]
                 .iter()
-                .all(|it| exact_pattern(it).is_none())
+                .all(|expression| exact_pattern(expression).is_none())
         );
     }
 }
