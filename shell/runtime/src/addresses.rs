@@ -21,7 +21,8 @@ pub(crate) fn target(text: &str) -> Result<QueueName, String> {
     }
 }
 
-/// Parses the value of the key `address` in the file `text`. `place` turns an offset into an origin.
+/// Parses the value of the key `address` in the file `text`. `place` turns an offset into an
+/// origin.
 pub(crate) fn parse(
     tables: &Spanned<DeValue<'_>>,
     text: &str,
@@ -37,12 +38,14 @@ pub(crate) fn parse(
     let DeValue::Array(list) = tables.get_ref() else {
         return Err(malformed(tables.span().start));
     };
+
     let mut rules = Vec::new();
     for table in list.iter() {
         let start = table.span().start;
         let DeValue::Table(keys) = table.get_ref() else {
             return Err(malformed(start));
         };
+
         let parsed = parse_rules(keys, text, start, |at, caution| {
             warn(format!("{}: {caution}", place(at)))
         });
@@ -62,11 +65,13 @@ fn parse_rules(
     let mut pattern = None;
     let mut settings = PolicyPatch::default();
     let mut topics_only = false;
+
     for (key, value) in keys {
         let at = key.span().start;
         let key = key.get_ref().as_ref();
         let written = &text[value.span()];
         let invalid = |rule: String| (at, format!("address.{key} = {written:.60}: {rule}"));
+
         if key.replace('-', "_") == "topics_only" {
             topics_only = value
                 .get_ref()
@@ -74,18 +79,22 @@ fn parse_rules(
                 .ok_or_else(|| invalid("must be true or false".into()))?;
             continue;
         }
-        let is_pattern = ["match", "pattern", "name"].contains(&key);
-        let setting = (!is_pattern)
-            .then(|| find_address_setting(key))
-            .transpose()
-            .map_err(|why| (at, why))?;
-        if setting.map_or(pattern.is_some(), |setting| {
-            settings.get(setting.name).is_some()
-        }) {
+
+        // `None` stands for the key that holds the pattern.
+        let setting = match key {
+            "match" | "pattern" | "name" => None,
+            _ => Some(find_address_setting(key).map_err(|why| (at, why))?),
+        };
+        let is_repeated = match setting {
+            Some(setting) => settings.get(setting.name).is_some(),
+            None => pattern.is_some(),
+        };
+        if is_repeated {
             return Err(invalid(
                 "this table already sets it under another name".into(),
             ));
         }
+
         let is_name = setting.is_none_or(|setting| {
             matches!(
                 setting.kind,
@@ -97,28 +106,20 @@ fn parse_rules(
             _ if is_name => return Err(invalid("must be a string".into())),
             other => other.map_or_else(|| written.into(), |value| value.to_string()),
         };
-        if let Some(caution) = setting.map_or_else(
-            || name_caution(&value),
-            |setting| setting_caution(setting, key, &value),
-        ) {
+
+        let caution = match setting {
+            Some(setting) => setting_caution(setting, key, &value),
+            None => name_caution(&value),
+        };
+        if let Some(caution) = caution {
             warn(at, format!("address.{key} = {written:.60}: {caution}"));
         }
+
         let Some(setting) = setting else {
-            let items = value.split(',').map(|item| {
-                if value.contains(',') {
-                    item.trim()
-                } else {
-                    item
-                }
-            });
-            pattern = Some(
-                items
-                    .map(parse_pattern)
-                    .collect::<Result<Vec<_>, _>>()
-                    .map_err(invalid)?,
-            );
+            pattern = Some(parse_patterns(&value).map_err(invalid)?);
             continue;
         };
+
         let value = match setting.kind {
             SettingKind::Queue => target(&value).map(|name| name.to_string()),
             _ => parse_address_setting(setting, &value),
@@ -127,6 +128,7 @@ fn parse_rules(
             .and_then(|value| settings.set(setting.name, &value))
             .map_err(invalid)?;
     }
+
     let pattern = pattern.ok_or((
         start,
         "[[address]] needs a pattern, such as match = \"orders.#\"".to_string(),
@@ -137,6 +139,15 @@ fn parse_rules(
         rule
     };
     Ok(pattern.into_iter().map(rule).collect())
+}
+
+/// Parses one pattern as it is written, or a comma-separated list whose items are trimmed.
+fn parse_patterns(text: &str) -> Result<Vec<Pattern>, String> {
+    if text.contains(',') {
+        text.split(',').map(str::trim).map(parse_pattern).collect()
+    } else {
+        Ok(vec![parse_pattern(text)?])
+    }
 }
 
 fn parse_pattern(text: &str) -> Result<Pattern, String> {
@@ -165,12 +176,12 @@ impl Reloadable for Reload {
         let command = Command::Settings(SettingsCommand::SetRules(rules(settings)));
         // The gateway never issues id 0, and so drops the replies.
         Ok(Box::new(move || {
-            shards.iter().for_each(|shard| {
+            for shard in shards.iter() {
                 shard.post(Post::Admin {
                     id: 0,
                     command: command.clone(),
-                })
-            })
+                });
+            }
         }))
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 /// How often to call [`release_free_memory`].
 pub(crate) const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns the pages that have been free for a second to the system. By itself, mimalloc does that only while the
-/// process allocates, so an idle broker would stay at its last peak.
+/// Returns the pages that have been free for a second to the system. By itself, mimalloc does that
+/// only while the process allocates, so an idle broker would stay at its last peak.
 pub(crate) fn release_free_memory() {
     collect(false);
 }

@@ -19,19 +19,21 @@ use std::time::{Duration, Instant};
 
 /// A store that the broker can serve from; see [`serve_from`](crate::serve_from).
 ///
-/// `open`, `shutdown` and `drop` may block for any length of time: the runtime still honors signals and its shutdown
-/// timeout. A backend that is dropped without `shutdown` must keep everything that it reported durable.
+/// `open`, `shutdown` and `drop` may block for any length of time: the runtime still honors signals
+/// and its shutdown timeout. A backend that is dropped without `shutdown` must keep everything that
+/// it reported durable.
 pub trait Backend: Send + 'static {
     /// What a shard's thread needs in order to create its store.
     type Handle: Send + 'static;
     /// One shard's store. It never leaves the shard's thread.
     type Store: Store;
 
-    /// Returns the most file descriptors that the backend will hold, given the limit of the process. Connections are
-    /// refused before they can use these.
+    /// Returns the most file descriptors that the backend will hold, given the limit of the
+    /// process. Connections are refused before they can use these.
     fn descriptor_budget(&self, limit: u64) -> u64;
 
-    /// Checks that the store can be used, before users are loaded and HTTP is served. It may block as well.
+    /// Checks that the store can be used, before users are loaded and HTTP is served. It may block
+    /// as well.
     ///
     /// # Errors
     /// Why the process must exit.
@@ -39,7 +41,8 @@ pub trait Backend: Send + 'static {
         Ok(())
     }
 
-    /// Opens and recovers the store. Meanwhile HTTP reports that the broker is not ready, and AMQP is not served.
+    /// Opens and recovers the store. Meanwhile HTTP reports that the broker is not ready, and AMQP
+    /// is not served.
     ///
     /// # Errors
     /// Why the process must exit.
@@ -77,7 +80,8 @@ pub struct Opened<H> {
 }
 
 impl<H> Opened<H> {
-    /// Takes the store's identity, the number of recovered messages, and one handle per shard in shard order.
+    /// Takes the store's identity, the number of recovered messages, and one handle per shard in
+    /// shard order.
     pub fn new(broker: BrokerId, messages: u64, handles: Vec<H>) -> Opened<H> {
         Opened {
             broker,
@@ -118,17 +122,20 @@ impl OpenContext<'_> {
         self.origin
     }
 
-    /// Returns the function to call, from any thread, whenever [`Store::poll`] has something new for a shard.
+    /// Returns the function to call, from any thread, whenever [`Store::poll`] has something new
+    /// for a shard.
     pub fn waker(&self) -> Arc<dyn Fn(ShardId) + Send + Sync> {
         let mailboxes = Arc::clone(&self.services.mailboxes);
         Arc::new(move |shard| mailboxes[usize::from(shard.0)].wake())
     }
 
-    /// Waits up to `timeout` and returns whether a signal has canceled the start. A backend that retries pauses here.
+    /// Waits up to `timeout` and returns whether a signal has canceled the start. A backend that
+    /// retries pauses here.
     pub fn wait_canceled(&self, timeout: Duration) -> bool {
         // No shard runs yet, so every event is a request to stop.
-        self.canceled
-            .set(self.canceled.get() || self.events.recv_timeout(timeout).is_ok());
+        if !self.canceled.get() && self.events.recv_timeout(timeout).is_ok() {
+            self.canceled.set(true);
+        }
         self.canceled.get()
     }
 }

@@ -1,4 +1,5 @@
-//! The `[[bridge]]` tables of the configuration file. They have the fields of the HTTP API, and `password_file`.
+//! The `[[bridge]]` tables of the configuration file. They have the fields of the HTTP API, and
+//! `password_file`.
 
 use crate::load::{Mistake, Origin};
 use crate::network::load_tls;
@@ -28,6 +29,7 @@ pub(crate) fn parse(
             place(tables.span().start)
         )));
     };
+
     let mut bridges: Vec<BridgeTable> = Vec::new();
     for table in list.iter() {
         let origin = place(table.span().start);
@@ -42,6 +44,7 @@ pub(crate) fn parse(
                 bridge.name, first.origin
             )));
         }
+
         bridges.push(BridgeTable {
             bridge,
             origin,
@@ -55,6 +58,7 @@ fn parse_one(table: &DeValue<'_>) -> Result<(Bridge, Option<String>), String> {
     let DeValue::Table(keys) = table else {
         return Err("each bridge must start with [[bridge]]".into());
     };
+
     let mut fields = serde_json::Map::new();
     for (key, value) in keys {
         let key = key.get_ref().replace('-', "_");
@@ -72,6 +76,7 @@ fn parse_one(table: &DeValue<'_>) -> Result<(Bridge, Option<String>), String> {
         };
         fields.insert(key, converted.unwrap_or(value).to_json());
     }
+
     let mut take = |key| match fields.remove(key) {
         Some(serde_json::Value::String(text)) => Ok(Some(text)),
         Some(_) => Err(format!("bridge.{key} must be a string")),
@@ -79,6 +84,7 @@ fn parse_one(table: &DeValue<'_>) -> Result<(Bridge, Option<String>), String> {
     };
     let name = take("name")?.ok_or("bridge.name is required")?;
     let password_file = take("password_file")?;
+
     let bridge = packhorse_http::parse_bridge(&name, fields)
         .map_err(|why| format!("bridge {name:?}: {why}"))?;
     if password_file.is_some() && (bridge.user.is_none() || bridge.password.is_some()) {
@@ -98,6 +104,7 @@ impl BridgeTable {
                 self.origin, self.bridge.name
             ))
         };
+
         let mut bridge = self.bridge.clone();
         if let Some(file) = &self.password_file {
             bridge.password = Some(Secret::new(read_secret(Path::new(file)).map_err(invalid)?));

@@ -1,4 +1,4 @@
-//! The typed configuration of `serve`, made from effective values, with all rules over several of them checked.
+//! The typed configuration of `serve`, and the rules that involve several settings.
 
 use crate::endpoint::Endpoint;
 use crate::load::{Effective, Mistake, Origin};
@@ -15,16 +15,16 @@ const SEGMENT_ALIGNMENT: u64 = 4096;
 /// The name is part of the AMQP open frame, which must fit in 512 bytes.
 const MAX_NAME_BYTES: usize = 255;
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Plain text.
     Human,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// All that `serve` needs.
+/// The validated configuration of `serve`.
 #[derive(Clone, Debug)]
 pub struct ServeConfig {
     /// The broker's own settings.
@@ -37,19 +37,19 @@ pub struct ServeConfig {
     pub checkpoints: Checkpoints,
     /// AMQP listeners.
     pub amqp: Vec<SocketAddr>,
-    /// Nobody chose these listeners: one that the machine has no address family for is left out.
+    /// Whether `amqp` is the default. If so, an address family that the machine lacks is skipped.
     pub amqp_by_default: bool,
-    /// AMQP connections at a time.
+    /// Maximum concurrent messaging connections.
     pub max_connections: usize,
     /// The HTTP listener.
     pub http: SocketAddr,
-    /// HTTP connections at a time.
+    /// Maximum concurrent HTTP connections.
     pub http_max_connections: usize,
-    /// Written when ready.
+    /// The file to write when the broker is ready.
     pub ready_file: Option<PathBuf>,
-    /// How log lines look.
+    /// The format of log lines.
     pub log_format: LogFormat,
-    /// The least important level shown.
+    /// The minimum log level.
     pub log_level: tracing::Level,
     /// Every value with its origin.
     pub effective: Effective,
@@ -64,31 +64,14 @@ impl ServeConfig {
         check_ranges(effective)
     }
 
-    /// Checks all rules. The sentence of a mistake names the setting, the rule and the value.
+    /// Validates the settings. An error names the setting, the rule and the value.
     pub fn new(effective: Effective) -> Result<ServeConfig, Mistake> {
         check_ranges(&effective)?;
         addresses::target(effective.text("queues.expiry"))
             .map_err(|why| invalid(&effective, "queues.expiry", why))?;
         let broker = broker(&effective);
-        if crate::postgres::database(&effective)?.is_some() && broker.broker_name.trim().is_empty()
-        {
-            let rule = "must not be empty, because it names the node in the database";
-            return Err(invalid(&effective, "broker.name", rule));
-        }
-        if broker.broker_name.len() > MAX_NAME_BYTES {
-            let origin = effective.get("broker.name").1;
-            let length = broker.broker_name.len();
-            return Err(Mistake(format!(
-                "{origin}: broker.name must be at most {MAX_NAME_BYTES} bytes, got {length}"
-            )));
-        }
-        broker
-            .check()
-            .and_then(|()| broker_options(&effective).check())
-            .map_err(|e| {
-                let (_, origin) = effective.get(e.setting);
-                Mistake(format!("{origin}: {e}"))
-            })?;
+        check_broker(&effective, &broker)?;
+
         let amqp = crate::listeners::amqp_addresses(&effective)?;
         let http = listen_addresses(
             &effective,
@@ -99,11 +82,13 @@ impl ServeConfig {
         if http.port() != 0 && amqp.contains(&http) {
             let rule = format!(
                 "must differ from amqp.listen ({})",
-                effective.get("amqp.listen").1
+                effective.origin("amqp.listen")
             );
             return Err(invalid(&effective, "http.listen", rule));
         }
         crate::listeners::check(&effective, &amqp, http)?;
+
+        // These options are built again when they are needed. Here only their errors matter.
         crate::tls::options(&effective)?;
         crate::users::policy(&effective)?;
         crate::monitoring::options(&effective)?;
@@ -114,17 +99,17 @@ impl ServeConfig {
                 tls: crate::listeners::AMQPS.addresses(&effective)?,
             },
         )?;
+
         let data = PathBuf::from(effective.text("data.dir"));
         if data.as_os_str().is_empty() {
             return Err(invalid(&effective, "data.dir", "must name a directory"));
         }
-        let ready_file = Some(effective.text("ready.file"))
-            .filter(|text| !text.is_empty())
-            .map(PathBuf::from);
+        let ready_file = effective.optional_text("ready.file").map(PathBuf::from);
         if let Some(file) = &ready_file {
             paths::check_replaceable(file, &data)
                 .map_err(|error| invalid(&effective, "ready.file", error))?;
         }
+
         Ok(ServeConfig {
             data,
             segment_bytes: effective.number("data.segment_bytes") / SEGMENT_ALIGNMENT
@@ -135,7 +120,7 @@ impl ServeConfig {
                 ..Checkpoints::default()
             },
             amqp,
-            amqp_by_default: *effective.get("amqp.listen").1 == Origin::Default,
+            amqp_by_default: *effective.origin("amqp.listen") == Origin::Default,
             max_connections: effective.number("amqp.max_connections") as usize,
             http,
             http_max_connections: effective.number("http.max_connections") as usize,
@@ -154,7 +139,8 @@ impl ServeConfig {
         })
     }
 
-    /// Checks that this user can load the certificate, and create the data directory and ready file. Creates nothing.
+    /// Checks that this user can load the certificate, and create the data directory and ready
+    /// file. Creates nothing.
     pub fn check_paths(&self) -> Result<(), Mistake> {
         if !crate::postgres::is_configured(&self.effective) {
             paths::check_data_dir(&self.data)
@@ -162,6 +148,7 @@ impl ServeConfig {
         }
         crate::tls::load(&self.effective)?;
         crate::users::check_files(&self.effective)?;
+
         let Some(file) = &self.ready_file else {
             return Ok(());
         };
@@ -169,14 +156,15 @@ impl ServeConfig {
             .map_err(|error| invalid(&self.effective, "ready.file", error))
     }
 
-    /// On a single core, a thread that polls would only delay the one that it waits for.
+    /// Returns the limit for busy polling. It is zero on a single core, where a polling thread
+    /// would only delay the one that it waits for.
     pub(crate) fn busy_poll(&self) -> Duration {
         let has_cores = std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 1);
-        Duration::from_micros(if has_cores {
-            self.effective.number("broker.busy_poll_us")
+        if has_cores {
+            Duration::from_micros(self.effective.number("broker.busy_poll_us"))
         } else {
-            0
-        })
+            Duration::ZERO
+        }
     }
 
     pub(crate) fn shutdown_timeout(&self) -> Duration {
@@ -189,12 +177,32 @@ pub(crate) fn invalid(effective: &Effective, name: &str, rule: impl std::fmt::Di
     Mistake(format!("{origin}: {name} = {value}: {rule}"))
 }
 
+fn check_broker(effective: &Effective, broker: &Config) -> Result<(), Mistake> {
+    if crate::postgres::database(effective)?.is_some() && broker.broker_name.trim().is_empty() {
+        let rule = "must not be empty, because it names the node in the database";
+        return Err(invalid(effective, "broker.name", rule));
+    }
+    if broker.broker_name.len() > MAX_NAME_BYTES {
+        let origin = effective.origin("broker.name");
+        let length = broker.broker_name.len();
+        return Err(Mistake(format!(
+            "{origin}: broker.name must be at most {MAX_NAME_BYTES} bytes, got {length}"
+        )));
+    }
+
+    broker
+        .check()
+        .and_then(|()| broker_options(effective).check())
+        .map_err(|error| Mistake(format!("{}: {error}", effective.origin(error.setting))))
+}
+
 fn check_ranges(effective: &Effective) -> Result<(), Mistake> {
     for (setting, value, _) in effective.iter() {
         if let Some((min, max)) = setting.kind.range()
             && !setting.kind.admits(value)
         {
-            // A maximum that only reflects the width of an integer does not help with a value that is too small.
+            // A maximum that only reflects the width of an integer does not help with a value that
+            // is too small.
             let only_minimum =
                 effective.number(setting.name) < min && [u32::MAX.into(), u64::MAX].contains(&max);
             let rule = if only_minimum {
@@ -276,14 +284,15 @@ pub(crate) fn listen_addresses(
         let refuse = |rule: &str| {
             Mistake(format!(
                 "{}: {name} = {entry}: {rule}",
-                effective.get(name).1
+                effective.origin(name)
             ))
         };
+
         let endpoint = Endpoint::parse(entry).expect("checked by the setting's kind");
-        for address in endpoint
+        let resolved = endpoint
             .resolve(default_port)
-            .map_err(|e| refuse(&format!("cannot resolve the host: {e}")))?
-        {
+            .map_err(|error| refuse(&format!("cannot resolve the host: {error}")))?;
+        for address in resolved {
             if !address.ip().is_loopback() {
                 crate::users::require_user(effective).map_err(|rule| refuse(&rule))?;
             }

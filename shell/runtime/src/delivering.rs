@@ -5,7 +5,7 @@ use packhorse_model::QueueId;
 use std::cell::Cell;
 
 thread_local! {
-    /// It has a constant initializer and no destructor, so a signal handler may read it.
+    /// The cell has a constant initializer and no destructor, so a signal handler may read it.
     static MARKER: Cell<Option<&'static DeliveryMarker>> = const { Cell::new(None) };
 }
 

@@ -3,7 +3,8 @@
 use crate::config::ServeConfig;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Descriptors for the HTTP and handshake event loops, and for brief use: a refused connection, the ready file, a reload.
+/// Descriptors for the HTTP and handshake event loops, and for brief use: a refused connection, the
+/// ready file, a reload.
 const OVERHEAD: u64 = 10;
 
 /// Maximum concurrent connections.
@@ -16,22 +17,17 @@ pub(crate) struct ConnectionLimits {
 /// Raises the soft limit, often 1,024, to the hard limit.
 pub(crate) fn raise_limit() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    if current != maximum
-        && setrlimit(
-            Resource::Nofile,
-            Rlimit {
-                current: maximum,
-                maximum,
-            },
-        )
-        .is_err()
-    {
+    let raised = Rlimit {
+        current: maximum,
+        maximum,
+    };
+    if current != maximum && setrlimit(Resource::Nofile, raised).is_err() {
         tracing::debug!("the open file limit stays at {current:?}");
     }
 }
 
-/// Returns the configured limits, lowered so that connections cannot use the store's descriptors. The listeners and the
-/// shards' event loops must exist already.
+/// Returns the configured limits, lowered so that connections cannot use the store's descriptors.
+/// The listeners and the shards' event loops must exist already.
 pub(crate) fn connection_limits(
     config: &ServeConfig,
     store_budget: impl FnOnce(u64) -> u64,
@@ -43,12 +39,14 @@ pub(crate) fn connection_limits(
     let Some(limit) = getrlimit(Resource::Nofile).current else {
         return wanted;
     };
+
     // Counting also finds descriptors inherited from the parent process.
     let estimate = 8 + config.amqp.len() + 2 * usize::from(config.broker.shards);
     let open = packhorse_os::open_descriptors().unwrap_or(estimate) as u64;
     // Each shard may get an io_uring instance.
     let rings = u64::from(config.broker.shards);
     let limits = divide(wanted, limit, open + rings + OVERHEAD + store_budget(limit));
+
     for (protocol, wanted, allowed) in [
         ("amqp", wanted.amqp, limits.amqp),
         ("http", wanted.http, limits.http),
@@ -63,7 +61,8 @@ pub(crate) fn connection_limits(
     limits
 }
 
-/// HTTP can always claim a quarter of the unreserved descriptors, so that operators can reach a busy broker.
+/// HTTP can always claim a quarter of the unreserved descriptors, so that operators can reach a
+/// busy broker.
 fn divide(wanted: ConnectionLimits, limit: u64, reserved: u64) -> ConnectionLimits {
     let available = usize::try_from(limit.saturating_sub(reserved)).unwrap_or(usize::MAX);
     let http_share = wanted.http.min(available.div_ceil(4));
@@ -76,7 +75,8 @@ fn divide(wanted: ConnectionLimits, limit: u64, reserved: u64) -> ConnectionLimi
     }
 }
 
-/// Caps AMQP connections so that 512 descriptors, or half of a small limit, remain for everything else.
+/// Caps AMQP connections so that 512 descriptors, or half of a small limit, remain for everything
+/// else.
 fn connections_within(wanted: usize, limit: Option<u64>) -> usize {
     let available = limit.map_or(u64::MAX, |limit| limit - (limit / 2).min(512));
     wanted.min(usize::try_from(available).unwrap_or(usize::MAX))

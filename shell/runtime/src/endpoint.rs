@@ -3,7 +3,8 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 
-/// `HOST:PORT`, `:PORT`, `PORT` or `HOST`, optionally as an `amqp`, `http` or `tcp` URL. The host defaults to localhost.
+/// `HOST:PORT`, `:PORT`, `PORT` or `HOST`, optionally as an `amqp`, `http` or `tcp` URL. The host
+/// defaults to localhost.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Endpoint {
     host: String,
@@ -17,6 +18,7 @@ impl Endpoint {
             .iter()
             .find_map(|scheme| text.strip_prefix(scheme));
         let text = url.map_or(text.as_str(), |rest| rest.trim_end_matches('/'));
+
         if let Ok(address) = text.parse::<SocketAddr>() {
             return Some(Endpoint {
                 host: address.ip().to_string(),
@@ -29,6 +31,7 @@ impl Endpoint {
                 port: None,
             });
         }
+
         let (host, port) = match text.rsplit_once(':') {
             Some((host, port)) => (host, Some(port.parse().ok()?)),
             None if text.bytes().all(|b| b.is_ascii_digit()) => ("", Some(text.parse().ok()?)),
@@ -50,7 +53,8 @@ impl Endpoint {
         })
     }
 
-    /// Returns the addresses to listen on, IPv4 first. With port 0 there is only one, as each would get its own port.
+    /// Returns the addresses to listen on, IPv4 first. With port 0 there is only one, as each would
+    /// get its own port.
     pub(crate) fn resolve(&self, default_port: u16) -> io::Result<Vec<SocketAddr>> {
         let port = self.port.unwrap_or(default_port);
         let mut ips: Vec<IpAddr> = match self.host.as_str() {
@@ -64,6 +68,7 @@ impl Endpoint {
         if ips.is_empty() {
             return Err(io::ErrorKind::NotFound.into());
         }
+
         ips.sort_unstable();
         if port == 0 {
             ips.truncate(1);

@@ -1,5 +1,5 @@
-//! Why a process ends: one closed enum with exit codes (`docs/reference/configuration.md`), each with one line that says
-//! what to do.
+//! The reasons for which the process exits, with the exit codes of
+//! `docs/reference/configuration.md`.
 
 use crate::load::Mistake;
 
@@ -7,20 +7,20 @@ use crate::load::Mistake;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub enum ExitReason {
-    /// Stopped in order, 0.
+    /// Exit code 0: the broker was asked to stop.
     #[error("stopped")]
     Stopped,
-    /// The configuration is wrong, 64.
+    /// Exit code 64: the configuration is invalid.
     Config(String),
-    /// The data directory is damaged or of another format, 65.
+    /// Exit code 65: the data directory is damaged or has another format.
     Data(String),
-    /// The data directory is in use, 66.
+    /// Exit code 66: the data directory is in use.
     InUse(String),
-    /// A write or flush failed, or there is no space for a start, 70.
+    /// Exit code 70: a write or flush failed, or there is no space for a start.
     Storage(String),
-    /// A listener could not be opened, 71.
+    /// Exit code 71: a listener could not be opened.
     Listen(String),
-    /// Anything else, 1.
+    /// Exit code 1: any other failure.
     Other(String),
 }
 

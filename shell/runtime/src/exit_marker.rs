@@ -1,8 +1,9 @@
-//! The file `EXIT` in the data directory, which tells the next run whether this one crashed, and in which queue.
+//! The file `EXIT` in the data directory, which tells the next run whether this one crashed, and in
+//! which queue.
 //!
-//! A panic, a failed allocation and a stack overflow all end in SIGABRT, whose handler overwrites the file if the
-//! thread was delivering messages. That needs no memory, descriptor or disk space. A missing or damaged file reads as
-//! "no crash", which blames no message.
+//! A panic, a failed allocation and a stack overflow all end in SIGABRT, whose handler overwrites
+//! the file if the thread was delivering messages. That needs no memory, descriptor or disk space.
+//! A missing or damaged file reads as "no crash", which blames no message.
 
 use crate::delivering;
 use packhorse_model::QueueId;
@@ -91,6 +92,7 @@ impl ExitMarker {
         file.write_all_at(&encode(RUNNING, QueueId(0)), 0)?;
         // Otherwise a power cut could bring back the previous run's crash.
         file.sync_data()?;
+
         let handler = record_crashes(file.try_clone()?)?;
         let marker = ExitMarker { file, handler };
         // A SIGABRT from outside, such as a watchdog's, must still end the process.
@@ -115,8 +117,8 @@ fn record_crashes(file: File) -> io::Result<SigId> {
             let _ = file.write_all_at(&encode(CRASHED, queue), 0);
         }
     };
-    // SAFETY: the handler reads a plain thread-local and two atomics, and calls `pwrite`. It takes no lock and
-    // allocates nothing.
+    // SAFETY: the handler reads a plain thread-local and two atomics, and calls `pwrite`. It takes
+    // no lock and allocates nothing.
     unsafe { signal_hook::low_level::register(SIGABRT, handler) }
 }
 

@@ -1,4 +1,5 @@
-//! The `[[group]]` tables of the configuration file, which give roles and rights to the users of identity providers.
+//! The `[[group]]` tables of the configuration file, which give roles and rights to the users of
+//! identity providers.
 
 use crate::load::{Mistake, Origin};
 use packhorse_access::{Group, Provider, Role};
@@ -15,6 +16,7 @@ pub(crate) fn parse(
         Mistake(format!("{}: {why}", place(at.span().start)))
     };
     let malformed = || mistake(tables, "each group must start with [[group]]");
+
     let mut groups = Vec::new();
     for table in tables.get_ref().as_array().ok_or_else(malformed)?.iter() {
         let keys = table.get_ref().as_table().ok_or_else(malformed)?;
@@ -23,6 +25,7 @@ pub(crate) fn parse(
             set(&mut group, key.get_ref(), value.get_ref())
                 .map_err(|why| mistake(value, &why.to_string()))?;
         }
+
         let has_permissions = group.grants.permissions.is_some();
         if group.name.is_empty() || group.name.contains(char::is_control) {
             return Err(mistake(
@@ -40,6 +43,7 @@ pub(crate) fn parse(
                 "allow needs the role user, because the other roles have fixed rights",
             ));
         }
+
         groups.push(group);
     }
     Ok(groups)
@@ -58,6 +62,7 @@ fn set(
             )
         })
     };
+
     match (key, value) {
         ("name", _) => group.name = text()?.into(),
         ("role", _) => group.grants.role = text()?.parse()?,
@@ -70,9 +75,9 @@ fn set(
         }
         ("allow", DeValue::Array(items)) => {
             group.grants.permissions.get_or_insert_default();
-            items
-                .iter()
-                .try_for_each(|item| set(group, key, item.get_ref()))?;
+            for item in items.iter() {
+                set(group, key, item.get_ref())?;
+            }
         }
         ("allow", _) => {
             let grant = text()?;

@@ -37,10 +37,14 @@ impl Backend for JournalBackend {
     ) -> Result<Opened<ShardStore>, ExitReason> {
         #[cfg(feature = "failpoints")]
         packhorse_disk::watch(crate::failpoints::probe);
+
         let dir = config.data.display().to_string();
         tracing::info!("reading the data directory {dir}");
+        // This error is reported only once the store is open, so that the store's own errors come
+        // first.
         let backup = packhorse_disk::backup_id(&config.data)
             .map_err(|error| ExitReason::Storage(format!("cannot read {dir}/BACKUP: {error}")));
+
         let last_exit = LastExit::read(&config.data);
         let crashed =
             last_exit.is_crash() || config.effective.flag("queues.count_kills_as_crashes");
@@ -49,6 +53,7 @@ impl Backend for JournalBackend {
         } else {
             UncleanExit::Kill
         };
+
         let (store, mut handles, report) = DiskStore::open_since(
             context.origin(),
             &options(config),
@@ -57,6 +62,7 @@ impl Backend for JournalBackend {
             exit,
         )
         .map_err(|error| exit_reason(&error, &dir))?;
+
         context.services.network.set_backup(backup?);
         store.set_busy_poll(config.busy_poll());
         choose_flush_path(config, &store, &mut handles)?;
@@ -65,14 +71,18 @@ impl Backend for JournalBackend {
             .services
             .node
             .set_directory(Arc::new(Directory::new(store.maintenance(), config)));
+
         self.store = Some(store);
-        self.marker = ExitMarker::create(&config.data)
-            .inspect_err(|error| {
+        self.marker = match ExitMarker::create(&config.data) {
+            Ok(marker) => Some(marker),
+            Err(error) => {
                 tracing::warn!(
                     "cannot write {dir}/EXIT: {error}; a crash of this run will not count against any message"
                 );
-            })
-            .ok();
+                None
+            }
+        };
+
         log_recovery(&report, last_exit, &dir);
         Ok(Opened {
             crashed_queue: last_exit.crashed_queue(),
@@ -107,6 +117,7 @@ fn choose_flush_path(
             "the journal is flushed by threads from now on, because a direct write was refused: {error}"
         );
     };
+
     let reason = match config.effective.text("data.io") {
         "threads" => "data.io is set to threads".into(),
         "auto" if cfg!(feature = "failpoints") => "failpoints watch them".into(),
@@ -125,6 +136,7 @@ fn choose_flush_path(
             }
         },
     };
+
     tracing::info!("the journal is flushed by threads, because {reason}");
     Ok(())
 }
@@ -142,8 +154,10 @@ fn options(config: &ServeConfig) -> OpenOptions {
 
 fn safeguards(config: &ServeConfig) -> Safeguards {
     let mut safeguards = Safeguards::default();
-    safeguards.min_free_bytes =
-        Some(config.effective.number("data.min_free_bytes")).filter(|bytes| *bytes > 0);
+    safeguards.min_free_bytes = match config.effective.number("data.min_free_bytes") {
+        0 => None,
+        bytes => Some(bytes),
+    };
     safeguards.paged = true;
     safeguards.verify_large_files = !config.effective.flag("data.allow_damaged_messages");
     safeguards
@@ -157,6 +171,7 @@ fn exit_reason(error: &OpenError, dir: &str) -> ExitReason {
     } else {
         format!("in {dir}: {text}")
     };
+
     match error.exit_code() {
         65 => ExitReason::Data(text),
         66 => ExitReason::InUse(text),
@@ -192,6 +207,7 @@ fn log_recovery(report: &OpenReport, last_exit: LastExit, dir: &str) {
         orphans,
         ..
     } = *report;
+
     if let Some((segment, offset)) = &report.torn {
         tracing::info!(
             "{segment} was truncated at byte {offset}: an incomplete write that was never confirmed"
@@ -206,6 +222,7 @@ fn log_recovery(report: &OpenReport, last_exit: LastExit, dir: &str) {
     if orphans > 0 {
         tracing::warn!("{orphans} large messages without an entry were moved to {dir}/large/attic");
     }
+
     if suspects > 0 || last_exit.is_crash() {
         tracing::info!(
             "the previous run did not shut down gracefully, which counts as a crash: {suspects} messages may have \
@@ -217,6 +234,7 @@ fn log_recovery(report: &OpenReport, last_exit: LastExit, dir: &str) {
              flight are flagged as redelivered"
         );
     }
+
     tracing::info!(
         "the journal was read in {recovery_ms} ms: {queues} queues, {messages} messages, {bytes} bytes"
     );

@@ -1,6 +1,10 @@
-//! The process around the broker: configuration, clock, logs, signals, shard threads, readiness, exit codes.
+//! The process around the broker: its configuration, logs, signals, shard threads, store backend,
+//! readiness and exit codes. It has no protocol or queue logic.
 //!
-//! Must not know protocols or queues' rules: it moves inputs and effects between shards and the outside.
+//! [`SETTINGS`] lists every setting. [`Effective`] gathers their values, and [`ServeConfig`]
+//! validates them. [`serve()`] runs a broker on a [`Backend`] until there is an [`ExitReason`].
+//!
+//! Start reading at `serve.rs`, which supervises the steps in `lifecycle.rs`.
 
 mod addresses;
 mod allocator;
@@ -36,7 +40,6 @@ mod settings;
 mod shards;
 mod signals;
 mod tls;
-
 mod users;
 mod users_file;
 mod value;

@@ -1,7 +1,8 @@
-//! The steps from start-up to shutdown. Any of them may block; `serve` supervises them from another thread.
+//! The steps from start-up to shutdown. Any of them may block; `serve` supervises them from another
+//! thread.
 //!
-//! Start-up: bind ports, serve HTTP, open the store, recover the shards, accept AMQP, announce readiness. Shutdown:
-//! withdraw readiness, stop the shards, stop HTTP, close the store.
+//! Start-up: bind ports, serve HTTP, open the store, recover the shards, accept AMQP, announce
+//! readiness. Shutdown: withdraw readiness, stop the shards, stop HTTP, close the store.
 
 use crate::allocator::{RELEASE_INTERVAL, release_all_free_memory, release_free_memory};
 use crate::backend::{Backend, OpenContext, Opened, Services};
@@ -54,18 +55,22 @@ impl Running {
         if let Some(path) = &config.ready_file {
             ready::remove_if_dead(path);
         }
+
+        // Bind all ports first, so that a port in use fails the start before a long recovery.
         let tls = tls::start(&config.effective)?;
         let amqp = listeners::bind_amqp(config)?;
         let (http, http_address) = listeners::open_http(config.http)?;
         let (https, https_address) = listeners::open_https(&config.effective)?.unzip();
         let layered = listeners::Layered::bind(&config.effective)?;
         let doors = packhorse_net::doors(config.broker.shards)
-            .map_err(|e| ExitReason::system("create event loops", &e))?;
+            .map_err(|error| ExitReason::system("create event loops", &error))?;
         let connections =
             descriptors::connection_limits(config, |limit| backend.descriptor_budget(limit));
 
         let mailboxes = doors[0].mailboxes();
         let admission = doors[0].admission();
+
+        // Load the users, which may be in the database, before anything is served.
         backend.connect(config)?;
         let (accounts, checker) = users::start(&config.effective, Arc::clone(&mailboxes))?;
         node.set_users(Arc::clone(&accounts), checker.clone());
@@ -79,6 +84,7 @@ impl Running {
             &accounts,
             amqp.iter().map(Bound::address).chain(others),
         )?;
+
         let reachable = Reachable {
             plain: amqp.iter().map(Bound::address).collect(),
             tls: layered.amqps(),
@@ -87,18 +93,12 @@ impl Running {
         let network = Arc::new(Network::new(&config.effective, reachable)?);
         let registry = Arc::new(Registry::new(Arc::clone(&mailboxes[0])));
         let sharing = users::share(&config.effective, &accounts, &registry, &network);
-        let to = Arc::clone(&mailboxes);
-        let observer = Arc::clone(&network);
-        let gateway = Arc::new(Gateway::new(
-            config.broker.shards,
-            COMMAND_TIMEOUT,
-            move |shard, id, command| {
-                observer.observe(&command);
-                to[usize::from(shard.0)].post(Post::Admin { id, command });
-            },
-        ));
+
+        // Serve HTTP, so that health checks and operators can follow the recovery.
+        let gateway = gateway(config, Arc::clone(&mailboxes), Arc::clone(&network));
         node.set_monitoring(
-            crate::monitoring::options(&config.effective).map_err(|e| ExitReason::Config(e.0))?,
+            crate::monitoring::options(&config.effective)
+                .map_err(|error| ExitReason::Config(error.0))?,
         );
         let limits = HttpLimits {
             connections: connections.http,
@@ -111,7 +111,7 @@ impl Running {
             Arc::clone(&node),
             limits,
         )
-        .map_err(|e| ExitReason::system("start HTTP", &e))?;
+        .map_err(|error| ExitReason::system("start HTTP", &error))?;
         #[cfg(feature = "failpoints")]
         {
             crate::failpoints::from_environment().map_err(ExitReason::Config)?;
@@ -133,8 +133,9 @@ impl Running {
         }
         reloader
             .start(config.effective.clone(), reloadable, Arc::clone(&node))
-            .map_err(|e| ExitReason::system("start the reload thread", &e))?;
+            .map_err(|error| ExitReason::system("start the reload thread", &error))?;
 
+        // Open the store. A standby waits here for its lease.
         let services = Services {
             mailboxes,
             node,
@@ -160,7 +161,9 @@ impl Running {
             claimed_at,
             crashed_queue,
         } = backend.open(config, &context)?;
-        // This process now owns the store, so an existing ready file is stale even if its pid is in use.
+
+        // This process now owns the store, so an existing ready file is stale even if its pid is in
+        // use.
         if let Some(path) = &config.ready_file {
             let _ = std::fs::remove_file(path);
         }
@@ -169,6 +172,7 @@ impl Running {
         } else if context.canceled.get() {
             return Err(ExitReason::Stopped);
         }
+
         let Services {
             mailboxes,
             node,
@@ -183,6 +187,8 @@ impl Running {
             holder.lease.database().to_string().into()
         });
         node.set_broker_id(uuid::Uuid::from_bytes(broker.0).to_string());
+
+        // Start the shards, which recover their queues.
         let mut options = broker_options(&config.effective);
         options.network = network.subscribe(&mailboxes[0]);
         options.crashed_queue = crashed_queue;
@@ -198,29 +204,18 @@ impl Running {
         });
         let shards =
             shards::spawn::<B>(config, &options, connections.amqp, doors, handles, &process)
-                .map_err(|e| ExitReason::system("start the shard threads", &e))?;
-        // Each shard reports its recovery; the only other event before readiness is a request to exit.
-        for event in events.iter().take(shards.len()) {
-            if let Event::Exit(reason) = event {
-                return Err(reason);
-            }
-        }
+                .map_err(|error| ExitReason::system("start the shard threads", &error))?;
+        await_recovery(&events, shards.len())?;
 
         if let Some(sharing) = sharing {
             users::follow(sharing, &process.accounts)?;
         }
 
         if process.network.is_clustered() {
-            let verified = process.registry.ask(NetworkCommand::AwaitVerification {
-                has_messages: messages > 0,
-            });
-            while verified.recv_timeout(EXIT_CHECK_INTERVAL).is_err() {
-                if let Ok(Event::Exit(reason)) = events.try_recv() {
-                    return Err(reason);
-                }
-            }
+            await_verification(&process.registry, &events, messages > 0)?;
         }
 
+        // Accept clients. An adopter drops its listeners instead.
         let (amqp, mut layered) = if accepts_clients {
             (amqp, layered)
         } else {
@@ -229,6 +224,7 @@ impl Running {
         let addresses = amqp.iter().map(Bound::address).collect();
         let amqp = layered.take_amqp(&config.effective, amqp)?;
         mailboxes[0].post(Post::Listen(listeners::open(amqp, Protocol::Amqp10)?));
+
         let recovery_ms = claimed_at.unwrap_or(started).elapsed().as_millis() as u64;
         let ready = Ready {
             amqp: addresses,
@@ -239,6 +235,7 @@ impl Running {
             messages,
             recovery_ms,
         };
+
         let handshaker = layered.start(
             &config.effective,
             tls.as_ref(),
@@ -264,22 +261,25 @@ impl Running {
         backend: &mut impl Backend,
     ) -> Result<(), ExitReason> {
         self.serve(config)?;
+
         self.node.enter(Phase::Stopping);
         ready::notify(&[NotifyState::Stopping]);
         if let Some(handshaker) = self.handshaker.take() {
             handshaker.stop();
         }
+
         // The last quarter of the timeout is left for the store.
         let stopped = self.stop_shards(config.shutdown_timeout() * 3 / 4)?;
-        self.mailboxes
-            .iter()
-            .for_each(|mailbox| mailbox.post(Post::Exit));
+        for mailbox in self.mailboxes.iter() {
+            mailbox.post(Post::Exit);
+        }
         if stopped {
             // A panic in a shard would have aborted the process.
-            self.shards
-                .into_iter()
-                .for_each(|thread| drop(thread.join()));
+            for thread in self.shards {
+                let _ = thread.join();
+            }
         }
+
         self.http.stop();
         backend
             .shutdown()
@@ -295,13 +295,15 @@ impl Running {
             .map(|path| ReadyFile::create(path, &self.ready))
             .transpose()?;
         self.ready.announce();
+
         loop {
             let written = file.as_mut().is_none_or(ReadyFile::ensure_written);
-            if let Some(Event::Shutdown) = self.next_event(if written {
+            let timeout = if written {
                 RELEASE_INTERVAL
             } else {
                 READY_FILE_RETRY
-            })? {
+            };
+            if let Some(Event::Shutdown) = self.next_event(timeout)? {
                 return Ok(());
             }
             release_free_memory();
@@ -310,9 +312,10 @@ impl Running {
 
     /// Returns whether all shards stopped within `timeout`.
     fn stop_shards(&self, timeout: Duration) -> Result<bool, ExitReason> {
-        self.mailboxes
-            .iter()
-            .for_each(|mailbox| mailbox.post(Post::Stop));
+        for mailbox in self.mailboxes.iter() {
+            mailbox.post(Post::Stop);
+        }
+
         let started = Instant::now();
         let mut running = self.shards.len();
         while running > 0 {
@@ -322,7 +325,9 @@ impl Running {
                 );
                 return Ok(false);
             };
-            running -= usize::from(matches!(event, Event::ShardStopped));
+            if let Event::ShardStopped = event {
+                running -= 1;
+            }
         }
         Ok(true)
     }
@@ -339,4 +344,46 @@ impl Running {
             event => Ok(event.ok()),
         }
     }
+}
+
+/// Creates the gateway through which the management API sends commands to the shards.
+fn gateway(
+    config: &ServeConfig,
+    mailboxes: Arc<[Arc<Mailbox>]>,
+    network: Arc<Network>,
+) -> Arc<Gateway> {
+    Arc::new(Gateway::new(
+        config.broker.shards,
+        COMMAND_TIMEOUT,
+        move |shard, id, command| {
+            network.observe(&command);
+            mailboxes[usize::from(shard.0)].post(Post::Admin { id, command });
+        },
+    ))
+}
+
+/// Waits until each shard has reported its recovery. The only other event before readiness is a
+/// request to exit.
+fn await_recovery(events: &Receiver<Event>, shards: usize) -> Result<(), ExitReason> {
+    for event in events.iter().take(shards) {
+        if let Event::Exit(reason) = event {
+            return Err(reason);
+        }
+    }
+    Ok(())
+}
+
+/// Waits until the other nodes have had their chance to refuse this one as a copy.
+fn await_verification(
+    registry: &Registry,
+    events: &Receiver<Event>,
+    has_messages: bool,
+) -> Result<(), ExitReason> {
+    let verified = registry.ask(NetworkCommand::AwaitVerification { has_messages });
+    while verified.recv_timeout(EXIT_CHECK_INTERVAL).is_err() {
+        if let Ok(Event::Exit(reason)) = events.try_recv() {
+            return Err(reason);
+        }
+    }
+    Ok(())
 }

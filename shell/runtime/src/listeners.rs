@@ -100,13 +100,42 @@ impl Scheme {
             self.default_port,
         )
     }
+
+    /// Returns the handshakes that the connections of this scheme go through.
+    fn layers(
+        &self,
+        settings: &Effective,
+        tls: Option<&SharedServerTls>,
+    ) -> Result<Layers, Mistake> {
+        let mut layers = Layers::default();
+        layers.protocol = self.protocol;
+        layers.proxies = proxies(settings)?;
+
+        if self.tls {
+            layers.tls = Some(tls.expect("the settings require a certificate").clone());
+        }
+        //= amqp10 5.2
+        if self.name == AMQPS.name || self.detects_protocol {
+            layers.tls_preamble = Some(*b"AMQP\x02\x01\0\0");
+        }
+
+        if self.websocket {
+            layers.websocket = Some(Arc::new(websocket_options(settings, self.protocol)));
+        }
+        layers.detect_websocket = self.protocol == Protocol::Stomp || self.detects_protocol;
+        if self.detects_protocol {
+            layers.detect_protocol = Some(Arc::new(websocket_options(settings, Protocol::Stomp)));
+        }
+        Ok(layers)
+    }
 }
 
-/// Returns the addresses of plain AMQP. Those of `auto.listen` replace them if they take the default port.
+/// Returns the addresses of plain AMQP. Those of `auto.listen` replace them if they take the
+/// default port.
 pub(crate) fn amqp_addresses(settings: &Effective) -> Result<Vec<SocketAddr>, Mistake> {
     let amqp = AMQP.addresses(settings)?;
     let auto = AUTO.addresses(settings)?;
-    let is_taken = match settings.get(AMQP.setting).1 {
+    let is_taken = match settings.origin(AMQP.setting) {
         Origin::Default => amqp.iter().any(|a| auto.iter().any(|b| overlap(*a, *b))),
         _ => amqp
             .iter()
@@ -123,9 +152,10 @@ fn is_amqp_auto(settings: &Effective) -> Result<bool, Mistake> {
 
 /// Returns the schemes that need sockets of their own.
 fn configured(settings: &Effective) -> Result<impl Iterator<Item = Scheme>, Mistake> {
-    let shared = is_amqp_auto(settings)?.then_some(AUTO.name);
+    let is_auto = is_amqp_auto(settings)?;
     Ok(LAYERED.into_iter().filter(move |scheme| {
-        !settings.list(scheme.setting).is_empty() && Some(scheme.name) != shared
+        let uses_amqp_sockets = is_auto && scheme.name == AUTO.name;
+        !settings.list(scheme.setting).is_empty() && !uses_amqp_sockets
     }))
 }
 
@@ -135,7 +165,8 @@ fn proxies(settings: &Effective) -> Result<TrustedProxies, Mistake> {
         .ok_or_else(|| crate::config::invalid(settings, "proxy.trusted", rule))
 }
 
-/// Checks the addresses of the optional listeners, also against each other and against `amqp` and `http`.
+/// Checks the addresses of the optional listeners, also against each other and against `amqp` and
+/// `http`.
 pub(crate) fn check(
     settings: &Effective,
     amqp: &[SocketAddr],
@@ -145,12 +176,14 @@ pub(crate) fn check(
     if settings.list(HTTPS.setting).len() > 1 {
         return invalid(HTTPS.setting, "must be one address");
     }
+
     let mut taken: Vec<_> = amqp
         .iter()
         .map(|&address| (address, "amqp.listen"))
         .chain([(http, "http.listen")])
         .collect();
     proxies(settings)?;
+
     for scheme in configured(settings)?.chain([HTTPS]) {
         for address in scheme
             .addresses(settings)?
@@ -195,20 +228,16 @@ fn bind(
 ) -> Result<Vec<Bound>, ExitReason> {
     let mut bound = Vec::new();
     for &address in addresses {
+        let is_optional = address.is_ipv6() && !ipv6_required && !bound.is_empty();
         match Bound::bind(address) {
             Ok(socket) => bound.push(socket),
-            Err(e)
-                if !ipv6_required
-                    && !bound.is_empty()
-                    && address.is_ipv6()
-                    && no_such_family(&e) =>
-            {
+            Err(error) if is_optional && no_such_family(&error) => {
                 tracing::info!(
                     "no IPv6 on this machine: {} is not served on {address}",
                     protocol.name()
                 );
             }
-            Err(e) => return Err(cannot_listen(address, protocol.name(), &e)),
+            Err(error) => return Err(cannot_listen(address, protocol.name(), &error)),
         }
     }
     Ok(bound)
@@ -219,7 +248,7 @@ pub(crate) fn open(bound: Vec<Bound>, protocol: Protocol) -> Result<Vec<Listener
         let address = socket.address();
         socket
             .listen()
-            .map_err(|e| cannot_listen(address, protocol.name(), &e))
+            .map_err(|error| cannot_listen(address, protocol.name(), &error))
     };
     bound.into_iter().map(open).collect()
 }
@@ -230,21 +259,18 @@ pub(crate) struct Layered(Vec<(Scheme, Vec<Bound>)>);
 
 impl Layered {
     pub(crate) fn bind(settings: &Effective) -> Result<Layered, ExitReason> {
-        let bind = |scheme: Scheme| {
-            bind(
-                &scheme.addresses(settings)?,
-                scheme.protocol,
-                names_ipv6(settings, scheme.setting),
-            )
-            .map(|bound| (scheme, bound))
-        };
-        configured(settings)?
-            .map(bind)
-            .collect::<Result<_, _>>()
-            .map(Layered)
+        let mut listeners = Vec::new();
+        for scheme in configured(settings)? {
+            let addresses = scheme.addresses(settings)?;
+            let ipv6_required = names_ipv6(settings, scheme.setting);
+            let bound = bind(&addresses, scheme.protocol, ipv6_required)?;
+            listeners.push((scheme, bound));
+        }
+        Ok(Layered(listeners))
     }
 
-    /// Takes over the plain AMQP listeners if their connections need a handshake. Returns those that are left.
+    /// Takes over the plain AMQP listeners if their connections need a handshake. Returns those
+    /// that are left.
     pub(crate) fn take_amqp(
         &mut self,
         settings: &Effective,
@@ -294,39 +320,24 @@ impl Layered {
     ) -> Result<Option<Handshaker>, ExitReason> {
         let mut listeners = Vec::new();
         for (scheme, bound) in self.0 {
-            let mut layers = Layers::default();
-            layers.tls = scheme
-                .tls
-                .then(|| tls.expect("the settings require a certificate").clone());
-            //= amqp10 5.2
-            layers.tls_preamble = (scheme.name == AMQPS.name || scheme.detects_protocol)
-                .then_some(*b"AMQP\x02\x01\0\0");
-            layers.websocket = scheme
-                .websocket
-                .then(|| Arc::new(websocket_options(settings, scheme.protocol)));
-            layers.detect_websocket = scheme.protocol == Protocol::Stomp || scheme.detects_protocol;
-            layers.detect_protocol = scheme
-                .detects_protocol
-                .then(|| Arc::new(websocket_options(settings, Protocol::Stomp)));
-            layers.proxies = proxies(settings)?;
-            layers.protocol = scheme.protocol;
-            listeners.extend(
-                open(bound, scheme.protocol)?
-                    .into_iter()
-                    .map(|listener| (listener, layers.clone())),
-            );
+            let layers = scheme.layers(settings, tls)?;
+            for listener in open(bound, scheme.protocol)? {
+                listeners.push((listener, layers.clone()));
+            }
         }
+        if listeners.is_empty() {
+            return Ok(None);
+        }
+
         let timeout = Duration::from_millis(settings.number("limits.handshake_timeout_ms"));
         let limits = HandshakeLimits::new(
             connections,
             settings.number("limits.max_handshakes") as usize,
             timeout,
         );
-        let started =
-            (!listeners.is_empty()).then(|| Handshaker::start(listeners, admission, limits, host));
-        started
-            .transpose()
-            .map_err(|e| ExitReason::system("start the handshake thread", &e))
+        Handshaker::start(listeners, admission, limits, host)
+            .map(Some)
+            .map_err(|error| ExitReason::system("start the handshake thread", &error))
     }
 }
 
@@ -337,6 +348,7 @@ fn websocket_options(settings: &Effective, protocol: Protocol) -> WebSocketOptio
         options.subprotocols = &["v12.stomp", "v11.stomp", "v10.stomp", "stomp"];
         options.text_frames = true;
     }
+
     options.protocol = protocol.name();
     options.allowed_origins = settings.list("websocket.allowed_origins").to_vec();
     options.max_message_bytes = settings.number("websocket.max_message_bytes") as usize;
@@ -360,14 +372,12 @@ pub(crate) fn open_https(
 
 /// Returns the HTTP listener and its address with the actual port.
 pub(crate) fn open_http(address: SocketAddr) -> Result<(TcpListener, SocketAddr), ExitReason> {
-    let socket = Bound::bind(address).map_err(|e| cannot_listen(address, "HTTP", &e))?;
+    let socket = Bound::bind(address).map_err(|error| cannot_listen(address, "HTTP", &error))?;
     let address = socket.address();
-    Ok((
-        socket
-            .open()
-            .map_err(|e| cannot_listen(address, "HTTP", &e))?,
-        address,
-    ))
+    let listener = socket
+        .open()
+        .map_err(|error| cannot_listen(address, "HTTP", &error))?;
+    Ok((listener, address))
 }
 
 fn no_such_family(error: &io::Error) -> bool {

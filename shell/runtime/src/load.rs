@@ -1,6 +1,8 @@
-//! Where values come from: flag, then environment, then file, then default; and what a person is told when one is wrong.
+//! Gathers the value and origin of each setting. A flag overrides the environment, which overrides
+//! the file, which overrides the default.
 //!
-//! Owns precedence and origins. Must not know what a setting does.
+//! This module reports unknown names and values of the wrong type. `config` checks what the values
+//! mean.
 
 use crate::bridges::{self, BridgeTable};
 use crate::secret::redact;
@@ -35,13 +37,13 @@ const MAX_FILE_BYTES: usize = 1 << 20;
 /// Where a value comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// Nobody said anything.
+    /// The built-in default.
     Default,
     /// A line of the configuration file.
     File {
         /// The file as named by the user.
         path: PathBuf,
-        /// 1-based.
+        /// The line number, from 1.
         line: usize,
     },
     /// An environment variable.
@@ -73,12 +75,12 @@ impl fmt::Display for Origin {
     }
 }
 
-/// Why a configuration is refused: one sentence with the place, the thing, the rule and the value.
+/// An invalid configuration. The text names the origin, the setting, the rule and the value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", logging::one_line(.0))]
 pub struct Mistake(pub String);
 
-/// What the command line says.
+/// The settings from the command line.
 #[derive(Clone, Debug, Default)]
 pub struct Flags {
     /// The file to read, if any.
@@ -90,9 +92,10 @@ pub struct Flags {
 impl Flags {
     /// Adds one value.
     pub fn set(&mut self, name: &'static str, value: Value, flag: &str) {
-        let flag = flag.split_once(' ').map_or(flag.into(), |(flag, text)| {
-            format!("{flag} {}", redact(name, text))
-        });
+        let flag = match flag.split_once(' ') {
+            Some((flag, text)) => format!("{flag} {}", redact(name, text)),
+            None => flag.into(),
+        };
         self.values.push((name, value, flag));
     }
 
@@ -104,6 +107,7 @@ impl Flags {
                 "--set {name}: write --set SECTION.KEY=VALUE"
             )));
         };
+
         let flag = format!("--set {name}={}", redact(name, text));
         let setting = known(name.trim(), &Origin::Flag(flag.clone()))?;
         let value = read(setting, text, &Origin::Flag(flag.clone()))?;
@@ -125,32 +129,37 @@ pub struct Effective {
 }
 
 impl Effective {
-    /// Gathers values: `flags` over `environment` over the file that `flags` names over defaults.
+    /// Combines the defaults, the file that `flags` names, `environment` and `flags`. Each
+    /// overrides the ones before it.
     pub fn gather(
         flags: &Flags,
         environment: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Effective, Mistake> {
         let mut all = Effective::defaults();
         if let Some(path) = &flags.config {
-            let expanded = paths::expand_home(path).filter(|_| !path.exists());
-            let text = read_text(expanded.as_ref().unwrap_or(path)).map_err(|e| {
+            // A file at the literal path takes precedence over the home directory.
+            let resolved = match paths::expand_home(path) {
+                Some(expanded) if !path.exists() => expanded,
+                _ => path.clone(),
+            };
+            let text = read_text(&resolved).map_err(|error| {
                 Mistake(format!(
-                    "cannot read the configuration file {}: {e}",
+                    "cannot read the configuration file {}: {error}",
                     path.display()
                 ))
             })?;
             all.file(path, &text)?;
-            all.source = expanded
-                .as_ref()
-                .unwrap_or(path)
-                .is_file()
-                .then(|| path.clone());
+            if resolved.is_file() {
+                all.source = Some(path.clone());
+            }
         }
+
         all.environment(environment)?;
         for (name, value, flag) in &flags.values {
             let setting = settings::find(name).expect("flags name settings of the table");
             all.put(setting, value.clone(), Origin::Flag(flag.clone()))?;
         }
+
         all.expand_paths();
         all.warn_of_unused_data_dir();
         all.warn_of_doubtful_values();
@@ -162,13 +171,12 @@ impl Effective {
         let Some(path) = self.source.clone() else {
             return Ok(self.clone());
         };
-        let mut new = Effective::gather(
-            &Flags {
-                config: Some(path),
-                ..Flags::default()
-            },
-            [],
-        )?;
+        let flags = Flags {
+            config: Some(path),
+            ..Flags::default()
+        };
+        let mut new = Effective::gather(&flags, [])?;
+
         let overrides = self
             .values
             .iter()
@@ -185,7 +193,8 @@ impl Effective {
         self.put(setting, read(setting, text, &origin)?, origin)
     }
 
-    /// Drops the file's bridges, which belong to another node, and keeps a reload from bringing them back.
+    /// Drops the file's bridges, which belong to another node, and keeps a reload from bringing
+    /// them back.
     pub(crate) fn detach_from_file(&mut self) {
         self.bridges = Vec::new();
         self.source = None;
@@ -216,7 +225,8 @@ impl Effective {
         self.warnings.push(logging::one_line(warning).into_owned());
     }
 
-    /// Only a flag is reported, because the packaged configuration files set `data.dir` for every store.
+    /// Only a flag is reported, because the packaged configuration files set `data.dir` for every
+    /// store.
     fn warn_of_unused_data_dir(&mut self) {
         let has_url = matches!(self.get("store.url").0, Value::Secret(url) if !url.0.is_empty());
         if let (_, origin @ Origin::Flag(_)) = self.get("data.dir")
@@ -246,7 +256,8 @@ impl Effective {
         }
     }
 
-    /// Expands the home directory in path settings, unless that would abandon a store at the literal path.
+    /// Expands the home directory in path settings, unless that would abandon a store at the
+    /// literal path.
     fn expand_paths(&mut self) {
         let data = PathBuf::from(self.text("data.dir"));
         for name in [
@@ -260,10 +271,11 @@ impl Effective {
             "ldap.ca_file",
         ] {
             let text = self.text(name).to_string();
-            let origin = self.get(name).1.clone();
+            let origin = self.origin(name).clone();
             if !text.starts_with(['~', '$']) {
                 continue;
             }
+
             let path = Path::new(&text);
             let why = if path.starts_with(&data) && paths::holds_store(&data) {
                 "a store already exists there"
@@ -286,7 +298,7 @@ impl Effective {
     pub fn defaults() -> Effective {
         let values = SETTINGS
             .iter()
-            .map(|s| (s.name, ((s.default)(), Origin::Default)))
+            .map(|setting| (setting.name, ((setting.default)(), Origin::Default)))
             .collect();
         Effective {
             values,
@@ -298,7 +310,7 @@ impl Effective {
         }
     }
 
-    /// Lays a file's text over what is there.
+    /// Applies the text of a configuration file over the current values.
     pub fn file(&mut self, path: &Path, text: &str) -> Result<(), Mistake> {
         let place = |start: usize| Origin::File {
             path: path.into(),
@@ -314,54 +326,47 @@ impl Effective {
                 syntax_hint(line).unwrap_or_default()
             ))
         })?;
+
         for (section, content) in table.get_ref() {
-            if matches!(section.get_ref().as_ref(), "bridge" | "bridges") {
+            let name: &str = section.get_ref().as_ref();
+            if matches!(name, "bridge" | "bridges") {
                 self.bridges.extend(bridges::parse(content, place)?);
                 continue;
             }
-            if matches!(section.get_ref().as_ref(), "group" | "groups") {
+            if matches!(name, "group" | "groups") {
                 self.groups.extend(crate::groups::parse(content, place)?);
                 continue;
             }
-            if matches!(section.get_ref().as_ref(), "address" | "addresses") {
+            if matches!(name, "address" | "addresses") {
                 let rules = addresses::parse(content, text, place, |warning| self.warn(&warning))?;
                 self.addresses.extend(rules);
                 continue;
             }
+
             let origin = place(section.span().start);
             let DeValue::Table(keys) = content.get_ref() else {
                 return Err(Mistake(format!(
-                    "{origin}: {} is outside of a [section]",
-                    section.get_ref()
+                    "{origin}: {name} is outside of a [section]"
                 )));
             };
-            if !SETTINGS
-                .iter()
-                .any(|s| s.name.split('.').next() == Some(section.get_ref().as_ref()))
-                && keys.is_empty()
-            {
-                return Err(Mistake(format!(
-                    "{origin}: there is no section [{}]",
-                    section.get_ref()
-                )));
+            // An unknown section that has keys is reported by its first key, with a suggestion.
+            let is_in_section = |setting: &Setting| setting.name.split('.').next() == Some(name);
+            if keys.is_empty() && !SETTINGS.iter().any(is_in_section) {
+                return Err(Mistake(format!("{origin}: there is no section [{name}]")));
             }
+
             for (key, value) in keys {
                 let origin = place(key.span().start);
-                let setting = known(&format!("{}.{}", section.get_ref(), key.get_ref()), &origin)?;
-                let value = Value::from_toml(value.get_ref()).ok_or_else(|| {
-                    wrong(
-                        setting,
-                        &text[value.span().start..value.span().end],
-                        &origin,
-                    )
-                })?;
+                let setting = known(&format!("{name}.{}", key.get_ref()), &origin)?;
+                let value = Value::from_toml(value.get_ref())
+                    .ok_or_else(|| wrong(setting, &text[value.span()], &origin))?;
                 self.put(setting, value, origin)?;
             }
         }
         Ok(())
     }
 
-    /// Lays `PACKHORSE_SECTION__KEY` variables over what is there.
+    /// Applies the variables `PACKHORSE_SECTION__KEY` over the current values.
     fn environment(
         &mut self,
         variables: impl IntoIterator<Item = (String, String)>,
@@ -378,6 +383,7 @@ impl Effective {
                 }
                 continue;
             };
+
             let origin = Origin::Environment(variable.clone());
             let setting = known(
                 &format!("{}.{}", section.to_lowercase(), key.to_lowercase()),
@@ -390,7 +396,7 @@ impl Effective {
     }
 
     fn put(&mut self, setting: &Setting, value: Value, origin: Origin) -> Result<(), Mistake> {
-        // The origin of a flag would repeat the key.
+        // This error omits the origin, because that of a flag would print the private key.
         if matches!(&value, Value::Text(text) if text.contains("-----BEGIN"))
             && setting.kind == crate::Kind::Text
         {
@@ -399,7 +405,8 @@ impl Effective {
                 setting.name
             )));
         }
-        // The origin of a flag would repeat a password too.
+
+        // This error also omits the origin, which would print the URL's password.
         if setting.name == "data.dir"
             && matches!(&value, Value::Text(text) if Database::resembles_url(text))
         {
@@ -407,6 +414,7 @@ impl Effective {
                 "must be a directory, not a URL; give a PostgreSQL URL with --store or store.url";
             return Err(Mistake(format!("data.dir (--data) {rule}")));
         }
+
         let value = setting
             .kind
             .convert(&value)
@@ -415,17 +423,22 @@ impl Effective {
         Ok(())
     }
 
-    /// A value and its origin. The name is one of the table.
+    /// Returns the value and origin of a setting. Panics if `name` is not in [`SETTINGS`].
     pub fn get(&self, name: &str) -> (&Value, &Origin) {
         let (value, origin) = &self.values[name];
         (value, origin)
     }
 
+    pub(crate) fn origin(&self, name: &str) -> &Origin {
+        let (_, origin) = self.get(name);
+        origin
+    }
+
     /// All settings in the table's order.
     pub fn iter(&self) -> impl Iterator<Item = (&'static Setting, &Value, &Origin)> {
-        SETTINGS.iter().map(|s| {
-            let (value, origin) = self.get(s.name);
-            (s, value, origin)
+        SETTINGS.iter().map(|setting| {
+            let (value, origin) = self.get(setting.name);
+            (setting, value, origin)
         })
     }
 
@@ -470,8 +483,16 @@ impl Effective {
 
     pub(crate) fn text(&self, name: &str) -> &str {
         match self.get(name).0 {
-            Value::Text(t) => t,
+            Value::Text(text) => text,
             other => unreachable!("{name} is a text by its kind, not {other}"),
+        }
+    }
+
+    /// Returns a text setting, or `None` if it is empty.
+    pub(crate) fn optional_text(&self, name: &str) -> Option<&str> {
+        match self.text(name) {
+            "" => None,
+            text => Some(text),
         }
     }
 
@@ -520,13 +541,15 @@ fn variable_hint(variable: &str, value: &str) -> Option<String> {
     if service_link || (upper == variable && OTHER_VARIABLES.contains(&suffix)) {
         return None;
     }
+
     Some(match settings::near_variable(suffix) {
         Some(near) => format!("did you mean {near}?"),
         None => "settings are named PACKHORSE_SECTION__KEY, with two underscores".into(),
     })
 }
 
-/// Returns advice for common TOML errors: an invisible character, or missing quotes as in `size = 10MB`.
+/// Returns advice for common TOML errors: an invisible character, or missing quotes as in
+/// `size = 10MB`.
 fn syntax_hint(line: &str) -> Option<String> {
     if let Some(c) = line
         .chars()
@@ -537,24 +560,24 @@ fn syntax_hint(line: &str) -> Option<String> {
             u32::from(c)
         ));
     }
+
     let (key, value) = line.split('#').next()?.split_once('=')?;
     let value = value.trim();
     let unquoted = !value.is_empty()
         && !value.contains(['"', '\'', '[', '{'])
         && DeValue::parse(value).is_err();
-    // The comment may be the rest of a password.
+    if !unquoted {
+        return None;
+    }
+
+    // What looks like a comment may be the rest of a password, so the whole line is checked.
     let value = if packhorse_http::has_credentials(line) {
         crate::secret::HIDDEN
     } else {
         value
     };
-    unquoted.then(|| {
-        format!(
-            "; write {} = {:?}",
-            key.trim(),
-            short(redact(key, value).trim_matches(['“', '”']))
-        )
-    })
+    let value = short(redact(key, value).trim_matches(['“', '”']));
+    Some(format!("; write {} = {value:?}", key.trim()))
 }
 
 /// Reads a file in UTF-8, or in UTF-16 with a byte order mark as Windows tools save it.
@@ -568,6 +591,7 @@ pub(crate) fn read_text(path: &Path) -> io::Result<String> {
             "it must be at most {MAX_FILE_BYTES} bytes"
         )));
     }
+
     let text = match bytes.as_chunks::<2>() {
         ([[0xff, 0xfe], units @ ..], []) => {
             char::decode_utf16(units.iter().copied().map(u16::from_le_bytes))

@@ -1,5 +1,5 @@
-//! Log lines on standard error, for people or as JSON. A thread writes them, so that a reader of standard error that stands
-//! still costs lines (counted) and never a turn.
+//! The log on standard error, as text or JSON. A separate thread writes it, so that a stalled
+//! reader never delays a shard. Lines that do not fit into its queue are dropped and counted.
 
 use crate::config::LogFormat;
 use packhorse_api::escape::{escape_document, is_unsafe};
@@ -17,7 +17,7 @@ use tracing_subscriber::fmt::format::debug_fn;
 use tracing_subscriber::layer::SubscriberExt;
 
 /// Lines that may wait to be written.
-const WAITING: usize = 4096;
+const MAX_QUEUED_LINES: usize = 4096;
 /// Longer text is truncated, so that a peer cannot fill memory with queued lines.
 const MAX_TEXT_BYTES: usize = 16 << 10;
 
@@ -38,7 +38,7 @@ static PIPE: OnceLock<Pipe> = OnceLock::new();
 
 /// Starts logging for the process. A second call changes nothing.
 pub(crate) fn start(format: LogFormat, level: tracing::Level) {
-    let (sender, receiver) = sync_channel(WAITING);
+    let (sender, receiver) = sync_channel(MAX_QUEUED_LINES);
     let dropped = Arc::new(AtomicU64::new(0));
     let pipe = Pipe {
         items: sender,
@@ -47,16 +47,18 @@ pub(crate) fn start(format: LogFormat, level: tracing::Level) {
     if PIPE.set(pipe.clone()).is_err() {
         return;
     }
+
     let spawned = thread::Builder::new()
         .name("log".into())
         .spawn(move || write(&receiver, &dropped, format, io::stderr()));
     if spawned.is_err() {
-        // No thread: the receiver is gone and every line is dropped. A broker without threads ends soon anyhow.
+        // Without the thread, every line is dropped. A broker that cannot start threads exits soon.
         let _ = writeln!(
             io::stderr(),
             "packhorse: cannot start the thread that writes the log"
         );
     }
+
     // Fails if the embedding program has its own subscriber, which then receives the events.
     let _ = tracing::dispatcher::set_global_default(subscriber(
         pipe,
@@ -85,6 +87,7 @@ fn subscriber(
         }
         writer.write_str(&one_line(&format!("{value:?}")))
     });
+
     match format {
         LogFormat::Human => builder
             .with_ansi(color)
@@ -106,6 +109,7 @@ pub(crate) fn one_line(text: &str) -> Cow<'_, str> {
     if text.len() <= MAX_TEXT_BYTES && !text.contains(is_unsafe) {
         return Cow::Borrowed(text);
     }
+
     let mut line = String::new();
     for c in text.chars() {
         if line.len() >= MAX_TEXT_BYTES {
@@ -121,14 +125,15 @@ pub(crate) fn one_line(text: &str) -> Cow<'_, str> {
     Cow::Owned(line)
 }
 
-/// Lets this thread write the last line. The others run until the process exits, and would log after it.
+/// Lets this thread write the last line. The others run until the process exits, and would log
+/// after it.
 pub(crate) fn silence_other_threads() {
     if let Some(pipe) = PIPE.get() {
         let _ = pipe.items.try_send(Item::Only(thread::current().id()));
     }
 }
 
-/// Waits until what was logged so far is written, for a while.
+/// Waits up to a second until the queued lines are written.
 pub(crate) fn flush() {
     let Some(pipe) = PIPE.get() else { return };
     let (done, wait) = sync_channel(1);
@@ -168,9 +173,11 @@ fn drain(pending: &mut Vec<u8>, to: &mut impl Write) -> bool {
 }
 
 fn write(items: &Receiver<Item>, dropped: &AtomicU64, format: LogFormat, mut to: impl Write) {
-    // The rest of a line that a full disk cut short. It goes out first, so that every line is whole.
+    // The rest of a line that a full disk cut short. It goes out first, so that every line is
+    // whole.
     let mut pending = Vec::new();
     let mut only = None;
+
     for item in items {
         match item {
             Item::Only(thread) => only = Some(thread),
@@ -180,14 +187,19 @@ fn write(items: &Receiver<Item>, dropped: &AtomicU64, format: LogFormat, mut to:
                     dropped.fetch_add(1, Ordering::Relaxed);
                     continue;
                 }
+
                 let lost = dropped.swap(0, Ordering::Relaxed);
                 if lost > 0 {
                     pending.extend(dropped_notice(lost, format).bytes());
                 }
+
                 // A JSON serializer leaves the unsafe characters above U+001F alone.
-                let json = (format == LogFormat::Json)
-                    .then(|| escape_document(&String::from_utf8_lossy(&line)));
-                pending.extend(json.map_or(line, String::into_bytes));
+                match format {
+                    LogFormat::Json => {
+                        pending.extend(escape_document(&String::from_utf8_lossy(&line)).bytes())
+                    }
+                    LogFormat::Human => pending.extend(line),
+                }
                 drain(&mut pending, &mut to);
             }
             Item::Flush(done) => {
@@ -198,7 +210,7 @@ fn write(items: &Receiver<Item>, dropped: &AtomicU64, format: LogFormat, mut to:
     }
 }
 
-/// One line while it is made; sent when it is complete.
+/// Collects one line, and queues it when dropped.
 struct Line {
     bytes: Vec<u8>,
     pipe: Pipe,
@@ -217,15 +229,8 @@ impl Write for Line {
 
 impl Drop for Line {
     fn drop(&mut self) {
-        if self
-            .pipe
-            .items
-            .try_send(Item::Line(
-                thread::current().id(),
-                std::mem::take(&mut self.bytes),
-            ))
-            .is_err()
-        {
+        let line = Item::Line(thread::current().id(), std::mem::take(&mut self.bytes));
+        if self.pipe.items.try_send(line).is_err() {
             self.pipe.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }

@@ -7,9 +7,9 @@ use packhorse_tls::ClientOptions;
 pub(crate) fn options(effective: &Effective) -> Result<Monitoring, Mistake> {
     let mut monitoring = Monitoring::default();
     monitoring.max_queues = effective.number("metrics.max_queues") as usize;
-    monitoring.collector = is_tracing(effective)
-        .then(|| collector(effective))
-        .transpose()?;
+    if is_tracing(effective) {
+        monitoring.collector = Some(collector(effective)?);
+    }
     Ok(monitoring)
 }
 
@@ -19,11 +19,10 @@ pub(crate) fn is_tracing(effective: &Effective) -> bool {
 
 fn collector(effective: &Effective) -> Result<TraceCollector, Mistake> {
     // The value is omitted, because it may hold a secret.
-    let invalid = |name, rule: &str| Mistake(format!("{}: {name}: {rule}", effective.get(name).1));
+    let invalid = |name, rule: &str| Mistake(format!("{}: {name}: {rule}", effective.origin(name)));
     let mut tls = ClientOptions::default();
-    tls.ca_file = Some(effective.text("traces.ca_file"))
-        .filter(|file| !file.is_empty())
-        .map(Into::into);
+    tls.ca_file = effective.optional_text("traces.ca_file").map(Into::into);
+
     TraceCollector::new(effective.text("traces.endpoint"), &tls)
         .map_err(|rule| invalid("traces.endpoint", &rule))?
         .with_headers(&effective.secret("traces.headers")?)

@@ -36,6 +36,7 @@ pub(crate) fn options(
         .collect::<Result<_, _>>()?;
     options.cluster = cluster(effective, listeners)?;
     options.shares_users = options.cluster.is_some() && !crate::postgres::is_configured(effective);
+
     options.restore.site = options
         .cluster
         .as_ref()
@@ -44,6 +45,7 @@ pub(crate) fn options(
     options.lanes.return_delay_ms = effective.number("lanes.return_delay_ms");
     options.lanes.max_bounces = effective.number("lanes.max_bounces") as u8;
     options.lanes.reclaim_after_ms = effective.number("lanes.reclaim_after_ms");
+
     options
         .check()
         .map_err(|error| Mistake(error.to_string()))?;
@@ -71,6 +73,7 @@ pub(crate) fn cluster(
         .iter()
         .map(|seed| node_url(seed).expect("checked by the setting's kind"));
     let seeds: Vec<PeerUrl> = seeds.collect();
+
     let has_database = crate::postgres::is_configured(effective);
     let name = match effective.text("cluster.name") {
         "" if has_database => DATABASE_CLUSTER,
@@ -84,6 +87,7 @@ pub(crate) fn cluster(
         }
         name => name,
     };
+
     let mut secret = effective.secret("cluster.secret")?;
     if secret.is_empty() && has_database {
         // The secret from the database replaces this before any node connects.
@@ -93,15 +97,13 @@ pub(crate) fn cluster(
                     PACKHORSE_CLUSTER__SECRET";
         return Err(invalid(effective, "cluster.name", rule));
     }
+
     let advertised = node_url(effective.text("cluster.advertise"));
-    let file = |name| {
-        Some(effective.text(name))
-            .filter(|path| !path.is_empty())
-            .map(String::from)
-    };
+    let file = |name| effective.optional_text(name).map(String::from);
     let mut files = DialTls::default();
-    [files.ca_file, files.cert_file, files.key_file] =
-        ["cluster.ca_file", "cluster.cert_file", "cluster.key_file"].map(file);
+    files.ca_file = file("cluster.ca_file");
+    files.cert_file = file("cluster.cert_file");
+    files.key_file = file("cluster.key_file");
     let tls = effective.flag("cluster.tls")
         || files != DialTls::default()
         || seeds.iter().chain(&advertised).any(|url| url.tls);
@@ -115,26 +117,27 @@ pub(crate) fn cluster(
         seed.tls = tls;
         cluster.seeds.push(seed.address());
     }
-    let address = advertise(
-        advertised,
-        if tls {
-            &listeners.tls
-        } else {
-            &listeners.plain
-        },
-    );
+
+    let dialable = if tls {
+        &listeners.tls
+    } else {
+        &listeners.plain
+    };
+    let address = advertise(advertised, dialable);
     let rule = if tls {
         "uses TLS, so it needs amqp.listen_tls"
     } else {
         "needs amqp.listen, or cluster.tls = true"
     };
     cluster.advertise = Some(address.ok_or_else(|| invalid(effective, "cluster.name", rule))?);
+
     cluster.redistribute = effective.flag("cluster.redistribute");
     cluster.redistribution_delay_ms = effective.number("cluster.redistribution_delay_ms");
     Ok(Some(cluster))
 }
 
-/// Parses the address of a cluster node. It has no credentials, because nodes log in with the cluster's secret.
+/// Parses the address of a cluster node. It has no credentials, because nodes log in with the
+/// cluster's secret.
 pub(crate) fn node_url(text: &str) -> Option<PeerUrl> {
     PeerUrl::parse(text)
         .ok()

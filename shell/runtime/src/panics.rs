@@ -1,4 +1,5 @@
-//! What a panic does: it ends the request on a thread that serves requests, and the process on any other.
+//! What a panic does: it ends the request on a thread that serves requests, and the process on any
+//! other.
 
 use crate::{delivering, logging};
 use packhorse_model::QueueId;
@@ -24,7 +25,8 @@ pub(crate) fn on_delivery_crash(action: impl Fn(QueueId) + Send + Sync + 'static
     RECORD_CRASH.get_or_init(|| Box::new(action));
 }
 
-/// In a shard or the store, the hook aborts before anything unwinds, because a half-finished step must not confirm anything.
+/// In a shard or the store, the hook aborts before anything unwinds, because a half-finished step
+/// must not confirm anything.
 pub(crate) fn install_hook() {
     std::panic::set_hook(Box::new(|panic| {
         // The log escapes a peer's text in the panic message, and cannot block on standard error.
@@ -60,9 +62,8 @@ pub(crate) fn install_hook() {
 fn log_backtrace() {
     let trace = Backtrace::capture();
     if trace.status() == BacktraceStatus::Captured {
-        trace
-            .to_string()
-            .lines()
-            .for_each(|frame| tracing::error!("{frame}"));
+        for frame in trace.to_string().lines() {
+            tracing::error!("{frame}");
+        }
     }
 }

@@ -23,7 +23,8 @@ const STORE_ENTRIES: &[&str] = &[
     "users.new",
 ];
 
-/// Replaces a leading `~` or `$HOME`. Returns `None` if there is none, or if the home directory is unknown.
+/// Replaces a leading `~` or `$HOME`. Returns `None` if there is none, or if the home directory is
+/// unknown.
 pub(crate) fn expand_home(path: &Path) -> Option<PathBuf> {
     let rest = ["~", "$HOME", "${HOME}"]
         .iter()
@@ -55,6 +56,7 @@ pub(crate) fn check_replaceable(file: &Path, data: &Path) -> io::Result<()> {
     };
     let file = std::path::absolute(file)?;
     let data = std::path::absolute(data)?;
+
     if is_special || data.starts_with(&file) {
         return Err(io::Error::other(
             "must be a regular file, not a directory or device",

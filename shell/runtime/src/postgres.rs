@@ -1,4 +1,5 @@
-//! The backend that stores everything in PostgreSQL. The process is a standby until it wins its node's lease.
+//! The backend that stores everything in PostgreSQL. The process is a standby until it wins its
+//! node's lease.
 
 mod adoption;
 mod cluster;
@@ -43,14 +44,19 @@ pub(crate) fn is_configured(settings: &Effective) -> bool {
 /// Returns the database that the settings name as the store, if any.
 pub fn database(settings: &Effective) -> Result<Option<Database>, Mistake> {
     let url = settings.secret("store.url")?;
+    if url.is_empty() {
+        return Ok(None);
+    }
+
     let setting = if settings.text("store.url_file").is_empty() {
         "store.url"
     } else {
         "store.url_file"
     };
-    let invalid = |error| Mistake(format!("{}: {error}", settings.get(setting).1));
+    let invalid = |error| Mistake(format!("{}: {error}", settings.origin(setting)));
+
+    // The file is read again for each connection, so that its password can be rotated.
     let file = PathBuf::from(settings.text("store.url_file"));
-    let is_set = !url.is_empty();
     let source = move || {
         if file.as_os_str().is_empty() {
             Ok(url.clone())
@@ -58,9 +64,7 @@ pub fn database(settings: &Effective) -> Result<Option<Database>, Mistake> {
             read_secret(&file)
         }
     };
-    is_set
-        .then(|| Database::from_source(source).map_err(invalid))
-        .transpose()
+    Database::from_source(source).map(Some).map_err(invalid)
 }
 
 impl From<Error> for ExitReason {
@@ -104,6 +108,8 @@ impl Backend for PostgresBackend {
         options.adopts = self.launcher.start == Start::Adopter;
         options.session_grace = Some(millis("store.session_grace_ms"))
             .filter(|grace| !grace.is_zero() && !options.adopts);
+
+        // Only a first start gives up on an unreachable database.
         let timeout = if self.launcher.start == Start::First {
             millis("store.start_timeout_ms")
         } else {
@@ -124,6 +130,7 @@ impl Backend for PostgresBackend {
                 result => break result?,
             }
         };
+
         self.launcher
             .pass_on("store.replication", standby.replication().name());
         self.standby = Some(standby);
@@ -138,7 +145,11 @@ impl Backend for PostgresBackend {
         let standby = self.standby.take().expect("the runtime connects first");
         let services = &context.services;
         let is_adopter = self.launcher.start == Start::Adopter;
-        let warning = (standby.replication() == Replication::Async).then_some(ASYNC_WARNING);
+
+        let warning = match standby.replication() {
+            Replication::Async => Some(ASYNC_WARNING),
+            _ => None,
+        };
         if warning.is_some() && !is_adopter {
             tracing::warn!("{ASYNC_WARNING}");
         }
@@ -147,10 +158,12 @@ impl Backend for PostgresBackend {
             standby.replication().name(),
             warning,
         ));
+
         self.launcher.keep_ports(services);
         if !is_adopter {
             redundancy::follow(&self.database, Arc::clone(&services.node))?;
         }
+
         let mut cluster = Cluster::join(&self.database, config, services, &self.launcher)?;
         let lease = standby::wait_for_lease(standby, &self.database, &mut cluster, context)?;
         let claimed_at = Instant::now();
@@ -170,6 +183,7 @@ impl Backend for PostgresBackend {
         holder.store_alarms.get_or_init(|| store.alarms());
         cluster.follow(&lease)?;
         self.open = Some((store, Arc::clone(&holder)));
+
         Ok(Opened {
             holder: Some(holder),
             claimed_at: Some(claimed_at),
@@ -187,6 +201,7 @@ impl Backend for PostgresBackend {
             return Ok(());
         };
         store.shutdown()?;
+
         if let Err(error) = holder.lease.release() {
             tracing::warn!(
                 "cannot release the lease, so a standby will wait until it expires: {error}"
@@ -202,6 +217,7 @@ fn options(config: &ServeConfig, lease: &Lease, context: &OpenContext<'_>) -> Op
     options.origin = Some(context.origin());
     options.remember.branches_ms = config.broker.transactions.remember_ms;
     options.remember.branches_max = config.broker.transactions.max_remembered;
+
     let crashed =
         lease.previous_run_crashed() || config.effective.flag("queues.count_kills_as_crashes");
     options.exit = if crashed {

@@ -14,6 +14,7 @@ pub(crate) fn configured(settings: &Effective) -> Result<Vec<Arc<dyn IdentityPro
     let text = |name| settings.text(name).to_owned();
     let list = |name| settings.list(name).to_vec();
     let mistake = |(setting, rule): (&'static str, String)| invalid(settings, setting, rule);
+
     let mut providers: Vec<Arc<dyn IdentityProvider>> = Vec::new();
     if is_enabled(settings, "oidc.issuer", !text("oidc.issuer").is_empty())? {
         let options = OidcOptions {
@@ -31,6 +32,7 @@ pub(crate) fn configured(settings: &Effective) -> Result<Vec<Arc<dyn IdentityPro
         };
         providers.push(Arc::new(Oidc::new(options).map_err(mistake)?));
     }
+
     if is_enabled(settings, "ldap.url", !list("ldap.url").is_empty())? {
         let options = LdapOptions {
             urls: list("ldap.url"),
@@ -54,12 +56,14 @@ fn is_enabled(settings: &Effective, switch: &'static str, is_set: bool) -> Resul
     let mut section = SETTINGS
         .iter()
         .filter(|setting| setting.name.split('.').next() == switch.split('.').next());
-    match section.find(|setting| {
+    let changed = section.find(|setting| {
         setting.kind.range().is_none() && *settings.get(setting.name).0 != (setting.default)()
-    }) {
-        Some(setting) if *settings.get(switch).1 == Origin::Default => Err(Mistake(format!(
+    });
+
+    match changed {
+        Some(setting) if *settings.origin(switch) == Origin::Default => Err(Mistake(format!(
             "{}: {} needs {switch}",
-            settings.get(setting.name).1,
+            settings.origin(setting.name),
             setting.name
         ))),
         _ => Ok(is_set),
@@ -72,6 +76,7 @@ fn tls(ca_file: String) -> ClientOptions {
     options
 }
 
+/// Checks that a secret is readable now, and returns a function that reads it again for each use.
 fn secret(settings: &Effective, name: &'static str) -> Result<SecretSource, Mistake> {
     settings.secret(name)?;
     let settings = settings.clone();

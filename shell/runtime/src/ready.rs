@@ -1,4 +1,4 @@
-//! How the world learns that the broker is ready: a line on standard output, a file, the service manager.
+//! Announces that the broker is ready: on standard output, in a file, and to the service manager.
 
 use crate::exit::ExitReason;
 use rustix::process::Pid;
@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-/// The facts of a start.
+/// The contents of the ready line and the ready file.
 #[derive(Clone, Debug)]
 pub(crate) struct Ready {
     pub(crate) amqp: Vec<SocketAddr>,
@@ -39,16 +39,20 @@ impl fmt::Display for Ready {
             recovery_ms,
             ..
         } = self;
+
         write!(
             f,
             "ready amqp={amqp} http={http} data={} messages={messages} recovery_ms={recovery_ms}",
             self.data.display()
         )?;
+
         for (scheme, addresses) in &self.layered {
             write!(f, " {scheme}={}", join(addresses))?;
         }
-        self.https
-            .map_or(Ok(()), |https| write!(f, " https={https}"))
+        if let Some(https) = self.https {
+            write!(f, " https={https}")?;
+        }
+        Ok(())
     }
 }
 
@@ -58,16 +62,18 @@ impl Ready {
         let line = self.to_string();
         let line = crate::logging::one_line(&line);
         tracing::info!("{line}");
+
         let mut out = io::stdout().lock();
         if let Err(error) = writeln!(out, "{line}").and_then(|()| out.flush())
             && error.kind() != ErrorKind::BrokenPipe
         {
             tracing::warn!("cannot write the ready line to standard output: {error}");
         }
+
         notify(&[NotifyState::Ready, NotifyState::Status(&line)]);
     }
 
-    /// The same facts as JSON.
+    /// Returns the JSON of the ready file.
     pub(crate) fn document(&self) -> serde_json::Value {
         let mut document = json!({
             "amqp": self.amqp.iter().map(SocketAddr::to_string).collect::<Vec<_>>(),
@@ -78,6 +84,7 @@ impl Ready {
             "pid": std::process::id(),
             "version": env!("CARGO_PKG_VERSION"),
         });
+
         for (scheme, addresses) in &self.layered {
             document[scheme] = json!(addresses);
         }
@@ -87,8 +94,8 @@ impl Ready {
         document
     }
 
-    /// Writes the document beside `path` and renames it, so that readers see all of it or nothing. The result holds a
-    /// lock on the file, which shows that its broker is alive.
+    /// Writes the document beside `path` and renames it, so that readers see all of it or nothing.
+    /// The result holds a lock on the file, which shows that its broker is alive.
     fn write_file(&self, path: &Path) -> io::Result<File> {
         let temporary = path.with_file_name(format!(".{}.tmp", uuid::Uuid::new_v4()));
         let write = |mut file: File| {
@@ -97,9 +104,12 @@ impl Ready {
             file.write_all(format!("{document}\n").as_bytes())?;
             std::fs::rename(&temporary, path).map(|()| file)
         };
-        File::create(&temporary)
-            .and_then(write)
-            .inspect_err(|_| drop(std::fs::remove_file(&temporary)))
+
+        let result = File::create(&temporary).and_then(write);
+        if result.is_err() {
+            let _ = std::fs::remove_file(&temporary);
+        }
+        result
     }
 }
 
@@ -111,7 +121,8 @@ pub(crate) struct ReadyFile<'a> {
 }
 
 impl<'a> ReadyFile<'a> {
-    /// Writes the file. A full disk is not an error, because the broker must run for consumers to free space.
+    /// Writes the file. A full disk is not an error, because the broker must run for consumers to
+    /// free space.
     pub(crate) fn create(path: &'a Path, ready: &'a Ready) -> Result<ReadyFile<'a>, ExitReason> {
         let result = ready.write_file(path);
         if let Err(error) = &result {
@@ -127,6 +138,7 @@ impl<'a> ReadyFile<'a> {
             }
             tracing::warn!("{problem}; it will be written when space is freed");
         }
+
         Ok(ReadyFile {
             path,
             ready,
@@ -136,10 +148,9 @@ impl<'a> ReadyFile<'a> {
 
     /// Retries the write if necessary, and returns whether the file has been written.
     pub(crate) fn ensure_written(&mut self) -> bool {
-        self.written = self
-            .written
-            .take()
-            .or_else(|| self.ready.write_file(self.path).ok());
+        if self.written.is_none() {
+            self.written = self.ready.write_file(self.path).ok();
+        }
         self.written.is_some()
     }
 }
@@ -150,28 +161,36 @@ impl Drop for ReadyFile<'_> {
     }
 }
 
-/// Removes the ready file of a broker that has ended. A running one keeps its file, because this start may be a mistake.
+/// Removes the ready file of a broker that has ended. A running one keeps its file, because this
+/// start may be a mistake.
 ///
-/// Process ids are reused, in a container at every start, so they decide only about a file that was never locked.
+/// Process ids are reused, in a container at every start, so they decide only about a file that was
+/// never locked.
 pub(crate) fn remove_if_dead(path: &Path) {
     let Ok(file) = File::open(path) else { return };
     let Ok(document) = serde_json::from_reader::<_, serde_json::Value>(&file) else {
         return;
     };
+
     let is_dead = match file.try_lock_shared() {
         Ok(()) if document["locked"] == true => true,
         Err(TryLockError::WouldBlock) => false,
-        _ => document["pid"]
-            .as_i64()
-            .and_then(|pid| Pid::from_raw(pid.try_into().ok().filter(|pid| *pid > 0)?))
-            .is_some_and(|pid| {
-                pid == rustix::process::getpid()
-                    || rustix::process::test_kill_process(pid) == Err(rustix::io::Errno::SRCH)
-            }),
+        _ => recorded_pid(&document).is_some_and(has_ended),
     };
     if is_dead {
         let _ = std::fs::remove_file(path);
     }
+}
+
+fn recorded_pid(document: &serde_json::Value) -> Option<Pid> {
+    let pid = i32::try_from(document["pid"].as_i64()?).ok()?;
+    if pid > 0 { Pid::from_raw(pid) } else { None }
+}
+
+/// Returns whether an earlier process with this id has ended: the id is free, or is now our own.
+fn has_ended(pid: Pid) -> bool {
+    pid == rustix::process::getpid()
+        || rustix::process::test_kill_process(pid) == Err(rustix::io::Errno::SRCH)
 }
 
 /// Notifies the service manager at `NOTIFY_SOCKET`, if there is one.

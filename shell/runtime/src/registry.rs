@@ -11,38 +11,43 @@ pub(crate) const BASE_ID: u64 = 1 << 62;
 
 pub(crate) struct Registry {
     mailbox: Arc<Mailbox>,
-    /// The last id, and the unanswered commands.
-    pending: Mutex<(u64, SortedMap<u64, Sender<Reply>>)>,
+    pending: Mutex<Pending>,
+}
+
+struct Pending {
+    last_id: u64,
+    /// Where the reply to each unanswered command goes.
+    senders: SortedMap<u64, Sender<Reply>>,
 }
 
 impl Registry {
     pub(crate) fn new(mailbox: Arc<Mailbox>) -> Registry {
         Registry {
             mailbox,
-            pending: Mutex::new((BASE_ID, SortedMap::new())),
+            pending: Mutex::new(Pending {
+                last_id: BASE_ID,
+                senders: SortedMap::new(),
+            }),
         }
     }
 
     pub(crate) fn ask(&self, command: NetworkCommand) -> Receiver<Reply> {
         let (sender, reply) = channel();
-        let (id, pending) = &mut *self.pending.lock().expect("a panic ends the process");
-        *id += 1;
-        pending.insert(*id, sender);
+        let mut pending = self.pending.lock().expect("a panic ends the process");
+        pending.last_id += 1;
+        let id = pending.last_id;
+        pending.senders.insert(id, sender);
+
         self.mailbox.post(Post::Admin {
-            id: *id,
+            id,
             command: Command::Network(command),
         });
         reply
     }
 
     pub(crate) fn reply(&self, id: u64, reply: Reply) {
-        if let Some(sender) = self
-            .pending
-            .lock()
-            .expect("a panic ends the process")
-            .1
-            .remove(&id)
-        {
+        let mut pending = self.pending.lock().expect("a panic ends the process");
+        if let Some(sender) = pending.senders.remove(&id) {
             // The caller may have timed out.
             let _ = sender.send(reply);
         }

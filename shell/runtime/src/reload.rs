@@ -1,4 +1,5 @@
-//! Reloads on SIGHUP, over HTTP and when files change. Either every part takes its new state, or none does.
+//! Reloads on SIGHUP, over HTTP and when files change. Either every part takes its new state, or
+//! none does.
 //!
 //! Reloads have their own thread, so that a file that blocks cannot delay a shutdown.
 
@@ -58,49 +59,59 @@ impl Reloader {
 
     pub(crate) fn start(
         self,
-        mut settings: Effective,
+        settings: Effective,
         parts: Vec<Box<dyn Reloadable>>,
         node: Arc<Node>,
     ) -> io::Result<()> {
         let Reloader { sender, triggers } = self;
         node.set_reloader(move |request| drop(sender.send(Some(request))));
-        let run = move || {
-            let interval = Some(settings.number("broker.watch_files_ms"))
-                .filter(|ms| *ms > 0)
-                .map(Duration::from_millis);
-            let mut seen = file_versions(&settings);
-            loop {
-                let (cause, trigger) =
-                    match triggers.recv_timeout(interval.unwrap_or(Duration::MAX)) {
-                        Ok(None) => ("SIGHUP", None),
-                        Ok(request) => ("HTTP request", request),
-                        Err(RecvTimeoutError::Disconnected) => return,
-                        Err(_) if file_versions(&settings) == seen => continue,
-                        Err(_) => ("a file has changed", None),
-                    };
-                seen = file_versions(&settings);
-                let result = catch_unwind(AssertUnwindSafe(|| reload(&mut settings, &parts)))
-                    .unwrap_or_else(|_| Err("an internal error ended it; see the log".into()))
-                    .map_err(|error| {
-                        format!(
-                            "reload failed, so the previous configuration stays in use: {error}"
-                        )
-                    });
-                node.set_config(settings.to_json());
-                log(cause, &result);
-                if let Some(request) = trigger {
-                    request.finish(result);
-                }
-            }
-        };
+
         std::thread::Builder::new()
             .name("reload".into())
-            .spawn(run)
-            .map(drop)
+            .spawn(move || run(&triggers, settings, &parts, &node))?;
+        Ok(())
     }
 }
 
-/// Returns the modification time and length of the files that a reload applies. Symbolic links are followed.
+/// The reload thread. It reloads on each trigger, and when a watched file has changed.
+fn run(
+    triggers: &Receiver<Trigger>,
+    mut settings: Effective,
+    parts: &[Box<dyn Reloadable>],
+    node: &Node,
+) {
+    let interval = match settings.number("broker.watch_files_ms") {
+        0 => Duration::MAX,
+        ms => Duration::from_millis(ms),
+    };
+    let mut seen = file_versions(&settings);
+
+    loop {
+        let (cause, trigger) = match triggers.recv_timeout(interval) {
+            Ok(None) => ("SIGHUP", None),
+            Ok(request) => ("HTTP request", request),
+            Err(RecvTimeoutError::Disconnected) => return,
+            Err(_) if file_versions(&settings) == seen => continue,
+            Err(_) => ("a file has changed", None),
+        };
+        seen = file_versions(&settings);
+
+        let result = catch_unwind(AssertUnwindSafe(|| reload(&mut settings, parts)))
+            .unwrap_or_else(|_| Err("an internal error ended it; see the log".into()))
+            .map_err(|error| {
+                format!("reload failed, so the previous configuration stays in use: {error}")
+            });
+
+        node.set_config(settings.to_json());
+        log(cause, &result);
+        if let Some(request) = trigger {
+            request.finish(result);
+        }
+    }
+}
+
+/// Returns the modification time and length of the files that a reload applies. Symbolic links are
+/// followed.
 fn file_versions(settings: &Effective) -> Vec<Option<(SystemTime, u64)>> {
     let named = WATCHED
         .iter()
@@ -121,11 +132,15 @@ fn reload(current: &mut Effective, parts: &[Box<dyn Reloadable>]) -> Result<Vec<
         .map_err(|mistake| mistake.to_string())?
         .effective;
     let restart_required = new.revert(current, |name| !parts.iter().any(|part| part.applies(name)));
+
     let commits = parts
         .iter()
         .map(|part| part.prepare(&new))
         .collect::<Result<Vec<_>, _>>()?;
-    commits.into_iter().for_each(|commit| commit());
+    for commit in commits {
+        commit();
+    }
+
     for warning in new
         .warnings()
         .iter()

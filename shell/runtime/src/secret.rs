@@ -20,11 +20,13 @@ impl fmt::Debug for SecretText {
 }
 
 impl Effective {
-    /// Returns the secret `name`, or the content of the file that `<name>_file` names. Empty if neither is set.
+    /// Returns the secret `name`, or the content of the file that `<name>_file` names. Empty if
+    /// neither is set.
     pub(crate) fn secret(&self, name: &str) -> Result<String, Mistake> {
         let file_setting = format!("{name}_file");
         let file = self.text(&file_setting);
-        let file_origin = self.get(&file_setting).1;
+        let file_origin = self.origin(&file_setting);
+
         match (self.get(name), file) {
             ((Value::Secret(secret), _), "") => Ok(secret.0.clone()),
             ((Value::Secret(_), origin), _) => Err(Mistake(format!(
@@ -63,6 +65,7 @@ pub(crate) fn redact<'v>(key: &str, value: &'v str) -> &'v str {
         && ["pass", "pwd", "secret"]
             .iter()
             .any(|part| key.contains(part));
+
     if is_secret
         || looks_secret
         || value.contains("password=")

@@ -1,8 +1,8 @@
 //! Runs a broker under supervision.
 //!
-//! Everything that can block on a store or a disk runs on the lifecycle thread. The calling thread only waits for
-//! signals and deadlines, so shutdown is bounded whatever the store does. Exiting early is safe, because everything
-//! that was confirmed is already durable.
+//! Everything that can block on a store or a disk runs on the lifecycle thread. The calling thread
+//! only waits for signals and deadlines, so shutdown is bounded whatever the store does. Exiting
+//! early is safe, because everything that was confirmed is already durable.
 
 use crate::backend::Backend;
 use crate::config::ServeConfig;
@@ -19,7 +19,8 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
-/// Time that the lifecycle thread gets to remove the ready file and drop the backend, once the exit is decided.
+/// Time that the lifecycle thread gets to remove the ready file and drop the backend, once the exit
+/// is decided.
 const CLEANUP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What the supervisor waits for.
@@ -30,11 +31,13 @@ enum Notice {
     Finished(ExitReason),
 }
 
-/// Runs a broker on the configured store, until a signal or a failure ends it. Logs to standard error and prints the
-/// ready line on standard output. With PostgreSQL, it runs the current program again to step down or to adopt a node.
+/// Runs a broker on the configured store, until a signal or a failure ends it. Logs to standard
+/// error and prints the ready line on standard output. With PostgreSQL, it runs the current program
+/// again to step down or to adopt a node.
 ///
-/// This takes over the process: it installs signal handlers and a panic hook that aborts (exit code 134) unless only
-/// a request has failed. The caller should exit afterwards, because a forced stop leaves threads behind.
+/// This takes over the process: it installs signal handlers and a panic hook that aborts (exit code
+/// 134) unless only a request has failed. The caller should exit afterwards, because a forced stop
+/// leaves threads behind.
 pub fn serve(config: ServeConfig) -> ExitReason {
     match postgres::database(&config.effective) {
         Ok(Some(database)) => postgres::serve(config, database),
@@ -69,16 +72,19 @@ pub(crate) fn report(reason: ExitReason) -> ExitReason {
     reason
 }
 
-/// Errors from `send` are ignored throughout: they mean that the other thread has already finished.
+/// Starts the signal and lifecycle threads, and supervises them. A failed `send` only means that
+/// the other thread has already finished.
 fn run(config: ServeConfig, mut backend: impl Backend) -> io::Result<ExitReason> {
     let (supervisor, notices) = channel();
     let (lifecycle, events) = channel();
     let (cleaned_up, cleanup) = channel();
+
     let on_signal = supervisor.clone();
     let reloader = Reloader::new();
     signals::watch(reloader.on_signal(), move |name| {
         on_signal.send(Notice::Signal(name)).is_ok()
     })?;
+
     let timeout = config.shutdown_timeout();
     let sender = lifecycle.clone();
     let node = Arc::new(Node::new(
@@ -86,6 +92,7 @@ fn run(config: ServeConfig, mut backend: impl Backend) -> io::Result<ExitReason>
         config.effective.to_json(),
     ));
     let supervised = Arc::clone(&node);
+
     std::thread::Builder::new()
         .name("lifecycle".into())
         .spawn(move || {
@@ -100,6 +107,7 @@ fn run(config: ServeConfig, mut backend: impl Backend) -> io::Result<ExitReason>
             drop(backend);
             let _ = cleaned_up.send(());
         })?;
+
     let reason = supervise(&supervised, &notices, &lifecycle, timeout);
     let _ = lifecycle.send(Event::Exit(reason.clone()));
     let _ = cleanup.recv_timeout(CLEANUP_TIMEOUT);
@@ -113,6 +121,7 @@ fn supervise(
     lifecycle: &Sender<Event>,
     shutdown_timeout: Duration,
 ) -> ExitReason {
+    // Start-up: a signal stops the process at once.
     let mut started = Instant::now();
     loop {
         match notices.recv_timeout(PROGRESS_INTERVAL) {
@@ -132,6 +141,8 @@ fn supervise(
             }
         }
     }
+
+    // Service: wait for a signal or a failure.
     match notices.recv() {
         Ok(Notice::Finished(reason)) => return reason,
         Ok(Notice::Signal(name)) => {
@@ -141,6 +152,8 @@ fn supervise(
             unreachable!("the lifecycle thread starts once and reports its end")
         }
     }
+
+    // Graceful shutdown: it ends early on a second signal or the timeout.
     let _ = lifecycle.send(Event::Shutdown);
     match notices.recv_timeout(shutdown_timeout) {
         Ok(Notice::Finished(ExitReason::InUse(why))) => {

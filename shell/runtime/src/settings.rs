@@ -1,7 +1,7 @@
-//! The table of all settings: name, kind, default, meaning. Files, environment, `config show`, the HTTP API and the typed
-//! configuration are all derived from it, so a setting exists once.
+//! The table of all settings, with their names, types, defaults and descriptions.
 //!
-//! Must not know where a value comes from (`load`) nor what is done with it (`serve`).
+//! The configuration file, the environment variables, `config show`, the HTTP API and the reference
+//! are all derived from it.
 
 use crate::value::{Kind, Value};
 use packhorse_broker::LaneOptions;
@@ -13,7 +13,7 @@ use strsim::levenshtein as distance;
 pub struct Setting {
     /// `section.key`, as in files; `PACKHORSE_SECTION__KEY` in the environment.
     pub name: &'static str,
-    /// What it takes.
+    /// The type and range of its values.
     pub kind: Kind,
     /// The default value.
     pub default: fn() -> Value,
@@ -35,17 +35,18 @@ fn transactions() -> packhorse_broker::TransactionConfig {
     packhorse_broker::TransactionConfig::default()
 }
 
-fn text(t: &str) -> Value {
-    Value::Text(t.into())
+fn text(value: &str) -> Value {
+    Value::Text(value.into())
 }
 
-/// Half of the cores: the flushers, HTTP and the kernel's network work want the rest.
+/// Returns half of the cores. The rest are left to flushes, HTTP and the kernel's networking.
 fn default_shards() -> Value {
     let cores = std::thread::available_parallelism().map_or(1, |n| n.get() as u64);
     Value::Number((cores / 2).clamp(1, 16))
 }
 
-/// Lowers a default budget to a quarter of the cgroup's limit. Two budgets then leave half in reserve.
+/// Lowers a default budget to a quarter of the cgroup's limit. Two budgets then leave half in
+/// reserve.
 fn memory_budget(usual: u64, limit: Option<u64>) -> Value {
     Value::Number(limit.map_or(usual, |limit| (limit / 4).clamp(16 << 20, usual)))
 }
@@ -202,26 +203,29 @@ const SYNONYMS: &[(&str, &str)] = &[
 
 /// The setting of this name.
 pub(crate) fn find(name: &str) -> Option<&'static Setting> {
-    SETTINGS.iter().find(|s| s.name == name)
+    SETTINGS.iter().find(|setting| setting.name == name)
 }
 
-/// The known name that looks most like `name`, if any looks like it at all.
+/// Returns the setting that the user probably meant by a mistyped `name`.
 pub(crate) fn near(name: &str) -> Option<&'static str> {
     if let Some((_, meant)) = SYNONYMS.iter().find(|(synonym, _)| *synonym == name) {
         return Some(meant);
     }
+
     let key = |full: &'static str| full.split_once('.').map_or(full, |(_, key)| key);
     let typed = name.rsplit('.').next().unwrap_or(name);
-    let best = SETTINGS
-        .iter()
-        .map(|s| {
-            (
-                distance(name, s.name).min(distance(typed, key(s.name)) + 1),
-                s.name,
-            )
-        })
-        .min()?;
-    (best.0 <= 1 + name.len() / 4).then_some(best.1)
+    let candidates = SETTINGS.iter().map(|setting| {
+        // A missing or wrong section counts as one edit.
+        let by_key = distance(typed, key(setting.name)) + 1;
+        (distance(name, setting.name).min(by_key), setting.name)
+    });
+
+    let (edits, nearest) = candidates.min()?;
+    if edits <= 1 + name.len() / 4 {
+        Some(nearest)
+    } else {
+        None
+    }
 }
 
 /// Returns the environment variable that the user probably meant by `PACKHORSE_<suffix>`.

@@ -137,21 +137,24 @@ pub(crate) fn spawn<B: Backend>(
         doors.len(),
         "the backend must return one handle per shard"
     );
+
     let broker = Arc::new(config.broker.clone());
     let (low, high) = uuid::Uuid::new_v4().as_u64_pair();
     let limits = Limits {
         connections,
         linger: LINGER,
     };
+
     let mut threads = Vec::new();
     for ((door, handle), index) in doors.into_iter().zip(handles).zip(0..) {
         let broker = Arc::clone(&broker);
         let process = Arc::clone(process);
-        B::descriptor(&handle)
-            .map(|descriptor| door.watch(descriptor))
-            .transpose()?;
+        if let Some(descriptor) = B::descriptor(&handle) {
+            door.watch(descriptor)?;
+        }
         let options = options.clone();
         let busy_poll = config.busy_poll();
+
         let run = move || {
             let store = B::store(handle);
             #[cfg(feature = "failpoints")]
@@ -160,18 +163,20 @@ pub(crate) fn spawn<B: Backend>(
             let store = crate::failpoints::WatchedStore::new(store, seen.clone());
             let mut shard =
                 Shard::new(broker, ShardId(index), Seed(low, high), store).with_options(options);
+
             recover(&mut shard, process.origin);
             crate::delivering::register(shard.delivery_marker().clone());
             process.send(Event::ShardRecovered);
+
             #[cfg(feature = "failpoints")]
             let shard = crate::failpoints::WatchedMachine::new(shard, seen);
-            if let Err(error) = Reactor::new(door, shard, Arc::clone(&process), limits)
-                .with_busy_poll(busy_poll)
-                .run()
-            {
+            let reactor =
+                Reactor::new(door, shard, Arc::clone(&process), limits).with_busy_poll(busy_poll);
+            if let Err(error) = reactor.run() {
                 process.send(Event::Exit(ExitReason::system("poll sockets", &error)));
             }
         };
+
         threads.push(
             std::thread::Builder::new()
                 .name(format!("shard-{index}"))
@@ -185,15 +190,18 @@ fn recover(shard: &mut Shard<impl Store>, origin: Instant) {
     let mut logged = Instant::now();
     let mut queues = 0;
     release_all_free_memory();
+
     loop {
         let progress = shard.recover_step(clock::now(origin));
         // A table that grows into freed pages would keep its unused capacity resident.
-        if std::mem::replace(&mut queues, progress.queues) != progress.queues || progress.done {
+        if progress.queues != queues || progress.done {
+            queues = progress.queues;
             release_all_free_memory();
         }
         if progress.done {
             return;
         }
+
         if logged.elapsed() >= PROGRESS_INTERVAL {
             logged = Instant::now();
             let shard = shard.id().0;

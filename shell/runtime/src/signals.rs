@@ -1,4 +1,5 @@
-//! Signals that would otherwise end the process silently: each one requests a shutdown or a reload, or is ignored.
+//! Signals that would otherwise end the process silently: each one requests a shutdown or a reload,
+//! or is ignored.
 
 use signal_hook::consts::{
     SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGXCPU, SIGXFSZ,
@@ -11,12 +12,14 @@ const SHUTDOWN: [i32; 4] = [SIGTERM, SIGINT, SIGQUIT, SIGXCPU];
 /// Typically sent by log rotation or an inherited timer.
 const LOGGED: [i32; 3] = [SIGUSR1, SIGUSR2, SIGALRM];
 
-/// Starts a thread that calls `on_shutdown` with the name of each shutdown signal, until that returns false.
+/// Starts a thread that calls `on_shutdown` with the name of each shutdown signal, until that
+/// returns false.
 pub(crate) fn watch(
     on_reload: impl Fn() + Send + 'static,
     on_shutdown: impl Fn(&'static str) -> bool + Send + 'static,
 ) -> io::Result<()> {
-    // SIGXFSZ is not logged: the write that caused it reports an error, and may have been a write to the log.
+    // SIGXFSZ is not logged: the write that caused it reports an error, and may have been a write
+    // to the log.
     let mut signals = Signals::new(SHUTDOWN.into_iter().chain(LOGGED).chain([SIGHUP, SIGXFSZ]))?;
     let watch = move || {
         for signal in signals.forever() {
@@ -32,6 +35,7 @@ pub(crate) fn watch(
             }
         }
     };
+
     std::thread::Builder::new()
         .name("signals".into())
         .spawn(watch)

@@ -20,19 +20,17 @@ fn first_listener(settings: &Effective) -> Option<&'static str> {
         .find(|name| !settings.list(name).is_empty())
 }
 
-/// Checks the settings against each other, without reading files. Returns `None` if there is no certificate.
+/// Checks the settings against each other, without reading files. Returns `None` if there is no
+/// certificate.
 pub(crate) fn options(settings: &Effective) -> Result<Option<ServerOptions>, Mistake> {
-    let path = |name| {
-        Some(settings.text(name))
-            .filter(|text| !text.is_empty())
-            .map(PathBuf::from)
-    };
+    let path = |name| settings.optional_text(name).map(PathBuf::from);
     let needs = |name, what| {
         Err(Mistake(format!(
             "{}: {name} needs {what}",
-            settings.get(name).1
+            settings.origin(name)
         )))
     };
+
     let mut options = ServerOptions::default();
     options.key_file = path("tls.key");
     options.client_ca_file = path("tls.client_ca");
@@ -43,6 +41,8 @@ pub(crate) fn options(settings: &Effective) -> Result<Option<ServerOptions>, Mis
             "the issuers of client certificates; set --tls-client-ca (tls.client_ca)",
         );
     }
+
+    // The first setting that makes no sense without a certificate.
     let dependent = first_listener(settings).or(["tls.key", "tls.client_ca"]
         .into_iter()
         .find(|name| path(name).is_some()));
@@ -64,7 +64,8 @@ pub(crate) fn load(settings: &Effective) -> Result<Option<ServerTls>, Mistake> {
     loaded.map_err(|error| Mistake(format!("cannot set up TLS: {error}")))
 }
 
-/// Loads the certificate at startup. An expired one does not prevent that, because other listeners still work.
+/// Loads the certificate at startup. An expired one does not prevent that, because other listeners
+/// still work.
 pub(crate) fn start(settings: &Effective) -> Result<Option<SharedServerTls>, Mistake> {
     let Some(tls) = load(settings)? else {
         return Ok(None);
@@ -104,6 +105,8 @@ impl Reloadable for SharedServerTls {
         let tls = load(settings)
             .map_err(|mistake| mistake.to_string())?
             .ok_or("removing tls.cert needs a restart")?;
+
+        // An invalid certificate is refused, unless the current one is no better.
         if tls.expires < SystemTime::now().min(self.current().expires) {
             let date = humantime::format_rfc3339_seconds(tls.expires);
             return Err(format!(
@@ -118,6 +121,7 @@ impl Reloadable for SharedServerTls {
                 settings.text("tls.cert")
             ));
         }
+
         let shared = self.clone();
         Ok(Box::new(move || {
             log_expiry(&tls);

@@ -1,4 +1,5 @@
-//! Users in a running broker: their settings, the first administrator, and following the users file.
+//! Users in a running broker: their settings, the first administrator, and following the users
+//! file.
 
 mod sharing;
 
@@ -30,7 +31,10 @@ const MIN_SECRET_BYTES: usize = 16;
 
 /// Returns the users file, unless the users are in a database.
 fn file(settings: &Effective) -> Option<UsersFile> {
-    (!postgres::is_configured(settings)).then(|| UsersFile::new(settings.text("data.dir")))
+    if postgres::is_configured(settings) {
+        return None;
+    }
+    Some(UsersFile::new(settings.text("data.dir")))
 }
 
 fn load_file(settings: &Effective) -> Result<Option<Users>, String> {
@@ -42,7 +46,8 @@ fn load_file(settings: &Effective) -> Result<Option<Users>, String> {
 pub(crate) fn policy(settings: &Effective) -> Result<Policy, Mistake> {
     let mut policy = Policy::default();
     let known = |name: &String| {
-        Mechanism::by_name(&name.to_ascii_uppercase()).filter(|m| *m != Mechanism::Anonymous)
+        Mechanism::by_name(&name.to_ascii_uppercase())
+            .filter(|mechanism| *mechanism != Mechanism::Anonymous)
     };
     let mechanisms: Option<Vec<_>> = settings.list("auth.mechanisms").iter().map(known).collect();
     policy.mechanisms = mechanisms.filter(|all| !all.is_empty()).ok_or_else(|| {
@@ -52,6 +57,7 @@ pub(crate) fn policy(settings: &Effective) -> Result<Policy, Mistake> {
             "must be one or more of EXTERNAL, SCRAM-SHA-256 and PLAIN",
         )
     })?;
+
     policy.loopback_guests = settings.text("auth.anonymous") == "loopback";
     policy.allow_plaintext = settings.flag("auth.allow_plaintext");
     policy.allowed_origins = settings.list("http.allowed_origins").into();
@@ -66,6 +72,7 @@ pub(crate) fn policy(settings: &Effective) -> Result<Policy, Mistake> {
             "must be origins such as https://console.example.com",
         ));
     }
+
     policy.providers = providers::configured(settings)?
         .iter()
         .map(|provider| provider.kind())
@@ -74,16 +81,22 @@ pub(crate) fn policy(settings: &Effective) -> Result<Policy, Mistake> {
     Ok(policy)
 }
 
-/// Returns whether the node gets its users from others. Until then, only nodes can log in from beyond loopback.
+/// Returns whether the node gets its users from others. Until then, only nodes can log in from
+/// beyond loopback.
 fn joins_cluster(settings: &Effective) -> bool {
     file(settings).is_some() && !settings.list("cluster.join").is_empty()
 }
 
-/// Checks the precondition for listening beyond loopback. Unreadable files pass here and fail in [`start`].
+/// Checks the precondition for listening beyond loopback. Unreadable files pass here and fail in
+/// [`start`].
 pub(crate) fn require_user(settings: &Effective) -> Result<(), String> {
-    let Some(file) = file(settings).filter(|_| !joins_cluster(settings)) else {
+    if joins_cluster(settings) {
+        return Ok(());
+    }
+    let Some(file) = file(settings) else {
         return Ok(());
     };
+
     let has_none = file
         .load()
         .is_ok_and(|users| users.as_ref().is_none_or(Users::is_empty));
@@ -140,6 +153,7 @@ pub(crate) fn start(
         ErrorKind::Storage => ExitReason::Storage(error.text),
         _ => ExitReason::Config(error.text),
     };
+
     let file = UsersFile::new(settings.text("data.dir"));
     let policy = policy(settings)?;
     let database = postgres::database(settings)?;
@@ -152,32 +166,47 @@ pub(crate) fn start(
                 "no user is an administrator; add one with `packhorse user add admin --role admin --data DIR`"
             );
         }
-        mailboxes
-            .iter()
-            .for_each(|shard| shard.post(Post::Mail(Mail::set_access(Arc::clone(&access)))));
+        for shard in mailboxes.iter() {
+            shard.post(Post::Mail(Mail::set_access(Arc::clone(&access))));
+        }
     };
+
     let accounts = match &database {
         Some(database) => Accounts::open(UsersDatabase(UserTable::new(database)), policy, publish),
         None => Accounts::open(file.clone(), policy, publish),
     };
     let accounts = Arc::new(accounts.map_err(exit)?);
+
     if let Err(error) = align_first_admin(&accounts, settings) {
         tracing::warn!(
             "the administrator from the settings may differ from that of other nodes: {error}"
         );
     }
     add_first_admin(&accounts, settings).map_err(exit)?;
-    if database.is_some() && accounts.access().is_open() && file.version().is_some() {
+    warn_of_doubtful_setup(settings, &accounts, &file, database.is_some());
+
+    let checker = start_checker(settings, &accounts)?;
+    Ok((accounts, checker))
+}
+
+fn warn_of_doubtful_setup(
+    settings: &Effective,
+    accounts: &Accounts,
+    file: &UsersFile,
+    has_database: bool,
+) {
+    if has_database && accounts.access().is_open() && file.version().is_some() {
         tracing::warn!(
             "{} is ignored; add users with `packhorse user add NAME --store URL`",
             file.path().display()
         );
-    } else if database.is_none() && accounts.access().users().is_some_and(Users::is_empty) {
+    } else if !has_database && accounts.access().users().is_some_and(Users::is_empty) {
         tracing::warn!(
             "{} has no users, so nobody can log in; add one, or delete the file and restart",
             file.path().display()
         );
     }
+
     if settings
         .secret("cluster.secret")
         .is_ok_and(|secret| (1..MIN_SECRET_BYTES).contains(&secret.len()))
@@ -186,11 +215,14 @@ pub(crate) fn start(
             "cluster.secret has fewer than {MIN_SECRET_BYTES} bytes; generate one with `openssl rand -base64 32`"
         );
     }
+}
+
+/// Starts the threads that check logins, with the configured identity providers.
+fn start_checker(settings: &Effective, accounts: &Accounts) -> Result<Checker, ExitReason> {
     let failed = |error| ExitReason::system("start the login threads", &error);
-    let mut checker = Checker::start(Duration::from_millis(
-        settings.number("auth.failure_delay_ms"),
-    ))
-    .map_err(failed)?;
+    let failure_delay = Duration::from_millis(settings.number("auth.failure_delay_ms"));
+    let mut checker = Checker::start(failure_delay).map_err(failed)?;
+
     for provider in providers::configured(settings)? {
         let kind = provider.kind().name();
         if accounts.access().is_open() && !joins_cluster(settings) {
@@ -205,7 +237,7 @@ pub(crate) fn start(
         }
         checker.add_provider(provider).map_err(failed)?;
     }
-    Ok((accounts, checker))
+    Ok(checker)
 }
 
 /// Connects the users file, if there is one, with the catalog of any cluster that the broker is in.
@@ -227,7 +259,8 @@ pub(crate) fn share(
     Some(sharing)
 }
 
-/// Follows the file and the catalog. Call it when the shards run, and before any listener is served.
+/// Follows the file and the catalog. Call it when the shards run, and before any listener is
+/// served.
 pub(crate) fn follow(sharing: Arc<Sharing>, accounts: &Arc<Accounts>) -> Result<(), ExitReason> {
     sharing.is_running.store(true, Ordering::Release);
     if let Err(error) = accounts.reload(None)
@@ -235,6 +268,7 @@ pub(crate) fn follow(sharing: Arc<Sharing>, accounts: &Arc<Accounts>) -> Result<
     {
         return Err(ExitReason::Storage(error.text));
     }
+
     let watched = Arc::downgrade(accounts);
     let thread = std::thread::Builder::new()
         .name("users".into())
@@ -246,17 +280,22 @@ pub(crate) fn follow(sharing: Arc<Sharing>, accounts: &Arc<Accounts>) -> Result<
 
 /// Returns the users file of a node that starts in a cluster.
 fn shared_file(settings: &Effective) -> Option<UsersFile> {
-    file(settings).filter(|_| !settings.text("cluster.name").is_empty())
+    if settings.text("cluster.name").is_empty() {
+        return None;
+    }
+    file(settings)
 }
 
-/// Returns a hash that is the same on all nodes. A SCRAM salt is public, so it must not derive from the secret.
+/// Returns a hash that is the same on all nodes. A SCRAM salt is public, so it must not derive from
+/// the secret.
 fn common_hash(settings: &Effective, password: &str) -> Result<PasswordHash, Error> {
-    let [cluster, user] =
-        ["cluster.name", "auth.admin_user"].map(|name| settings.text(name).as_bytes());
+    let cluster = settings.text("cluster.name").as_bytes();
+    let user = settings.text("auth.admin_user").as_bytes();
     packhorse_auth::hash_password_with_salt(password, packhorse_sasl::scram::hmac(cluster, user))
 }
 
-/// Before a file is first shared, removes the random differences between administrators from the same settings.
+/// Before a file is first shared, removes the random differences between administrators from the
+/// same settings.
 fn align_first_admin(accounts: &Accounts, settings: &Effective) -> Result<(), Error> {
     let Some(file) = shared_file(settings) else {
         return Ok(());
@@ -268,6 +307,7 @@ fn align_first_admin(accounts: &Accounts, settings: &Effective) -> Result<(), Er
     else {
         return Ok(());
     };
+
     let name = settings.text("auth.admin_user");
     let password = settings.secret("auth.admin_password").unwrap_or_default();
     let password = password.trim_end_matches(['\r', '\n']);
@@ -280,14 +320,17 @@ fn align_first_admin(accounts: &Accounts, settings: &Effective) -> Result<(), Er
     {
         return Ok(());
     }
+
     accounts.edit(|users| {
         let user = users.get_mut(name)?;
-        (user.id, user.password) = (0, Some(common_hash(settings, password)?));
+        user.password = Some(common_hash(settings, password)?);
+        user.id = 0;
         Ok(())
     })
 }
 
-/// An existing user is never overwritten, so that a changed password survives a restart.
+/// Adds the administrator from the settings. An existing user is never overwritten, so that a
+/// changed password survives a restart.
 fn add_first_admin(accounts: &Accounts, settings: &Effective) -> Result<(), Error> {
     let name = settings.text("auth.admin_user");
     if accounts
@@ -297,26 +340,28 @@ fn add_first_admin(accounts: &Accounts, settings: &Effective) -> Result<(), Erro
     {
         return Ok(());
     }
+
     let password = settings
         .secret("auth.admin_password")
         .map_err(|mistake| ErrorKind::Invalid.error(mistake.0))?;
     if password.is_empty() {
         return Ok(());
     }
+
     let added = accounts.edit(|users| {
         let user = users.add(name, packhorse_auth::new_user_id())?;
         // A variable that was filled from a file often keeps its line ending.
         let password = password.trim_end_matches(['\r', '\n']);
-        (user.id, user.password) = match shared_file(settings) {
-            Some(_) => (
-                StoredUsers::FIRST_ADMIN_ID,
-                Some(common_hash(settings, password)?),
-            ),
-            None => (user.id, Some(packhorse_auth::hash_password(password)?)),
-        };
+        if shared_file(settings).is_some() {
+            user.password = Some(common_hash(settings, password)?);
+            user.id = StoredUsers::FIRST_ADMIN_ID;
+        } else {
+            user.password = Some(packhorse_auth::hash_password(password)?);
+        }
         user.role = Role::Admin;
         Ok(())
     });
+
     // Another process of the same database may have been faster.
     if added.is_err() && accounts.access().user(name).is_some() {
         return Ok(());
@@ -326,29 +371,29 @@ fn add_first_admin(accounts: &Accounts, settings: &Effective) -> Result<(), Erro
             .kind
             .error(format!("auth.admin_user and auth.admin_password: {error}"))
     })?;
+
     tracing::info!("audit: the first administrator {name:?} was added from the settings");
     Ok(())
 }
 
+/// Reloads the users whenever the file or the cluster's catalog changes.
 fn watch(sharing: &Sharing, accounts: &Weak<Accounts>) {
     let file = &sharing.file;
+    // The pending request for a notice from the catalog. It is `None` at first and after a notice.
     let mut changes = None;
     let mut seen = None;
-    let mut last_error = None;
+    let mut last_error: Option<Error> = None;
+
     while let Some(accounts) = accounts.upgrade() {
         let version = file.version();
-        // A failed read, as without free descriptors, can succeed later although the file is the same.
         let is_notified = changes.is_none() && accounts.is_shared();
-        if is_notified
-            || version != seen
-            || matches!(
-                last_error,
-                Some(Error {
-                    kind: ErrorKind::Storage,
-                    ..
-                })
-            )
-        {
+        // A failed read, as without free descriptors, can succeed later although the file is the
+        // same.
+        let should_retry = last_error
+            .as_ref()
+            .is_some_and(|error| error.kind == ErrorKind::Storage);
+
+        if is_notified || version != seen || should_retry {
             let result = accounts.reload(None);
             match &result {
                 Ok(true) if is_notified => {
@@ -372,12 +417,10 @@ fn watch(sharing: &Sharing, accounts: &Weak<Accounts>) {
             seen = version;
             last_error = result.err();
         }
+
         // The file is polled, because notifications do not work on every system and volume.
-        if changes
-            .get_or_insert_with(|| sharing.watch())
-            .recv_timeout(WATCH_INTERVAL)
-            .is_ok()
-        {
+        let notice = changes.get_or_insert_with(|| sharing.watch());
+        if notice.recv_timeout(WATCH_INTERVAL).is_ok() {
             changes = None;
         }
     }

@@ -1,4 +1,5 @@
-//! Stores users in `users.toml` in the data directory. The broker and offline commands may both write it.
+//! Stores users in `users.toml` in the data directory. The broker and offline commands may both
+//! write it.
 
 pub(crate) mod format;
 
@@ -8,7 +9,7 @@ use packhorse_broker::StoredUsers;
 use std::any::Any;
 use std::fs::{self, DirBuilder, File, Metadata};
 use std::io::ErrorKind::{AlreadyExists, NotADirectory, NotFound};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown, lchown};
 use std::path::{Path, PathBuf};
 
@@ -25,10 +26,10 @@ impl UsersFile {
     /// Refers to the users in `dir`, which is created by the first change if necessary.
     pub fn new(dir: impl Into<PathBuf>) -> UsersFile {
         let dir = dir.into();
-        UsersFile {
-            dir: crate::paths::expand_home(&dir)
-                .filter(|_| !crate::paths::holds_store(&dir))
-                .unwrap_or(dir),
+        // A store at the literal path takes precedence over the home directory.
+        match crate::paths::expand_home(&dir) {
+            Some(expanded) if !crate::paths::holds_store(&dir) => UsersFile { dir: expanded },
+            _ => UsersFile { dir },
         }
     }
 
@@ -55,19 +56,18 @@ impl UsersFile {
             .map(|file| (file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
     }
 
-    /// Creates an owner-only file that the broker can read. It never follows a link that was planted for root.
+    /// Creates an owner-only file that the broker can read. It never follows a link that was
+    /// planted for root.
     fn create(&self, path: &Path) -> io::Result<File> {
         let file = File::options()
             .write(true)
             .create_new(true)
             .mode(0o600)
             .open(path)?;
-        if let Some(owner) = foreign_owner(
-            self.dir
-                .join("STORE")
-                .metadata()
-                .or_else(|_| self.dir.metadata())?,
-        ) {
+
+        let store = self.dir.join("STORE");
+        let model = store.metadata().or_else(|_| self.dir.metadata())?;
+        if let Some(owner) = foreign_owner(model) {
             fchown(&file, Some(owner.uid()), Some(owner.gid()))?;
         }
         Ok(file)
@@ -89,39 +89,40 @@ impl UsersFile {
     fn replace(&self, text: &str) -> io::Result<()> {
         let dir = File::open(&self.dir)?;
         let temporary = self.dir.join("users.new");
-        // A failed or killed writer may have left it.
+        // A failed or killed writer may have left the temporary file behind.
         let _ = fs::remove_file(&temporary);
+
         let mut file = self.create(&temporary)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
+
         fs::rename(temporary, self.path())?;
         dir.sync_all()
     }
 
     pub(crate) fn load_revision(&self) -> Result<Option<StoredUsers>, Error> {
         let path = self.path();
-        match read_limited(&path) {
-            Ok(text) => format::decode(&text)
-                .map(|users| {
-                    Some(StoredUsers {
-                        users,
-                        revision: revision(&text),
-                    })
-                })
-                .map_err(|why| {
-                    ErrorKind::Invalid.error(format!(
-                        "{}: {why}; correct the file or restore it",
-                        path.display()
-                    ))
-                }),
+        let text = match read_limited(&path) {
+            Ok(text) => text,
             // A dangling link, as to a volume that is not mounted, must not open the broker.
             Err(error)
                 if matches!(error.kind(), NotFound | NotADirectory) && !path.is_symlink() =>
             {
-                Ok(None)
+                return Ok(None);
             }
-            Err(error) => Err(self.failed("read", &error)),
-        }
+            Err(error) => return Err(self.failed("read", &error)),
+        };
+
+        let users = format::decode(&text).map_err(|why| {
+            ErrorKind::Invalid.error(format!(
+                "{}: {why}; correct the file or restore it",
+                path.display()
+            ))
+        })?;
+        Ok(Some(StoredUsers {
+            users,
+            revision: revision(&text),
+        }))
     }
 
     pub(crate) fn save_revision(&self, users: &Users, revision: Option<u64>) -> Result<(), Error> {
@@ -146,14 +147,13 @@ impl UsersFile {
     }
 }
 
-fn read_limited(path: &std::path::Path) -> io::Result<String> {
+fn read_limited(path: &Path) -> io::Result<String> {
     const MAX_BYTES: u64 = 256 << 20;
 
     let mut text = String::new();
-    io::Read::read_to_string(
-        &mut io::Read::take(fs::File::open(path)?, MAX_BYTES + 1),
-        &mut text,
-    )?;
+    File::open(path)?
+        .take(MAX_BYTES + 1)
+        .read_to_string(&mut text)?;
     if text.len() as u64 > MAX_BYTES {
         return Err(io::Error::other(format!(
             "it must have at most {MAX_BYTES} bytes"
@@ -175,12 +175,8 @@ impl UserStore for UsersFile {
     }
 
     fn save(&self, users: &Users) -> Result<(), Error> {
-        self.save_revision(
-            users,
-            read_limited(&self.path())
-                .ok()
-                .and_then(|text| revision(&text)),
-        )
+        let current = read_limited(&self.path()).ok();
+        self.save_revision(users, current.as_deref().and_then(revision))
     }
 }
 
@@ -196,14 +192,22 @@ fn revision(text: &str) -> Option<u64> {
 
 /// Returns `model` if root is working among another user's files.
 fn foreign_owner(model: Metadata) -> Option<Metadata> {
-    (rustix::process::geteuid().is_root() && model.uid() != 0).then_some(model)
+    if rustix::process::geteuid().is_root() && model.uid() != 0 {
+        Some(model)
+    } else {
+        None
+    }
 }
 
 /// Creates missing directories durably, each with the owner of its parent.
 fn create_dir(dir: &Path) -> io::Result<()> {
-    let Some(parent) = dir.parent().filter(|_| !dir.exists()) else {
+    if dir.exists() {
+        return Ok(());
+    }
+    let Some(parent) = dir.parent() else {
         return Ok(());
     };
+
     create_dir(parent)?;
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     if let Some(owner) = foreign_owner(parent.metadata()?) {

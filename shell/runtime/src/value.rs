@@ -15,9 +15,9 @@ pub enum Value {
     Number(u64),
     /// Yes or no.
     Flag(bool),
-    /// A text; empty = not set.
+    /// A string, which is empty if the setting is not set.
     Text(String),
-    /// Several texts.
+    /// A list of strings.
     List(Vec<String>),
     /// A secret that is set. An unset one is an empty [`Value::Text`].
     Secret(SecretText),
@@ -26,9 +26,9 @@ pub enum Value {
 impl Value {
     pub(crate) fn to_json(&self) -> serde_json::Value {
         match self {
-            Value::Number(n) => json!(n),
-            Value::Flag(b) => json!(b),
-            Value::Text(t) => json!(t),
+            Value::Number(number) => json!(number),
+            Value::Flag(flag) => json!(flag),
+            Value::Text(text) => json!(text),
             Value::List(items) => json!(items),
             Value::Secret(_) => json!(HIDDEN),
         }
@@ -36,11 +36,11 @@ impl Value {
 
     pub(crate) fn from_toml(value: &DeValue<'_>) -> Option<Value> {
         Some(match value {
-            DeValue::Integer(n) => {
-                Value::Number(u64::from_str_radix(&n.as_str().replace('_', ""), n.radix()).ok()?)
-            }
-            DeValue::Boolean(b) => Value::Flag(*b),
-            DeValue::String(t) => Value::Text(t.to_string()),
+            DeValue::Integer(number) => Value::Number(
+                u64::from_str_radix(&number.as_str().replace('_', ""), number.radix()).ok()?,
+            ),
+            DeValue::Boolean(flag) => Value::Flag(*flag),
+            DeValue::String(text) => Value::Text(text.to_string()),
             DeValue::Array(items) => Value::List(
                 items
                     .iter()
@@ -55,9 +55,9 @@ impl Value {
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Value::Number(n) => write!(f, "{n}"),
-            Value::Flag(b) => write!(f, "{b}"),
-            Value::Text(t) => write!(f, "{t:?}"),
+            Value::Number(number) => write!(f, "{number}"),
+            Value::Flag(flag) => write!(f, "{flag}"),
+            Value::Text(text) => write!(f, "{text:?}"),
             Value::List(items) => write!(f, "{items:?}"),
             Value::Secret(_) => f.write_str(HIDDEN),
         }
@@ -146,16 +146,16 @@ impl Kind {
     pub fn admits(self, value: &Value) -> bool {
         let endpoint = |text: &String| Endpoint::parse(text).is_some();
         match (self, value) {
-            (_, Value::Number(n)) => self
+            (_, Value::Number(number)) => self
                 .range()
-                .is_some_and(|(min, max)| (min..=max).contains(n)),
+                .is_some_and(|(min, max)| (min..=max).contains(number)),
             (Kind::Flag, Value::Flag(_)) | (Kind::Text, Value::Text(_)) => true,
-            (Kind::Node, Value::Text(t)) => t.is_empty() || node_url(t).is_some(),
+            (Kind::Node, Value::Text(text)) => text.is_empty() || node_url(text).is_some(),
             (Kind::Nodes, Value::List(items)) => items.iter().all(|item| node_url(item).is_some()),
             (Kind::Secret, Value::Secret(_)) => true,
-            (Kind::Secret, Value::Text(t)) => t.is_empty(),
-            (Kind::Choice(words), Value::Text(t)) => words.contains(&t.as_str()),
-            (Kind::Endpoint, Value::Text(t)) => endpoint(t),
+            (Kind::Secret, Value::Text(text)) => text.is_empty(),
+            (Kind::Choice(words), Value::Text(text)) => words.contains(&text.as_str()),
+            (Kind::Endpoint, Value::Text(text)) => endpoint(text),
             (Kind::Listeners(_), Value::List(items)) => items.iter().all(endpoint),
             (Kind::List, Value::List(_)) => true,
             (Kind::Endpoints, Value::List(items)) => {
@@ -171,7 +171,8 @@ impl Kind {
             .filter(|value| self.admits(value))
     }
 
-    /// Converts a value to this type. The range is not checked, because another source may still override the value.
+    /// Converts a value to this type. The range is not checked, because another source may still
+    /// override the value.
     pub(crate) fn convert(self, value: &Value) -> Option<Value> {
         let verbatim = matches!(self, Kind::Text | Kind::Secret);
         // Env files keep their quotes, and `config show` prints lists in TOML syntax.
@@ -181,6 +182,7 @@ impl Kind {
             }
             _ => value.clone(),
         };
+
         let value = match unquoted {
             Value::Text(text) => self.parse(&text)?,
             Value::List(items)
@@ -191,11 +193,16 @@ impl Kind {
             {
                 self.parse(&items.join(","))?
             }
-            Value::Number(n) if !verbatim => self.parse(&n.to_string())?,
+            Value::Number(number) if !verbatim => self.parse(&number.to_string())?,
             other => other,
         };
-        (self.admits(&value) || (self.range().is_some() && matches!(value, Value::Number(_))))
-            .then_some(value)
+
+        let is_number = self.range().is_some() && matches!(value, Value::Number(_));
+        if is_number || self.admits(&value) {
+            Some(value)
+        } else {
+            None
+        }
     }
 
     fn parse(self, text: &str) -> Option<Value> {

@@ -1,6 +1,7 @@
 //! The runtime on backends other than the journal.
 //!
-//! `serve_from` takes over signals and panics, so each test runs itself again as a child process that serves.
+//! `serve_from` takes over signals and panics, so each test runs itself again as a child process
+//! that serves.
 
 use packhorse_model::{BrokerId, ShardId};
 use packhorse_runtime::{
@@ -53,7 +54,8 @@ impl Backend for TestBackend {
                 Err(ExitReason::Stopped)
             }
             _ => {
-                // The memory store cannot announce its events, so the shard is woken regularly to poll for them.
+                // The memory store cannot announce its events, so the shard is woken regularly to
+                // poll for them.
                 let wake = context.waker();
                 std::thread::spawn(move || {
                     loop {
@@ -103,6 +105,7 @@ impl Server {
             let config = ServeConfig::new(Effective::gather(&flags, []).unwrap()).unwrap();
             std::process::exit(serve_from(config, backend).code().into());
         }
+
         let dir = tempfile::tempdir().unwrap();
         let mut command = Command::new(std::env::current_exe().unwrap());
         command
@@ -115,6 +118,7 @@ impl Server {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
+
         let (sender, log) = channel();
         let stderr = BufReader::new(child.stderr.take().unwrap());
         std::thread::spawn(move || {
@@ -194,6 +198,7 @@ fn a_second_backend_serves_messages() {
     let ready = server.logged("ready amqp=");
     let message = b"\x00\x53\x75\xa0\x05hello";
     assert!(round_trip(ready.split(' ').next().unwrap(), message).ends_with(message));
+
     server.terminate();
     server.assert_stops_with("backend closed");
 }

@@ -1,23 +1,24 @@
-//! Failpoints of the data directory: which one an operation of the journal passes.
+//! Maps the journal's disk operations to the failpoints that they pass.
 
 use super::{Failed, registry};
 use packhorse_journal::{DiskOp, FileName, IoError, IoErrorKind};
 use std::sync::Mutex;
 
-/// How far the checkpoint is that is being written.
+/// The progress of the current checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// None is.
+    /// No checkpoint is being written.
     Idle,
-    /// Its sections are.
+    /// The sections are being written.
     Sections,
-    /// Its header is safe, and no segment has been given up since.
+    /// The header is durable, and no segment has been released since.
     Switched,
 }
 
 static STAGE: Mutex<Stage> = Mutex::new(Stage::Idle);
 
-/// Called before each operation (`after` false), and after each that went well.
+/// Evaluates the failpoints of an operation. It is called before each one, and with `after` when
+/// one has succeeded.
 pub(crate) fn probe(op: &DiskOp, after: bool) -> Result<(), IoError> {
     let points = passes(
         op,
@@ -35,6 +36,7 @@ pub(crate) fn probe(op: &DiskOp, after: bool) -> Result<(), IoError> {
     Ok(())
 }
 
+/// Returns the failpoints that an operation passes, and advances the stage of the checkpoint.
 fn passes(op: &DiskOp, after: bool, stage: &mut Stage) -> [Option<&'static str>; 3] {
     let header = matches!(
         op,
@@ -45,6 +47,7 @@ fn passes(op: &DiskOp, after: bool, stage: &mut Stage) -> [Option<&'static str>;
             ..
         }
     );
+
     if after {
         if header {
             *stage = Stage::Switched;
@@ -55,6 +58,7 @@ fn passes(op: &DiskOp, after: bool, stage: &mut Stage) -> [Option<&'static str>;
             None,
         ];
     }
+
     let step = match op {
         _ if header => Some("checkpoint.before_switch"),
         _ if op.is_cold_write() => Some("compaction.before_write"),
@@ -93,6 +97,7 @@ fn passes(op: &DiskOp, after: bool, stage: &mut Stage) -> [Option<&'static str>;
         }
         _ => None,
     };
+
     let (what, also) = match op {
         DiskOp::CreateDir { .. } | DiskOp::Create { .. } => (Some("disk.create"), None),
         // Pre-writing follows the clock, and would make the count of a point unpredictable.

@@ -1,4 +1,5 @@
-//! A shard that passes failpoints between its turns: frames of a turn go out only after `end_turn` has returned.
+//! The failpoints between the turns of a shard. A turn's frames are written only after `end_turn`
+//! has returned.
 
 use super::store::{Kind, points};
 use super::{Seen, WatchedStore, pass};
@@ -29,7 +30,7 @@ pub(crate) struct WatchedMachine<S: Store> {
 }
 
 impl<S: Store> WatchedMachine<S> {
-    /// Around `shard`, whose store has the other half of `seen`.
+    /// Wraps `shard`, whose store must share `seen`.
     pub(crate) fn new(shard: Shard<WatchedStore<S>>, seen: Seen) -> WatchedMachine<S> {
         WatchedMachine {
             shard,
@@ -47,8 +48,10 @@ impl<S: Store> Machine for WatchedMachine<S> {
 
     fn end_turn(&mut self, now: Now, out: &mut Vec<Effect>) {
         self.after_output.drain(..).for_each(pass);
+
         let acquired_before = self.shard.totals().acquired;
         self.shard.end_turn(now, out);
+
         let seen = self.seen.take();
         self.after_output.extend(points(AFTER_OUTPUT, &seen));
         if self.shard.totals().acquired > acquired_before {

@@ -1,9 +1,11 @@
-//! Failpoints: named places at the seam between core and the outside where a test lets
-//! the process die, fail, wait, or stand still until told. Only with the feature `failpoints`, which no release has.
+//! Failpoints: named places between the core and the shell where a test can make the process crash,
+//! fail, delay or pause. They need the feature `failpoints`, which no release has.
 //!
-//! `PACKHORSE_FAILPOINTS="entry.ack.before_sync=crash@3; disk.sync=error@2+"` arms them at the start, `PUT
-//! /api/v1/failpoints/NAME` with such an action later, `DELETE` disarms and lets go who waits there; `GET` shows how often each
-//! was passed. Must not know what a point means to the broker: places are in `store`, `machine` and `disk`.
+//! `PACKHORSE_FAILPOINTS="entry.ack.before_sync=crash@3; disk.sync=error@2+"` arms them at the
+//! start. Under `/api/v1/failpoints`, `PUT` arms a point, `DELETE` disarms it and releases its
+//! paused threads, and `GET` shows how often each was passed.
+//!
+//! This module has the registry. The points themselves are in `store`, `machine` and `disk`.
 
 mod disk;
 mod machine;
@@ -23,7 +25,7 @@ pub(crate) use store::{Seen, WatchedStore};
 /// The environment variable that arms failpoints at the start.
 const VARIABLE: &str = "PACKHORSE_FAILPOINTS";
 
-/// All points that this version has: name, and where it is.
+/// The name and description of each failpoint.
 const POINTS: &[(&str, &str)] = &[
     (
         "entry.enqueue.before_sync",
@@ -180,13 +182,13 @@ const POINTS: &[(&str, &str)] = &[
 /// What happens at a point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
-    /// The process is gone, as by kill -9.
+    /// The process kills itself with SIGKILL.
     Crash,
-    /// The operation fails (EIO). At points of the disk and of checkpoints only.
+    /// The operation fails with an I/O error. Only disk and checkpoint points support this.
     Error,
-    /// An assertion of the thread fails.
+    /// The thread panics.
     Panic,
-    /// The thread waits so long.
+    /// The thread sleeps.
     Delay(Duration),
     /// The thread waits until the point is disarmed.
     Pause,
@@ -196,16 +198,16 @@ enum Action {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Armed {
     action: Action,
-    /// The n-th pass from now on, from 1.
+    /// The pass that triggers the action, counted from 1 since the point was armed.
     at: u64,
-    /// And all after it.
+    /// Whether all later passes trigger it too.
     onward: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Point {
     passed: u64,
-    /// Since it was armed.
+    /// Passes since the point was armed.
     counted: u64,
     armed: Option<Armed>,
     /// Threads that wait here.
@@ -215,13 +217,13 @@ struct Point {
 /// The failpoints of the process.
 pub(crate) struct Registry {
     points: Mutex<Vec<Point>>,
-    let_go: Condvar,
+    changed: Condvar,
 }
 
 static REGISTRY: LazyLock<Arc<Registry>> = LazyLock::new(|| {
     Arc::new(Registry {
         points: Mutex::new(vec![Point::default(); POINTS.len()]),
-        let_go: Condvar::new(),
+        changed: Condvar::new(),
     })
 });
 
@@ -236,14 +238,14 @@ pub(crate) fn registry() -> Arc<Registry> {
 
 /// Passes a point where nothing can fail.
 pub(crate) fn pass(name: &str) {
-    // Such a point takes no `error`.
+    // These points cannot be armed with `error`.
     let _never = REGISTRY.hit(name);
 }
 
-/// Arms what the environment says.
+/// Arms the failpoints that the environment names.
 ///
 /// # Errors
-/// A sentence: which part is not understood.
+/// Describes the part of the variable that is invalid.
 pub(crate) fn from_environment() -> Result<(), String> {
     let Ok(text) = std::env::var(VARIABLE) else {
         return Ok(());
@@ -271,12 +273,13 @@ impl Registry {
             .expect("a panic under this lock ends the process")
     }
 
-    /// Passes the point `name`, which the table has; does there what it is armed with.
+    /// Counts a pass of a point from [`POINTS`], and runs its action if that is due.
     pub(crate) fn hit(&self, name: &str) -> Result<(), Failed> {
         let index = index(name).expect("places name points of the table");
         let mut points = self.lock();
         let point = &mut points[index];
         point.passed += 1;
+
         let Some(armed) = point.armed else {
             return Ok(());
         };
@@ -284,9 +287,10 @@ impl Registry {
         if point.counted != armed.at && !(armed.onward && point.counted > armed.at) {
             return Ok(());
         }
+
         match armed.action {
             Action::Crash => {
-                // The signal cannot be caught, and takes the process before this returns.
+                // SIGKILL ends the process before the call returns.
                 let _dead = kill_process(getpid(), Signal::KILL);
                 unreachable!("killed")
             }
@@ -307,7 +311,7 @@ impl Registry {
             Action::Pause => {
                 points[index].waiting += 1;
                 let mut points = self
-                    .let_go
+                    .changed
                     .wait_while(points, |points| points[index].armed == Some(armed))
                     .expect("a panic under this lock ends the process");
                 points[index].waiting -= 1;
@@ -333,14 +337,14 @@ impl Failpoints for Registry {
         let mut points = self.lock();
         points[index].armed = Some(armed);
         points[index].counted = 0;
-        self.let_go.notify_all();
+        self.changed.notify_all();
         Ok(())
     }
 
     fn disarm(&self, name: &str) -> Result<(), String> {
         let index = index(name)?;
         self.lock()[index].armed = None;
-        self.let_go.notify_all();
+        self.changed.notify_all();
         Ok(())
     }
 }
@@ -357,8 +361,8 @@ fn index(name: &str) -> Result<usize, String> {
 }
 
 impl Armed {
-    /// Reads `crash`, `error`, `panic`, `delay:MS` or `pause`, with `@N` for the N-th pass (otherwise the first) and `@N+` for that and all
-    /// later ones.
+    /// Reads `crash`, `error`, `panic`, `delay:MS` or `pause`, with `@N` for the N-th pass
+    /// (otherwise the first) and `@N+` for that and all later ones.
     fn read(name: &str, text: &str) -> Result<Armed, String> {
         let (what, when) = text.split_once('@').unwrap_or((text, "1"));
         let (count, onward) = when
@@ -368,6 +372,7 @@ impl Armed {
         let at = at.ok_or_else(|| {
             format!("{name}={text}: {count:?} is not the number of a pass, from 1")
         })?;
+
         let action = match what.split_once(':') {
             None if what == "crash" => Action::Crash,
             None if what == "panic" => Action::Panic,
@@ -413,7 +418,7 @@ mod tests {
     fn empty() -> Registry {
         Registry {
             points: Mutex::new(vec![Point::default(); POINTS.len()]),
-            let_go: Condvar::new(),
+            changed: Condvar::new(),
         }
     }
 

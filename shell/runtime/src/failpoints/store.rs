@@ -1,4 +1,5 @@
-//! A store that passes failpoints on the way in and on the way out: which ones is told by the operations of a batch.
+//! The failpoints before a batch is submitted and after it is durable. Its operations decide which
+//! ones apply.
 
 use super::pass;
 use packhorse_model::{BrokerClock, BrokerId, LaneRole};
@@ -91,24 +92,26 @@ pub(super) fn points(
         .map(|(_, point)| *point)
 }
 
-/// The operations that became durable in this turn. A redelivery counts when it is submitted instead.
+/// The operations that became durable in this turn. A redelivery counts when it is submitted
+/// instead.
 pub(crate) type Seen = Rc<RefCell<BTreeSet<Kind>>>;
 
-/// A store wrapper that evaluates the failpoints for a batch's operations on submission and on completion.
+/// A store wrapper that evaluates the failpoints for a batch's operations on submission and on
+/// completion.
 pub(crate) struct WatchedStore<S> {
     inner: S,
     seen: Seen,
-    /// Batches on their way, by ticket.
-    flying: VecDeque<(Ticket, BTreeSet<Kind>)>,
+    /// The submitted batches that are not yet durable, in ticket order.
+    in_flight: VecDeque<(Ticket, BTreeSet<Kind>)>,
 }
 
 impl<S: Store> WatchedStore<S> {
-    /// Around `inner`; both on one thread with the machine that has the other half of `seen`.
+    /// Wraps `inner`. The shard's `WatchedMachine` must share `seen`.
     pub(crate) fn new(inner: S, seen: Seen) -> WatchedStore<S> {
         WatchedStore {
             inner,
             seen,
-            flying: VecDeque::new(),
+            in_flight: VecDeque::new(),
         }
     }
 }
@@ -122,9 +125,10 @@ impl<S: Store> Store for WatchedStore<S> {
         let mut kinds = batch.ops().iter().filter_map(Kind::of).collect();
         points(BEFORE_SUBMIT, &kinds).for_each(pass);
         pass("store.submit");
+
         let ticket = self.inner.submit(batch);
         self.seen.borrow_mut().extend(kinds.take(&Kind::Redeliver));
-        self.flying.push_back((ticket, kinds));
+        self.in_flight.push_back((ticket, kinds));
         ticket
     }
 
@@ -154,13 +158,16 @@ impl<S: Store> Store for WatchedStore<S> {
     fn poll(&mut self, out: &mut Vec<Event>) {
         let start = out.len();
         self.inner.poll(out);
+
         for event in &out[start..] {
             let Event::Durable { up_to } = event else {
                 continue;
             };
-            let batches = self.flying.partition_point(|(ticket, _)| ticket <= up_to);
+            let batches = self
+                .in_flight
+                .partition_point(|(ticket, _)| ticket <= up_to);
             let durable = self
-                .flying
+                .in_flight
                 .drain(..batches)
                 .flat_map(|(_, kinds)| kinds)
                 .collect();

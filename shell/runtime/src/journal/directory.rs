@@ -19,13 +19,14 @@ impl Directory {
     pub(super) fn new(store: Maintenance, config: &ServeConfig) -> Directory {
         let rate = config.effective.number("data.scrub_bytes_per_second");
         let interval = Duration::from_millis(config.effective.number("data.scrub_interval_ms"));
-        let scrub = (rate > 0)
-            .then(|| store.scrub(rate, interval, log_damage))
-            .and_then(|started| {
-                started
-                    .inspect_err(|error| tracing::warn!("cannot start the scrub: {error}"))
-                    .ok()
-            });
+
+        let mut scrub = None;
+        if rate > 0 {
+            match store.scrub(rate, interval, log_damage) {
+                Ok(started) => scrub = Some(started),
+                Err(error) => tracing::warn!("cannot start the scrub: {error}"),
+            }
+        }
         Directory { store, scrub }
     }
 }

@@ -14,10 +14,11 @@ pub(crate) struct Network {
 
 struct State {
     configured: NetworkOptions,
+    /// Applies what the database knows about the cluster, on top of the configuration.
     amendment: Box<dyn Fn(&mut NetworkOptions) + Send>,
     /// The shard that takes changes, once it has its first options.
     shard: Option<Arc<Mailbox>>,
-    /// What waits for that shard.
+    /// Mail that arrived before that shard started.
     unposted: Vec<Post>,
     is_draining: bool,
     backup: Option<String>,
@@ -70,11 +71,14 @@ impl Network {
     pub(crate) fn subscribe(&self, shard: &Arc<Mailbox>) -> NetworkOptions {
         let mut state = self.state();
         state.shard = Some(Arc::clone(shard));
-        state.unposted.drain(..).for_each(|post| shard.post(post));
+        for post in state.unposted.drain(..) {
+            shard.post(post);
+        }
         state.options()
     }
 
-    /// Sends mail to the shard that takes changes. Mail from before its start precedes its first client.
+    /// Sends mail to the shard that takes changes. Mail from before its start precedes its first
+    /// client.
     pub(crate) fn post(&self, mail: Box<Mail>) {
         let mut state = self.state();
         match &state.shard {
@@ -92,7 +96,8 @@ impl Network {
         let mut state = self.state();
         change(&mut state);
         if let Some(shard) = &state.shard {
-            // Checked options are not refused. The gateway never issues id 0, and so drops the reply.
+            // Checked options are not refused. The gateway never issues id 0, and so drops the
+            // reply.
             shard.post(Post::Admin {
                 id: 0,
                 command: Command::Network(NetworkCommand::Configure(state.options().into())),
@@ -100,7 +105,8 @@ impl Network {
         }
     }
 
-    /// Notes a drain on its way to the shard. Asking the shard instead would make it survey all lanes.
+    /// Notes a drain on its way to the shard. Asking the shard instead would make it survey all
+    /// lanes.
     pub(crate) fn observe(&self, command: &Command) {
         if let Command::Network(NetworkCommand::ClusterDrain(is_draining)) = command {
             self.state().is_draining = *is_draining;

@@ -1,5 +1,6 @@
-//! A node without any process is adopted by a child of a survivor. The child holds the node like any other process, but
-//! accepts no clients. Its messages reach consumers by lanes, and its branches are decided by forwarded requests.
+//! A node without any process is adopted by a child of a survivor. The child holds the node like
+//! any other process, but accepts no clients. Its messages reach consumers by lanes, and its
+//! branches are decided by forwarded requests.
 
 use super::launch::{Launcher, Start};
 use crate::exit::ExitReason;
@@ -54,7 +55,8 @@ impl Adopters {
     }
 }
 
-/// Starts an adopter unless one is running. If several survivors do so, all but the winner of the lease end again.
+/// Starts an adopter unless one is running. If several survivors do so, all but the winner of the
+/// lease end again.
 pub(super) fn adopt(launcher: &Launcher, node: &str, has_tls: bool) {
     let settings = [
         ("broker.name", node),
@@ -78,10 +80,12 @@ pub(super) fn adopt(launcher: &Launcher, node: &str, has_tls: bool) {
         ("log.level", "warn"),
         ("ready.file", ""),
     ];
+
     let mut children = launcher.adopters.children();
     let Entry::Vacant(slot) = children.entry(node.into()) else {
         return;
     };
+
     let mut command = launcher.command(Start::Adopter, &settings);
     match command
         .stdin(Stdio::piped())
@@ -89,15 +93,15 @@ pub(super) fn adopt(launcher: &Launcher, node: &str, has_tls: bool) {
         .env_remove("NOTIFY_SOCKET")
         .spawn()
     {
-        Ok(child) => tracing::warn!(
-            "node {node:?} has no holder: adopting it in process {}",
-            slot.insert(child).id()
-        ),
+        Ok(child) => {
+            let pid = slot.insert(child).id();
+            tracing::warn!("node {node:?} has no holder: adopting it in process {pid}");
+        }
         Err(error) => tracing::error!("cannot start a process to adopt node {node:?}: {error}"),
     }
 }
 
-/// The parent keeps this process's standard input open for as long as it lives.
+/// Shuts this process down when its parent ends, which closes this process's standard input.
 pub(super) fn stop_with_parent() -> Result<(), ExitReason> {
     super::spawn("parent", || {
         let _ = io::copy(&mut io::stdin(), &mut io::sink());

@@ -46,12 +46,15 @@ impl Cluster {
             is_advertised: address.advertised,
             has_own_secret: !config.effective.secret("cluster.secret")?.is_empty(),
         };
+
+        // An adopter accepts no connections, so it publishes no address.
+        let address = if profile.is_adopter {
+            None
+        } else {
+            Some(address)
+        };
         Ok(Cluster {
-            membership: Membership::new(
-                database,
-                &config.broker.broker_name,
-                (!profile.is_adopter).then_some(address),
-            )?,
+            membership: Membership::new(database, &config.broker.broker_name, address)?,
             services: services.clone(),
             launcher: Arc::clone(launcher),
             view: None,
@@ -68,6 +71,7 @@ impl Cluster {
                 .network
                 .post(Mail::definitions(node, &records));
         }
+
         if self
             .view
             .as_ref()
@@ -80,7 +84,9 @@ impl Cluster {
                 tracing::info!("audit: applied a change that another process made to the users");
             }
         }
-        if self.view.replace(view.clone()).as_ref() != Some(&view) {
+
+        let previous = self.view.replace(view.clone());
+        if previous.as_ref() != Some(&view) {
             let profile = self.profile;
             self.services
                 .network
@@ -94,12 +100,19 @@ impl Cluster {
         self.membership.set_lease(lease);
         // A standby's view may lack the latest subscriptions. The thread below reports any error.
         let _ = self.refresh();
+
         let lease = lease.clone();
         let mut last_error = None;
         spawn("cluster", move || {
             while lease.end().is_none() {
-                let error = self.refresh().and(self.look_after_others(&lease)).err();
-                if let Some(error) = error.as_ref().filter(|_| error != last_error) {
+                // Both steps run even if the first fails.
+                let refreshed = self.refresh();
+                let looked_after = self.look_after_others(&lease);
+                let error = refreshed.and(looked_after).err();
+
+                if error != last_error
+                    && let Some(error) = &error
+                {
                     tracing::warn!("cannot follow the cluster: {error}; retrying");
                 }
                 last_error = error;
@@ -113,16 +126,18 @@ impl Cluster {
         if self.profile.is_adopter {
             return Ok(());
         }
+
         let orphans = self.membership.orphans(self.adopt_after)?;
         if !self.adopt_after.is_zero()
             && lease.is_valid()
             && self.services.node.phase() == Phase::Ready
         {
             let has_tls = !self.services.network.listeners.tls.is_empty();
-            orphans
-                .iter()
-                .for_each(|node| adoption::adopt(&self.launcher, node, has_tls));
+            for node in &orphans {
+                adoption::adopt(&self.launcher, node, has_tls);
+            }
         }
+
         self.membership
             .set_draining(self.services.network.is_draining())
     }
@@ -138,6 +153,7 @@ impl Profile {
             };
             options.failover_servers = view.alternates.iter().flat_map(servers).flatten().collect();
         }
+
         let Some(cluster) = &mut options.cluster else {
             return;
         };
@@ -157,25 +173,25 @@ impl Profile {
 }
 
 fn endpoint(member: &MemberAddress, tls: bool) -> Option<HostPort> {
-    Some(HostPort::new(
-        &member.host,
-        if tls { member.tls_port } else { member.port }?,
-    ))
+    let port = if tls { member.tls_port } else { member.port };
+    Some(HostPort::new(&member.host, port?))
 }
 
-/// The advertised port stands for the kind of listener that nodes dial. The other kind keeps its own port.
+/// The advertised port stands for the kind of listener that nodes dial. The other kind keeps its
+/// own port.
 fn own_address(settings: &Effective, listeners: &Reachable) -> MemberAddress {
     let mut address = MemberAddress::default();
-    [address.port, address.tls_port] =
-        [&listeners.plain, &listeners.tls].map(|all| Some(network::advertise(None, all)?.port));
+    address.port = network::advertise(None, &listeners.plain).map(|plain| plain.port);
+    address.tls_port = network::advertise(None, &listeners.tls).map(|tls| tls.port);
+
     if let Ok(Some(cluster)) = network::cluster(settings, listeners)
         && let Some(HostPort { host, port, .. }) = cluster.advertise
     {
-        *(if cluster.tls.is_some() {
-            &mut address.tls_port
+        if cluster.tls.is_some() {
+            address.tls_port = Some(port);
         } else {
-            &mut address.port
-        }) = Some(port);
+            address.port = Some(port);
+        }
         address.advertised = !host.is_empty() && !settings.text("cluster.advertise").is_empty();
         address.host = host;
     }

@@ -1,4 +1,5 @@
-//! The process while it holds a node: it serves only on a current lease, and exchanges requests with other nodes.
+//! The process while it holds a node: it serves only on a current lease, and exchanges requests
+//! with other nodes.
 
 use super::launch::{Launcher, Start};
 use super::{pause, spawn};
@@ -36,6 +37,7 @@ impl Holder {
         let answering = services.clone();
         panics::on_delivery_crash(move |queue| crashed.record_crash_in(queue));
         let relay = Relay::start(lease, move |request| answer(answering.clone(), request))?;
+
         let holder = Arc::new(Holder {
             lease: lease.clone(),
             relay,
@@ -43,6 +45,7 @@ impl Holder {
             launcher,
         });
         services.node.set_holder(holder.clone());
+
         let lease = lease.clone();
         let services = services.clone();
         spawn("holder", move || watch(&lease, &services))?;
@@ -160,21 +163,17 @@ async fn ask(relay: &Relay, forward: Forward) -> Box<Mail> {
 
 /// Runs another node's request. That node treats an empty answer like none.
 async fn answer(Services { gateway, node, .. }: Services, request: String) -> String {
-    match request
-        .split_once(' ')
-        .filter(|_| node.phase() == Phase::Ready)
-    {
+    if node.phase() != Phase::Ready {
+        return String::new();
+    }
+
+    match request.split_once(' ') {
         Some(("http", request)) => packhorse_http::answer_forwarded(gateway, node, request)
             .await
             .unwrap_or_default(),
         Some(("shard", request)) => {
-            match gateway
-                .ask(
-                    ShardId(0),
-                    Command::Network(NetworkCommand::Forwarded(request.into())),
-                )
-                .await
-            {
+            let command = Command::Network(NetworkCommand::Forwarded(request.into()));
+            match gateway.ask(ShardId(0), command).await {
                 Ok(Reply::Network(NetworkReply::Forwarded(answer))) => answer,
                 _ => String::new(),
             }
@@ -184,25 +183,25 @@ async fn answer(Services { gateway, node, .. }: Services, request: String) -> St
 }
 
 /// Acts on the state of the lease. This thread never waits for the database.
-fn watch(
-    lease: &Lease,
-    Services {
+fn watch(lease: &Lease, services: &Services) {
+    let Services {
         node,
         mailboxes,
         events,
         ..
-    }: &Services,
-) {
+    } = services;
     let mut was_valid = true;
     let mut is_leaving = false;
     let mut turns = vec![0; mailboxes.len()];
+
     let cause = loop {
         if let Some(cause) = lease.end() {
             break cause.clone();
         }
+
         let is_valid = lease.is_valid();
         let is_ready = node.phase() == Phase::Ready;
-        match (std::mem::replace(&mut was_valid, is_valid), is_valid) {
+        match (was_valid, is_valid) {
             (true, false) if is_ready => {
                 tracing::warn!("the lease was not renewed in time: closing all AMQP connections")
             }
@@ -211,13 +210,18 @@ fn watch(
             }
             _ => {}
         }
-        if lease.is_wanted() && is_ready && !std::mem::replace(&mut is_leaving, true) {
+        was_valid = is_valid;
+
+        if lease.is_wanted() && is_ready && !is_leaving {
+            is_leaving = true;
             tracing::warn!(
                 "a process of node {:?} has returned: handing the node back",
                 node.name
             );
             signals::request_shutdown();
         }
+
+        // The shards count as alive once each has begun a turn since the last report.
         if mailboxes
             .iter()
             .zip(&turns)
@@ -226,10 +230,14 @@ fn watch(
             lease.report_shards_alive();
             turns = mailboxes.iter().map(|mailbox| mailbox.turns()).collect();
         }
+
         // An idle shard needs a turn to show that it is alive, and to notice an expired lease.
-        mailboxes.iter().for_each(|mailbox| mailbox.wake());
+        for mailbox in mailboxes.iter() {
+            mailbox.wake();
+        }
         pause(WATCH_INTERVAL);
     };
+
     // The receiver is gone only when the process is exiting.
     let _ = events.send(Event::Exit(cause.into()));
 }

@@ -1,6 +1,8 @@
-//! Runs this program again with its own arguments: in place to step down, or as a child to adopt a node.
+//! Runs this program again with its own arguments: in place to step down, or as a child to adopt a
+//! node.
 //!
-//! A holder that has lost its node must forget everything that it knew. Only a new process image guarantees that.
+//! A holder that has lost its node must forget everything that it knew. Only a new process image
+//! guarantees that.
 
 use super::PostgresBackend;
 use super::adoption::{self, Adopters};
@@ -46,6 +48,7 @@ pub(crate) fn serve(config: ServeConfig, database: Database) -> ExitReason {
         .ok()
         .and_then(|json| serde_json::from_str(&json).ok());
     let (start, settings) = handover.unwrap_or_default();
+
     let program = std::env::current_exe()
         .unwrap_or_else(|_| std::env::args_os().next().unwrap_or_default().into());
     let launcher = Arc::new(Launcher {
@@ -60,6 +63,7 @@ pub(crate) fn serve(config: ServeConfig, database: Database) -> ExitReason {
         standby: None,
         open: None,
     };
+
     let reason = match take_over_settings(&config, start, settings) {
         Ok(config) => run_process(config, backend),
         Err(reason) => {
@@ -80,9 +84,9 @@ fn take_over_settings(
     settings: BTreeMap<String, String>,
 ) -> Result<ServeConfig, ExitReason> {
     let mut effective = config.effective.clone();
-    settings
-        .iter()
-        .try_for_each(|(name, value)| effective.inherit(name, value))?;
+    for (name, value) in &settings {
+        effective.inherit(name, value)?;
+    }
     if start == Start::Adopter {
         effective.detach_from_file();
         adoption::stop_with_parent()?;
@@ -107,12 +111,12 @@ impl Launcher {
                 .collect::<Vec<_>>()
                 .join(",")
         };
+
         self.pass_on("amqp.listen", join(&services.network.listeners.plain));
         self.pass_on("amqp.listen_tls", join(&services.network.listeners.tls));
-        services
-            .layered
-            .iter()
-            .for_each(|(setting, addresses)| self.pass_on(setting, join(addresses)));
+        for (setting, addresses) in &services.layered {
+            self.pass_on(setting, join(addresses));
+        }
         self.pass_on("http.listen", services.http);
     }
 
@@ -127,6 +131,7 @@ impl Launcher {
                 .iter()
                 .map(|(name, value)| (*name, value.to_string())),
         );
+
         let mut command = Command::new(&self.program);
         command
             .args(std::env::args_os().skip(1))

@@ -1,4 +1,4 @@
-//! Keeps the redundancy figures of the status current, in a holder and in a standby.
+//! Keeps the redundancy statistics of the status current, in a holder and in a standby.
 
 use super::{pause, spawn};
 use crate::exit::ExitReason;
@@ -18,20 +18,20 @@ pub(super) fn follow(database: &Database, node: Arc<Node>) -> Result<(), ExitRea
         let mut previous = Duration::ZERO;
         loop {
             let started = Instant::now();
-            let json = survey
-                .read(&node.name)
-                .inspect_err(|error| tracing::debug!("cannot survey the database: {error}"));
-            let took = if json.is_ok() {
-                started.elapsed()
-            } else {
-                Duration::ZERO
+            let json = survey.read(&node.name);
+            let took = match &json {
+                Ok(_) => started.elapsed(),
+                Err(error) => {
+                    tracing::debug!("cannot survey the database: {error}");
+                    Duration::ZERO
+                }
             };
             node.set_redundancy(json.ok().and_then(|json| serde_json::from_str(&json).ok()));
-            // One slow survey may only have been logging in.
-            pause(
-                (took.min(std::mem::replace(&mut previous, took)) * PAUSE_FACTOR)
-                    .clamp(MIN_INTERVAL, MAX_INTERVAL),
-            );
+
+            // A single slow survey may have included a login, so use the faster of the last two.
+            let interval = took.min(previous) * PAUSE_FACTOR;
+            previous = took;
+            pause(interval.clamp(MIN_INTERVAL, MAX_INTERVAL));
         }
     })
 }

@@ -15,14 +15,21 @@ use std::time::{Duration, Instant};
 /// A poll that takes this long raises an alarm before it fails.
 const SLOW_POLL: Duration = Duration::from_secs(5);
 
-/// When the last poll ended, and its error.
-struct LastPoll(Instant, Option<Error>);
+/// The result of the latest poll of the lease.
+struct LastPoll {
+    ended: Instant,
+    error: Option<Error>,
+}
 
 impl LastPoll {
     fn alarm(&self) -> Option<Alarm> {
-        let silence = self.0.elapsed();
-        let slow = (silence >= SLOW_POLL).then(|| format!("no answer for {} s", silence.as_secs()));
-        let problem = self.1.as_ref().map(Error::to_string).or(slow)?;
+        let silence = self.ended.elapsed();
+        let problem = match &self.error {
+            Some(error) => error.to_string(),
+            None if silence >= SLOW_POLL => format!("no answer for {} s", silence.as_secs()),
+            None => return None,
+        };
+
         let text =
             format!("this standby cannot take over, because it cannot read the lease: {problem}");
         Some(Alarm {
@@ -39,28 +46,40 @@ pub(super) fn wait_for_lease(
     context: &OpenContext<'_>,
 ) -> Result<Lease, ExitReason> {
     let node = &context.services.node;
-    let last_poll = Arc::new(Mutex::new(LastPoll(Instant::now(), None)));
+    let last_poll = Arc::new(Mutex::new(LastPoll {
+        ended: Instant::now(),
+        error: None,
+    }));
     let observed = Arc::clone(&last_poll);
     let database = database.clone();
     node.set_standby_alarms(move || {
         let outage = observed.lock().expect("a panic ends the process").alarm();
         outage.into_iter().chain(warning_alarm(&database)).collect()
     });
+
     loop {
-        // The cluster comes first, so that a holder never starts without its secret and the current users.
+        // The cluster comes first, so that a holder never starts without its secret and the current
+        // users.
         let error = match cluster.refresh().and_then(|()| standby.poll()) {
             Ok(Some(lease)) => return Ok(lease),
             Err(error) if !error.is_transient() => return Err(error.into()),
             result => result.err(),
         };
-        let current = LastPoll(Instant::now(), error.clone());
+
+        let current = LastPoll {
+            ended: Instant::now(),
+            error: error.clone(),
+        };
         let previous = std::mem::replace(
             &mut *last_poll.lock().expect("a panic ends the process"),
             current,
         );
-        if let Some(error) = error.filter(|error| previous.1.as_ref() != Some(error)) {
+        if error != previous.error
+            && let Some(error) = error
+        {
             tracing::warn!("cannot read the lease: {error}; retrying");
         }
+
         if node.phase() != Phase::Standby {
             node.enter(Phase::Standby);
             let line = format!(
@@ -70,6 +89,7 @@ pub(super) fn wait_for_lease(
             tracing::info!("{line}");
             ready::notify(&[NotifyState::Ready, NotifyState::Status(&line)]);
         }
+
         if context.wait_canceled(standby.poll_interval()) {
             return Err(ExitReason::Stopped);
         }

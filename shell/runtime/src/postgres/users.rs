@@ -35,14 +35,12 @@ impl UserStore for UsersDatabase {
     }
 
     fn load(&self) -> Result<Option<Users>, Error> {
-        let users = self
-            .0
-            .load()
-            .map_err(failed)?
-            .as_deref()
-            .map(format::decode)
-            .transpose();
-        users.map_err(|why| ErrorKind::Invalid.error(format!("the table packhorse.users: {why}")))
+        let Some(text) = self.0.load().map_err(failed)? else {
+            return Ok(None);
+        };
+        format::decode(&text)
+            .map(Some)
+            .map_err(|why| ErrorKind::Invalid.error(format!("the table packhorse.users: {why}")))
     }
 
     fn save(&self, users: &Users) -> Result<(), Error> {

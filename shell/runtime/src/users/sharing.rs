@@ -23,7 +23,8 @@ pub(crate) struct Sharing {
 }
 
 impl Sharing {
-    /// Reports the last exchange as in force. The reply comes when another is due.
+    /// Tells the catalog that the last exchange has been applied. The reply arrives when another
+    /// exchange is needed.
     pub(super) fn watch(&self) -> Receiver<Reply> {
         self.registry.ask(NetworkCommand::Users(UserCommand::Watch))
     }
@@ -38,11 +39,13 @@ impl Sharing {
         }
     }
 
+    /// Merges the file with the catalog under the file's lock, and returns the resulting users.
     fn exchange(&self) -> Result<Option<Users>, Error> {
-        // An open node gets no lock file.
+        // Without any users, there is no reason to create the lock file.
         if self.file.load()?.is_none() && self.ask(UserCommand::Read)?.is_none() {
             return Ok(None);
         }
+
         let _exclusive = self.file.lock()?;
         let old = self.file.load_revision()?.map(Box::new);
         let Some(new) = self.ask(UserCommand::Exchange(old.clone()))? else {
@@ -65,12 +68,18 @@ impl Replica for Sharing {
             return Err(ErrorKind::Storage
                 .error("this node is still reading its cluster's users; try again soon"));
         }
-        let result = self.exchange().map(&mut *install);
-        if result.is_err() {
-            // A revocation takes effect even if the file cannot be read or written.
-            install(self.ask(UserCommand::Read)?.map(|stored| stored.users));
+
+        match self.exchange() {
+            Ok(users) => {
+                install(users);
+                Ok(())
+            }
+            Err(error) => {
+                // A revocation takes effect even if the file cannot be read or written.
+                install(self.ask(UserCommand::Read)?.map(|stored| stored.users));
+                Err(error)
+            }
         }
-        result
     }
 
     fn await_others(&self) -> Result<(), Error> {

@@ -74,6 +74,7 @@ pub(crate) fn decode(text: &str) -> Result<Users, String> {
             document.version
         ));
     }
+
     let mut users = Users::new(key("secret", &document.secret)?);
     for (name, entry) in document.users {
         let user = users.add(&name, entry.id).map_err(|error| error.text)?;
@@ -137,6 +138,7 @@ impl UserEntry {
                 );
             }
         };
+
         user.permissions = self.permissions.is_some().then(BTreeMap::new);
         for (pattern, rights) in self
             .permissions
@@ -145,25 +147,24 @@ impl UserEntry {
             .filter(|(_, rights)| !rights.is_empty())
         {
             // A stored pattern that is not a valid list, such as "a,", is a literal name.
-            for pattern in
-                Pattern::parse_list(&pattern).or_else(|_| pattern.parse().map(|only| vec![only]))?
-            {
+            let patterns = Pattern::parse_list(&pattern)
+                .or_else(|_| pattern.parse().map(|only| vec![only]))?;
+            for pattern in patterns {
                 user.grant(pattern, rights.join(",").parse()?)?;
             }
         }
+
         // The role comes after the grants, which a promoted user keeps for the case of a demotion.
-        user.role = self.role.map_or(Ok(user.role), |role| role.parse())?;
+        if let Some(role) = self.role {
+            user.role = role.parse()?;
+        }
         user.limits.connections = self.max_connections;
         user.limits.links = self.max_links;
         user.limits.queues = self.max_queues;
+
         for (name, TokenEntry { digest, expires_ms }) in self.tokens {
-            user.add_token(
-                &name,
-                Token {
-                    digest: key("digest", &digest)?,
-                    expires_ms,
-                },
-            )?;
+            let digest = key("digest", &digest)?;
+            user.add_token(&name, Token { digest, expires_ms })?;
         }
         Ok(())
     }
