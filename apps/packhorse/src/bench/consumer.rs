@@ -1,12 +1,12 @@
-//! The receiving side: all consuming connections on one thread. Takes each message, checks it, accepts it.
+//! The consumers, which share one thread. They verify and accept each message.
 
 use super::clock::{self, Span};
 use super::control::Shared;
-use super::diary::Diary;
-use super::figures::Side;
-use super::intact::Intact;
+use super::history::HistoryWriter;
 use super::options::Bench;
 use super::seen::Seen;
+use super::statistics::Side;
+use super::verifier::Verifier;
 use super::wire::{self, MAX_SLEEP_NS, READ_BYTES, Wire};
 use crate::End;
 use packhorse_client_core::{Client, Event, Joiner, LinkId, ReceiverOptions, Verdict};
@@ -14,20 +14,21 @@ use packhorse_history::Event as Record;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Without any message for so long the rest is lost: the first while it is not known how many there are.
-const PATIENCE_NS: u64 = 120_000_000_000;
-const PATIENCE_AT_END_NS: u64 = 20_000_000_000;
-/// How long a broker may take to say that there is nothing more.
-const DRAIN_PATIENCE_NS: u64 = 10_000_000_000;
+/// Longest wait for a message while the producers still run.
+const TIMEOUT_NS: u64 = 120_000_000_000;
+/// Longest wait once the total is known. Messages that are still missing then count as lost.
+const TIMEOUT_AT_END_NS: u64 = 20_000_000_000;
+/// Time for the broker to answer a drain request.
+const DRAIN_TIMEOUT_NS: u64 = 10_000_000_000;
 
 /// One consuming connection.
-struct Link {
+struct Consumer {
     wire: Wire,
     link: LinkId,
     number: u32,
     queue: usize,
     joiner: Joiner,
-    /// It was asked to send what there is and no more: whether the answer came.
+    /// `None` until a drain is requested, and then whether the broker has answered.
     drained: Option<bool>,
 }
 
@@ -35,22 +36,22 @@ struct Link {
 struct Run<'a> {
     bench: &'a Bench,
     span: Span,
-    intact: Intact,
+    verifier: Verifier,
     buffer: Vec<u8>,
     seen: Seen,
     side: Side,
-    diary: Diary,
+    history: HistoryWriter,
 }
 
 /// The consumers, attached, with credit.
 pub(super) struct Consumers {
-    links: Vec<Link>,
+    links: Vec<Consumer>,
     buffer: Vec<u8>,
 }
 
 impl Consumers {
-    /// Connects all of them and waits until each link stands.
-    pub(super) fn attach(bench: &Bench, diary: &mut Diary) -> Result<Consumers, End> {
+    /// Connects all consumers, and waits until their links are attached.
+    pub(super) fn attach(bench: &Bench, history: &mut HistoryWriter) -> Result<Consumers, End> {
         let mut buffer = vec![0; READ_BYTES];
         let mut links = Vec::new();
         for number in 0..bench.consumers.unwrap_or(1) {
@@ -62,9 +63,11 @@ impl Consumers {
                 presettled: false,
                 filtered: false,
             };
-            diary.put(clock::now_ns(), &attach)?;
-            diary.flush()?;
-            // Credit comes when it can be told whose messages come: they may be there already.
+            history.put(clock::now_ns(), &attach)?;
+            history.flush()?;
+
+            // Credit is granted only when the run starts, because the queue may already hold
+            // messages.
             let options = ReceiverOptions {
                 name: "bench",
                 address: &bench.queue[queue],
@@ -73,16 +76,18 @@ impl Consumers {
                 token: 0,
             };
             let link = wire.client.receiver(session, &options)?;
-            wire.set_patience(Duration::from_nanos(MAX_SLEEP_NS))?;
-            let mut stands = false;
-            while !stands {
+
+            wire.set_read_timeout(Duration::from_nanos(MAX_SLEEP_NS))?;
+            let mut is_attached = false;
+            while !is_attached {
                 wire.write()?;
                 wire.read(&mut buffer, true, |_, event, _| {
-                    stands |= matches!(event, Event::Attached { .. });
+                    is_attached |= matches!(event, Event::Attached { .. });
                     Ok(())
                 })?;
             }
-            links.push(Link {
+
+            links.push(Consumer {
                 wire,
                 link,
                 number,
@@ -94,170 +99,177 @@ impl Consumers {
         Ok(Consumers { links, buffer })
     }
 
-    /// Receives until as many messages came as are expected.
+    /// Receives until the expected number of messages has arrived.
     pub(super) fn run(
         self,
         bench: &Bench,
         run: u64,
         shared: &Shared,
         span: Span,
-        diary: Diary,
+        history: HistoryWriter,
     ) -> Result<Side, End> {
         let Consumers { mut links, buffer } = self;
-        let intact = Intact::new(bench, run);
+        let verifier = Verifier::new(bench, run);
         let seen = Seen::new(bench.connections, links.len() as u32);
         let mut run = Run {
             bench,
             span,
-            intact,
+            verifier,
             buffer,
             seen,
             side: Side::new(0),
-            diary,
+            history,
         };
-        let mut readable = vec![false; links.len()];
-        for one in &mut links {
-            one.grant(&mut run)?;
-        }
-        let mut last = clock::now_ns();
-        let mut ticked = last;
-        loop {
-            if shared.abort.load(Ordering::Relaxed) {
-                return Err(End::Code(1));
-            }
-            run.diary.flush()?;
-            for one in &mut links {
-                one.wire.write()?;
-            }
-            let expected = shared.expect.load(Ordering::Relaxed);
-            let now = clock::now_ns();
-            let patience = if expected == u64::MAX {
-                PATIENCE_NS
-            } else {
-                PATIENCE_AT_END_NS
-            };
-            if run.side.done >= expected || now.saturating_sub(last.max(span.start_ns)) > patience {
-                break;
-            }
-            let alone = links.len() == 1 && !links[0].wire.unwritten;
-            if !alone {
-                wire::wait(
-                    links.iter().map(|one| &one.wire),
-                    MAX_SLEEP_NS,
-                    &mut readable,
-                )?;
-            }
-            let before = run.side.done;
-            let mut came = false;
-            for (one, readable) in links.iter_mut().zip(&readable) {
-                if alone || *readable {
-                    came |= one.read(&mut run, alone)?;
-                }
-            }
-            if !came {
-                // Nothing had reached us when we began to wait.
-                run.diary.put(now, &Record::Tick)?;
-            }
-            let now = clock::now_ns();
-            if run.side.done > before {
-                last = now;
-                shared.received.store(run.side.done, Ordering::Relaxed);
-            }
-            if now - ticked > MAX_SLEEP_NS {
-                ticked = now;
-                for one in &mut links {
-                    one.wire.tick()?;
-                }
-            }
-        }
+
+        receive_all(&mut links, &mut run, shared)?;
         let expected = shared.expect.load(Ordering::Relaxed);
         if expected == u64::MAX {
             return Err(End::Refused(format!(
                 "no message received for {} s",
-                PATIENCE_NS / 1_000_000_000
+                TIMEOUT_NS / 1_000_000_000
             )));
         }
-        if run.diary.kept() {
+
+        if run.history.is_enabled() {
             drain(&mut links, &mut run)?;
         }
         run.seen.end(expected, run.side.done);
-        for one in links {
-            let detach = |confirmed| Record::Detach {
-                consumer: one.number,
-                orderly: true,
-                confirmed,
-            };
-            run.diary.put(clock::now_ns(), &detach(false))?;
-            run.diary.flush()?;
-            if one.wire.close(&mut run.buffer)? {
-                run.diary.put(clock::now_ns(), &detach(true))?;
-            }
+
+        for consumer in links {
+            consumer.close(&mut run)?;
         }
-        run.diary.end()?;
+        run.history.end()?;
         run.side.findings = run.seen.findings;
         Ok(run.side)
     }
 }
 
-/// Asks for whatever is left, until the broker says that there is nothing more: a queue of which all links hear that is
-/// empty, for nobody else uses it and we give nothing back.
-fn drain(links: &mut [Link], run: &mut Run<'_>) -> Result<(), End> {
-    let asked = clock::now_ns();
-    for one in links.iter_mut() {
-        one.wire.client.drain(one.link)?;
-        one.drained = Some(false);
-    }
+/// Serves the links until all messages have arrived, or none has for too long.
+fn receive_all(links: &mut [Consumer], run: &mut Run<'_>, shared: &Shared) -> Result<(), End> {
     let mut readable = vec![false; links.len()];
-    while links.iter().any(|one| one.drained == Some(false))
-        && clock::now_ns() - asked < DRAIN_PATIENCE_NS
+    for consumer in links.iter_mut() {
+        consumer.grant(run)?;
+    }
+
+    let mut last_progress_ns = clock::now_ns();
+    let mut last_tick_ns = last_progress_ns;
+    loop {
+        if shared.abort.load(Ordering::Relaxed) {
+            return Err(End::Code(1));
+        }
+
+        run.history.flush()?;
+        for consumer in links.iter_mut() {
+            consumer.wire.write()?;
+        }
+
+        let expected = shared.expect.load(Ordering::Relaxed);
+        let now = clock::now_ns();
+        let timeout = if expected == u64::MAX {
+            TIMEOUT_NS
+        } else {
+            TIMEOUT_AT_END_NS
+        };
+        let idle_ns = now.saturating_sub(last_progress_ns.max(run.span.start_ns));
+        if run.side.done >= expected || idle_ns > timeout {
+            return Ok(());
+        }
+
+        // A single connection without pending output can block in the read, which saves the poll.
+        let blocks_in_read = links.len() == 1 && !links[0].wire.unwritten;
+        if !blocks_in_read {
+            wire::wait(
+                links.iter().map(|consumer| &consumer.wire),
+                MAX_SLEEP_NS,
+                &mut readable,
+            )?;
+        }
+
+        let before = run.side.done;
+        let mut had_input = false;
+        for (consumer, readable) in links.iter_mut().zip(&readable) {
+            if blocks_in_read || *readable {
+                had_input |= consumer.read(run, blocks_in_read)?;
+            }
+        }
+        if !had_input {
+            // The tick tells the checker that no message had arrived when the wait began.
+            run.history.put(now, &Record::Tick)?;
+        }
+
+        let now = clock::now_ns();
+        if run.side.done > before {
+            last_progress_ns = now;
+            shared.received.store(run.side.done, Ordering::Relaxed);
+        }
+
+        if now - last_tick_ns > MAX_SLEEP_NS {
+            last_tick_ns = now;
+            for consumer in links.iter_mut() {
+                consumer.wire.tick()?;
+            }
+        }
+    }
+}
+
+/// Drains all links, and records each queue whose links have all been answered. Such a queue is
+/// empty, because no other client uses it and no message is released.
+fn drain(links: &mut [Consumer], run: &mut Run<'_>) -> Result<(), End> {
+    let requested_ns = clock::now_ns();
+    for consumer in links.iter_mut() {
+        consumer.wire.client.drain(consumer.link)?;
+        consumer.drained = Some(false);
+    }
+
+    let mut readable = vec![false; links.len()];
+    while links.iter().any(|consumer| consumer.drained == Some(false))
+        && clock::now_ns() - requested_ns < DRAIN_TIMEOUT_NS
     {
-        run.diary.flush()?;
-        for one in links.iter_mut() {
-            one.wire.write()?;
+        run.history.flush()?;
+        for consumer in links.iter_mut() {
+            consumer.wire.write()?;
         }
         wire::wait(
-            links.iter().map(|one| &one.wire),
+            links.iter().map(|consumer| &consumer.wire),
             MAX_SLEEP_NS,
             &mut readable,
         )?;
-        for (one, _) in links
-            .iter_mut()
-            .zip(&readable)
-            .filter(|(_, readable)| **readable)
-        {
-            one.read(run, false)?;
+
+        for (consumer, &is_readable) in links.iter_mut().zip(&readable) {
+            if is_readable {
+                consumer.read(run, false)?;
+            }
         }
     }
+
     for queue in 0..run.bench.queue.len() {
-        if links
-            .iter()
-            .filter(|one| one.queue == queue)
-            .all(|one| one.drained == Some(true))
-        {
-            run.diary.put(
-                asked,
+        let mut consumers = links.iter().filter(|consumer| consumer.queue == queue);
+        if consumers.all(|consumer| consumer.drained == Some(true)) {
+            run.history.put(
+                requested_ns,
                 &Record::Drained {
                     queue: &run.bench.queue[queue],
                 },
             )?;
         }
     }
-    run.diary.put(clock::now_ns(), &Record::Tick)
+
+    run.history.put(clock::now_ns(), &Record::Tick)
 }
 
-impl Link {
-    /// Takes what is there. False: nothing was.
+impl Consumer {
+    /// Reads once and handles the messages. Returns whether there was any input.
     fn read(&mut self, run: &mut Run<'_>, wait: bool) -> Result<bool, End> {
         let Run {
             bench,
             span,
-            intact,
+            verifier,
             buffer,
             seen,
             side,
-            diary,
+            history,
         } = run;
-        let Link {
+        let Consumer {
             wire,
             link,
             number,
@@ -266,10 +278,11 @@ impl Link {
             drained,
             ..
         } = self;
-        let came = wire.read(buffer, wait, |client: &mut Client, event, now| {
+
+        let had_input = wire.read(buffer, wait, |client: &mut Client, event, now| {
             if let (Event::Drained { .. }, Some(answered)) = (&event, &mut *drained) {
                 *answered = true;
-                return diary.put(
+                return history.put(
                     now,
                     &Record::Credit {
                         consumer: *number,
@@ -277,6 +290,7 @@ impl Link {
                     },
                 );
             }
+
             let Event::Message(transfer) = event else {
                 return Ok(());
             };
@@ -284,25 +298,28 @@ impl Link {
             let Some(bytes) = joiner.push(&transfer) else {
                 return Ok(());
             };
+
             let name = &bench.queue[*queue];
-            let message = intact.identify(bytes, name, &mut seen.findings)?;
+            let message = verifier.identify(bytes, name, &mut seen.findings)?;
             if bench.queue_of(message.producer) != *queue {
                 let what = format_args!(
                     "message {message} was received from {name}, but was sent to another queue"
                 );
                 seen.findings.record(what).misrouted += 1;
             }
-            diary.received(now, message, *number, name, bytes)?;
-            side.begun(now);
-            if seen.came(message, *number) {
+
+            history.received(now, message, *number, name, bytes)?;
+            side.record_start(now);
+            if seen.on_received(message, *number) {
                 let due = bench.due_ns(span.start_ns, message.producer, message.sequence);
-                let counts = span.counts(due.unwrap_or(now));
-                side.happened(
+                let counts = span.is_measured(due.unwrap_or(now));
+                side.record_done(
                     now,
                     counts.then(|| due.map_or(0, |due| now.saturating_sub(due))),
                 );
             }
-            diary.put(
+
+            history.put(
                 now,
                 &Record::Ack {
                     message,
@@ -314,15 +331,32 @@ impl Link {
             client.settle(*link, delivery, Verdict::Accept)?;
             Ok(())
         })?;
+
         if self.drained.is_none() && self.wire.client.credit(self.link) <= run.bench.credit / 2 {
             self.grant(run)?;
         }
-        Ok(came)
+        Ok(had_input)
     }
 
-    /// Gives the whole credit.
+    /// Closes the connection, and records the detach and its confirmation.
+    fn close(self, run: &mut Run<'_>) -> Result<(), End> {
+        let detach = |confirmed| Record::Detach {
+            consumer: self.number,
+            orderly: true,
+            confirmed,
+        };
+        run.history.put(clock::now_ns(), &detach(false))?;
+        run.history.flush()?;
+
+        if self.wire.close(&mut run.buffer)? {
+            run.history.put(clock::now_ns(), &detach(true))?;
+        }
+        Ok(())
+    }
+
+    /// Restores the full credit.
     fn grant(&mut self, run: &mut Run<'_>) -> Result<(), End> {
-        run.diary.put(
+        run.history.put(
             clock::now_ns(),
             &Record::Credit {
                 consumer: self.number,

@@ -1,27 +1,31 @@
-//! Orders of a driver that runs several load processes as one: lines on standard input, answers on standard output.
+//! The protocol of `--control`, with which a driver runs several load processes as one.
 //!
-//! `start NS` begins at that reading of the monotonic clock, `expect N` tells consumers how many messages must come in all,
-//! `count` is answered by `count N`: what this process has confirmed or received so far. We say `ready` once, when all
-//! links stand. The end of standard input means that the driver is gone, and ends us.
+//! The process prints `ready` when all links are attached, and reads commands from standard input:
+//!
+//! - `start NS` starts the run at that time of the monotonic clock.
+//! - `expect N` tells the consumers the total number of messages.
+//! - `count` prints `count N`, the messages that this process has confirmed or received.
+//!
+//! The end of standard input means that the driver is gone, and aborts the run.
 
 use std::io::{BufRead, Write};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// What the sides of one process, the driver's orders and the progress lines share. Counters only: nothing is decided by
-/// how two of them relate at one instant.
+/// Counters that the threads of a run share. Relaxed ordering is enough, because no decision
+/// compares two of them.
 #[derive(Debug, Default)]
 pub(super) struct Shared {
-    /// When to begin; 0 = not known yet.
+    /// The start time, or 0 while it is unknown.
     pub(super) start_ns: AtomicU64,
-    /// Messages that must come in all; `u64::MAX` = not known yet.
+    /// The total number of messages, or `u64::MAX` while it is unknown.
     pub(super) expect: AtomicU64,
     /// Messages sent.
     pub(super) sent: AtomicU64,
     /// Messages confirmed.
     pub(super) confirmed: AtomicU64,
-    /// Different messages received.
+    /// Distinct messages received.
     pub(super) received: AtomicU64,
-    /// Somebody failed: everybody ends.
+    /// Set by a thread that fails, to stop the others.
     pub(super) abort: AtomicBool,
 }
 
@@ -33,8 +37,8 @@ impl Shared {
         }
     }
 
-    /// Follows the orders of `input` until it ends; `count` is answered on `output` with `counter`.
-    pub(super) fn obey(
+    /// Executes the commands from `input` until it ends. `count` writes `counter` to `output`.
+    pub(super) fn serve_commands(
         &self,
         mut input: impl BufRead,
         counter: &AtomicU64,
@@ -59,8 +63,8 @@ impl Shared {
                 ("start", Ok(at)) => self.start_ns.store(at, Ordering::Relaxed),
                 ("expect", Ok(count)) => self.expect.store(count, Ordering::Relaxed),
                 ("count", _) => {
-                    let told = writeln!(output, "count {}", counter.load(Ordering::Relaxed));
-                    if told.and_then(|()| output.flush()).is_err() {
+                    let written = writeln!(output, "count {}", counter.load(Ordering::Relaxed));
+                    if written.and_then(|()| output.flush()).is_err() {
                         break;
                     }
                 }
@@ -80,7 +84,7 @@ mod tests {
         let shared = Shared::new();
         shared.confirmed.store(17, Ordering::Relaxed);
         let mut said = Vec::new();
-        shared.obey(
+        shared.serve_commands(
             &b"start 5\ncount\nexpect 9\n"[..],
             &shared.confirmed,
             &mut said,

@@ -10,22 +10,21 @@ pub(super) const MAX_DESCRIPTIONS: usize = 10;
 /// Violations by kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub(super) struct Violations {
-    /// Expected and never came.
+    /// Confirmed, but never received.
     pub(super) lost: u64,
-    /// Came again.
+    /// Received more than once.
     pub(super) duplicated: u64,
-    /// Came after a later message of its producer, on the same link.
+    /// Received after a later message of the same producer, on the same link.
     pub(super) reordered: u64,
-    /// The body is not what its producer made.
+    /// The body differs from the one that was sent.
     pub(super) corrupt: u64,
-    /// Came from another queue than it was sent to.
+    /// Received from another queue than it was sent to.
     pub(super) misrouted: u64,
-    /// Refused by the broker, or given back by it.
+    /// Rejected or released by the broker.
     pub(super) refused: u64,
 }
 
 impl Violations {
-    /// All of them.
     pub(super) fn total(&self) -> u64 {
         let Violations {
             lost,
@@ -47,7 +46,8 @@ pub(super) struct Findings {
 }
 
 impl Findings {
-    /// Keeps the description of a violation if it is among the first. Returns the counters, for the caller to raise one.
+    /// Keeps the description of a violation if it is among the first. Returns the counters, for the
+    /// caller to raise one.
     pub(super) fn record(&mut self, description: fmt::Arguments<'_>) -> &mut Violations {
         if self.descriptions.len() < MAX_DESCRIPTIONS {
             self.descriptions.push(description.to_string());

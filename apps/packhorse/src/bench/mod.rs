@@ -1,22 +1,22 @@
-//! `packhorse bench`: loads a broker with messages that say whose they are, measures, and checks what came of them.
+//! `packhorse bench`: measures throughput and latency, and verifies every message.
 //!
-//! Speaks AMQP 1.0 and nothing else to the broker, so that any other broker can be put in its place. Each side is one thread over
-//! all its connections. Must not do: start or look into a broker; that is `testing/bench`.
+//! It uses only AMQP 1.0, so it works with other brokers too. The producers share one thread, and
+//! the consumers another. Starting and inspecting brokers is the job of `testing/bench`.
 
 mod clock;
 mod consumer;
 mod control;
-mod diary;
-mod figures;
 mod findings;
-mod intact;
+mod history;
 mod moving;
 mod options;
 mod producer;
 mod report;
 mod seen;
 mod socket;
+mod statistics;
 mod verdict;
+mod verifier;
 mod wire;
 
 pub(crate) use options::Bench;
@@ -25,22 +25,22 @@ use crate::{CommandResult, End};
 use clock::Span;
 use consumer::Consumers;
 use control::Shared;
-use diary::Diary;
-use figures::Side;
+use history::HistoryWriter;
 use moving::Movers;
 use options::{Role, Scenario};
 use producer::Producers;
-use report::{Figures, Report, ScenarioSettings, Settings};
+use report::{Report, ScenarioSettings, Settings, Statistics};
+use statistics::Side;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::Scope;
 use std::time::Duration;
 
-/// How often standard error hears of progress.
-const PROGRESS: Duration = Duration::from_secs(1);
-/// How often we look for the driver's order to begin.
-const LOOK: Duration = Duration::from_millis(5);
+/// The interval between progress lines.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval between checks for the driver's `start` command.
+const START_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(crate) fn run(args: &Bench) -> CommandResult {
     let bench = args.clone().checked()?;
@@ -48,11 +48,13 @@ pub(crate) fn run(args: &Bench) -> CommandResult {
         Role::Both => clock::now_ns() ^ u64::from(std::process::id()) << 40,
         Role::Producer | Role::Consumer => 0,
     });
+
     let report = match bench.scenario {
-        Scenario::Pipe => measure(&bench, run)?,
+        Scenario::Pipe => run_pipe(&bench, run)?,
         Scenario::Recover => moving::recover(&bench)?,
         _ => move_messages(&bench, run)?,
     };
+
     if args.json {
         outln!("{}", packhorse_api::to_json(&report));
     } else {
@@ -65,66 +67,76 @@ pub(crate) fn run(args: &Bench) -> CommandResult {
     }
 }
 
-fn measure(bench: &Bench, run: u64) -> Result<Report, End> {
-    let folder = bench.history.as_deref();
-    let mut eating = Diary::new(
-        folder.filter(|_| bench.role != Role::Producer),
-        "consumer",
-        run,
-    )?;
-    let sending = Diary::new(
-        folder.filter(|_| bench.role != Role::Consumer),
-        "producer",
-        run,
-    )?;
-    // Consumers first: a queue that comes to be with its first use is then there, and empty.
-    let consumers = (bench.role != Role::Producer)
-        .then(|| Consumers::attach(bench, &mut eating))
-        .transpose()?;
-    let producers = (bench.role != Role::Consumer)
-        .then(|| Producers::attach(bench, run))
-        .transpose()?;
+/// Runs the scenario `pipe`: the producers on this thread, and the consumers on another.
+fn run_pipe(bench: &Bench, run: u64) -> Result<Report, End> {
+    let has_consumers = bench.role != Role::Producer;
+    let has_producers = bench.role != Role::Consumer;
+    let history_of = |name, is_active| {
+        let folder = if is_active {
+            bench.history.as_deref()
+        } else {
+            None
+        };
+        HistoryWriter::new(folder, name, run)
+    };
+    let mut consumer_history = history_of("consumer", has_consumers)?;
+    let producer_history = history_of("producer", has_producers)?;
+
+    // Consumers attach first, so that an auto-created queue exists before the first send.
+    let mut consumers = None;
+    if has_consumers {
+        consumers = Some(Consumers::attach(bench, &mut consumer_history)?);
+    }
+    let mut producers = None;
+    if has_producers {
+        producers = Some(Producers::attach(bench, run)?);
+    }
+
     let (shared, span) = begin(bench)?;
     if let (Some(count), Role::Consumer) = (bench.count, bench.role) {
         shared.expect.store(count, Ordering::Relaxed);
     }
+
     let shared = &*shared;
     std::thread::scope(|scope| {
         let reporting = report_progress(scope, bench, shared, span);
         let receiving = consumers.map(|consumers| {
             scope.spawn(move || {
                 packhorse_os::use_precise_timers();
-                let side = consumers.run(bench, run, shared, span, eating);
+                let side = consumers.run(bench, run, shared, span, consumer_history);
                 shared.abort.fetch_or(side.is_err(), Ordering::Relaxed);
                 side
             })
         });
+
         let producer = producers.map(|producers| {
             packhorse_os::use_precise_timers();
-            let side = producers.run(bench, shared, span, sending);
+            let side = producers.run(bench, shared, span, producer_history);
             shared.abort.fetch_or(side.is_err(), Ordering::Relaxed);
             side
         });
         if let (Some(Ok(side)), Role::Both) = (&producer, bench.role) {
             shared.expect.store(side.done, Ordering::Relaxed);
         }
+
         let consumer = receiving.map(|thread| {
             thread
                 .join()
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         });
         drop(reporting);
+
         match (producer, consumer) {
-            // Ended by the other side, which says why.
+            // The producers were aborted because the consumers failed, so report that failure.
             (Some(Err(End::Code(_))), Some(Err(end))) => Err(end),
             (producer, consumer) => {
-                render(bench, producer.transpose()?, consumer.transpose()?, span)
+                pipe_report(bench, producer.transpose()?, consumer.transpose()?, span)
             }
         }
     })
 }
 
-/// The same where workers move messages.
+/// Runs a scenario in which workers move messages between queues.
 fn move_messages(bench: &Bench, run: u64) -> Result<Report, End> {
     let movers = Movers::attach(bench, run)?;
     let (shared, span) = begin(bench)?;
@@ -135,12 +147,14 @@ fn move_messages(bench: &Bench, run: u64) -> Result<Report, End> {
     })
 }
 
-/// Returns the span of the run. With `--control`, it reports readiness and waits for the start time.
+/// Returns the span of the run. With `--control`, it reports readiness and waits for the start
+/// time.
 fn begin(bench: &Bench) -> Result<(Arc<Shared>, Span), End> {
     let shared = Arc::new(Shared::new());
     if !bench.control {
         return Ok((shared, bench.span(clock::now_ns())));
     }
+
     let role = bench.role;
     let controlled = Arc::clone(&shared);
     // This thread ends with the process, because a read from standard input cannot be interrupted.
@@ -150,13 +164,14 @@ fn begin(bench: &Bench) -> Result<(Arc<Shared>, Span), End> {
         } else {
             &controlled.confirmed
         };
-        controlled.obey(std::io::stdin().lock(), counter, std::io::stdout());
+        controlled.serve_commands(std::io::stdin().lock(), counter, std::io::stdout());
     });
+
     outln!("ready");
     loop {
         match shared.start_ns.load(Ordering::Relaxed) {
             0 if shared.abort.load(Ordering::Relaxed) => return Err(End::Code(1)),
-            0 => look(),
+            0 => pause(),
             at => return Ok((shared, bench.span(at))),
         }
     }
@@ -180,19 +195,25 @@ fn report_progress<'s>(
     clippy::disallowed_methods,
     reason = "the control thread has nobody to wake, and nothing is measured yet"
 )]
-fn look() {
-    std::thread::sleep(LOOK);
+fn pause() {
+    std::thread::sleep(START_POLL_INTERVAL);
 }
 
-/// A line a second, until the other end of `ended` is dropped.
+/// Prints a line of progress each second, until the sender of `ended` is dropped.
 fn progress(bench: &Bench, shared: &Shared, span: Span, ended: &mpsc::Receiver<()>) {
     let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-    let mut before = (0, 0);
-    while ended.recv_timeout(PROGRESS) == Err(RecvTimeoutError::Timeout) {
+    let mut last_confirmed = 0;
+    let mut last_received = 0;
+    while ended.recv_timeout(PROGRESS_INTERVAL) == Err(RecvTimeoutError::Timeout) {
         let now = clock::now_ns();
         let sent = load(&shared.sent);
         let confirmed = load(&shared.confirmed);
         let received = load(&shared.received);
+        let confirm_rate = confirmed - last_confirmed;
+        let receive_rate = received - last_received;
+        last_confirmed = confirmed;
+        last_received = received;
+
         let phase = match now {
             now if now < span.from_ns => " (warm-up)",
             now if now < span.to_ns => "",
@@ -202,40 +223,37 @@ fn progress(bench: &Bench, shared: &Shared, span: Span, ended: &mpsc::Receiver<(
             "{:>5.0} s{phase}",
             now.saturating_sub(span.start_ns) as f64 / 1e9
         );
+
         if bench.scenario != Scenario::Pipe {
-            errln!("{line}  moved {confirmed} ({}/s)", confirmed - before.0);
-            before = (confirmed, received);
+            errln!("{line}  moved {confirmed} ({confirm_rate}/s)");
             continue;
         }
+
         if bench.role != Role::Consumer {
-            line += &format!(
-                "  confirmed {confirmed} ({}/s), {} in flight",
-                confirmed - before.0,
-                sent - confirmed
-            );
+            let in_flight = sent - confirmed;
+            line += &format!("  confirmed {confirmed} ({confirm_rate}/s), {in_flight} in flight");
         }
         if bench.role != Role::Producer {
-            line += &format!("  received {received} ({}/s)", received - before.1);
+            line += &format!("  received {received} ({receive_rate}/s)");
         }
-        before = (confirmed, received);
+
         errln!("{line}");
     }
 }
 
-fn render(
+fn pipe_report(
     bench: &Bench,
     producer: Option<Side>,
     consumer: Option<Side>,
     span: Span,
 ) -> Result<Report, End> {
     // One role alone has only half of the history.
-    let history = bench
-        .history
-        .as_deref()
-        .filter(|_| bench.role == Role::Both)
-        .map(verdict::judge)
-        .transpose()?;
-    let seconds = (span.to_ns != u64::MAX).then(|| (span.to_ns - span.from_ns) as f64 / 1e9);
+    let history = match &bench.history {
+        Some(folder) if bench.role == Role::Both => Some(verdict::check_history(folder)?),
+        _ => None,
+    };
+
+    let seconds = span.measured_seconds();
     let Bench {
         consumers,
         window,
@@ -247,6 +265,7 @@ fn render(
         .chain(&consumer)
         .map(|side| side.findings.violations.total())
         .sum();
+
     Ok(Report {
         settings: Some(settings(
             bench,
@@ -257,14 +276,14 @@ fn render(
                 rate,
             },
         )),
-        producer: producer.map(|side| Figures {
+        producer: producer.map(|side| Statistics {
             confirm_us: side.latencies(),
-            ..side.figures(seconds)
+            ..side.statistics(seconds)
         }),
         // Without a schedule, the consumer does not know when a message was sent.
-        consumer: consumer.map(|side| Figures {
+        consumer: consumer.map(|side| Statistics {
             end_to_end_us: rate.and(side.latencies()),
-            ..side.figures(seconds)
+            ..side.statistics(seconds)
         }),
         // The checker finds the same violations as the sides, so the counts are not added.
         violations: seen.max(
@@ -278,20 +297,12 @@ fn render(
 }
 
 fn settings(bench: &Bench, scenario: ScenarioSettings) -> Settings {
-    let Bench {
-        connections,
-        credit,
-        size,
-        durable,
-        count,
-        ..
-    } = *bench;
     Settings {
-        connections,
-        credit,
-        size,
-        durable,
-        count,
+        connections: bench.connections,
+        credit: bench.credit,
+        size: bench.size,
+        durable: bench.durable,
+        count: bench.count,
         scenario,
     }
 }

@@ -1,4 +1,4 @@
-//! `packhorse bench` as it is typed, and what follows from it for both sides.
+//! The arguments of `packhorse bench`, and the schedule and quotas that follow from them.
 
 use super::clock::{self, Span};
 use crate::End;
@@ -124,7 +124,8 @@ fn parse_seconds(text: &str) -> Result<f64, String> {
         .or_else(|_| packhorse_runtime::parse_duration(text).map(|duration| duration.as_secs_f64()))
 }
 
-/// Appends a number to the queue name in `address`. The notation is kept, because other brokers may require it.
+/// Appends a number to the queue name in `address`. The notation is kept, because other brokers may
+/// require it.
 fn numbered(address: &str, n: u32) -> String {
     match Address::parse(address) {
         Ok(Address::Queue(name)) if address == format!("{name}::{name}") => {
@@ -135,8 +136,8 @@ fn numbered(address: &str, n: u32) -> String {
 }
 
 impl Bench {
-    /// Refuses what makes no sense; fills in what was left open.
-    pub(super) fn checked(mut self) -> Result<Bench, End> {
+    /// Validates the arguments, and fills in the defaults that depend on other arguments.
+    pub(super) fn checked(self) -> Result<Bench, End> {
         if self.size < LEAST_BYTES {
             let size = self.size;
             return Err(End::Usage(format!(
@@ -159,15 +160,21 @@ impl Bench {
                 )));
             }
         }
-        if self.scenario != Scenario::Pipe {
-            return self.checked_moving();
+
+        match self.scenario {
+            Scenario::Pipe => self.checked_pipe(),
+            _ => self.checked_moving(),
         }
+    }
+
+    fn checked_pipe(mut self) -> Result<Bench, End> {
         if let Some(queues) = self.queues {
             let [base] = self.queue.as_slice() else {
                 return Err(End::Usage("--queues requires exactly one --queue".into()));
             };
             self.queue = (0..queues).map(|n| numbered(base, n)).collect();
         }
+
         let queues = self.queue.len() as u32;
         let consumers = *self.consumers.get_or_insert(queues);
         for (flag, count, unused_by) in [
@@ -181,13 +188,14 @@ impl Bench {
                 return Err(End::Usage(rule));
             }
         }
+
         if self.role == Role::Consumer && self.count.is_none() && !self.control {
             return Err(End::Usage("--role consumer requires --count".into()));
         }
         Ok(self)
     }
 
-    /// The same where workers move messages.
+    /// Like [`Bench::checked`], for the scenarios in which workers move messages.
     fn checked_moving(mut self) -> Result<Bench, End> {
         let usage = |why: &str| Err(End::Usage(why.into()));
         if self.role != Role::Both || self.rate.is_some() || self.history.is_some() {
@@ -196,6 +204,7 @@ impl Bench {
         if !self.workers.is_multiple_of(2) {
             return usage("--workers must be even, because workers run in pairs");
         }
+
         if let [base] = self.queue.as_slice() {
             self.queue = (0..self.workers).map(|n| numbered(base, n)).collect();
         }
@@ -203,14 +212,16 @@ impl Bench {
             return usage("--queue must be given once, or once for each worker");
         }
         self.connections = self.connections.min(self.workers);
-        let of_branches = matches!(
+
+        let uses_xa = matches!(
             self.scenario,
             Scenario::Xa | Scenario::Prepare | Scenario::Recover
         );
-        let batch = *self.batch.get_or_insert(if of_branches { 1 } else { 100 });
-        let leaves = matches!(self.scenario, Scenario::Prepare | Scenario::Recover);
+        let batch = *self.batch.get_or_insert(if uses_xa { 1 } else { 100 });
+
+        let leaves_prepared = matches!(self.scenario, Scenario::Prepare | Scenario::Recover);
         let mut ring = 4 * u64::from(self.credit.max(batch));
-        if leaves {
+        if leaves_prepared {
             let (Some(count), Some(_)) = (self.count, &self.log) else {
                 return usage("`prepare` and `recover` need --count and --log");
             };
@@ -223,18 +234,16 @@ impl Bench {
         Ok(self)
     }
 
-    /// When this run does what, if it begins at `start_ns`.
+    /// Returns the phases of a run that begins at `start_ns`.
     pub(super) fn span(&self, start_ns: u64) -> Span {
-        let from_ns = start_ns
-            + clock::ns(
-                self.warmup
-                    .unwrap_or(if self.count.is_some() { 0.0 } else { 2.0 }),
-            );
+        let default_warmup = if self.count.is_some() { 0.0 } else { 2.0 };
+        let from_ns = start_ns + clock::ns(self.warmup.unwrap_or(default_warmup));
         let to_ns = if self.count.is_some() {
             u64::MAX
         } else {
             from_ns + clock::ns(self.time.unwrap_or(10.0))
         };
+
         Span {
             start_ns,
             from_ns,
@@ -248,24 +257,27 @@ impl Bench {
         number as usize % self.queue.len()
     }
 
-    /// When the message of this sequence is due on the link of this number, if there is a schedule.
+    /// Returns when a producer's message is due under `--rate`. The producers take turns.
     pub(super) fn due_ns(&self, start_ns: u64, link: u32, sequence: u64) -> Option<u64> {
         let rate = self.rate?;
         let place = sequence * u64::from(self.connections) + u64::from(link);
         Some(start_ns + (place as f64 * 1e9 / rate) as u64)
     }
 
-    /// How many messages the link of this number sends in a run by count.
+    /// Returns how many messages a producer sends.
     pub(super) fn quota(&self, link: u32) -> u64 {
         self.part(link, self.connections)
     }
 
-    /// How much of a run by count is the part of this one of so many.
+    /// Returns one link's share of `--count`, or `u64::MAX` without a count.
     pub(super) fn part(&self, link: u32, links: u32) -> u64 {
+        let Some(count) = self.count else {
+            return u64::MAX;
+        };
+
         let links = u64::from(links);
-        self.count.map_or(u64::MAX, |count| {
-            count / links + u64::from(u64::from(link) < count % links)
-        })
+        let takes_remainder = u64::from(link) < count % links;
+        count / links + u64::from(takes_remainder)
     }
 }
 
@@ -345,7 +357,9 @@ mod tests {
             (1_000_000_000, 4_000_000_000, 4_500_000_000)
         );
         assert!(
-            !span.counts(999_999_999) && span.counts(1_000_000_000) && !span.counts(4_000_000_000)
+            !span.is_measured(999_999_999)
+                && span.is_measured(1_000_000_000)
+                && !span.is_measured(4_000_000_000)
         );
         assert_eq!(
             parse("--count 5").unwrap().span(7),

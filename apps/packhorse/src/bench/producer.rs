@@ -1,14 +1,16 @@
-//! The sending side: all producing connections on one thread, each with one link and its window.
+//! The producers, which share one thread. Each has a connection, a link and a window of unconfirmed
+//! messages.
 //!
-//! With a rate it is an open loop: a message has a due time, its latency counts from there, and what could not be sent in time
-//! is sent as soon as it can be. Without one it is closed: a message is sent when the window has room.
+//! With `--rate`, the load is an open loop: each message has a scheduled time from which its
+//! latency counts, and a late one is sent as soon as possible. Otherwise a message is sent whenever
+//! the window allows.
 
 use super::clock::{self, Span};
 use super::control::Shared;
-use super::diary::Diary;
-use super::figures::Side;
-use super::intact::message_head;
+use super::history::HistoryWriter;
 use super::options::Bench;
+use super::statistics::Side;
+use super::verifier::message_head;
 use super::wire::{self, MAX_SLEEP_NS, OUTPUT_BYTES, READ_BYTES, Wire};
 use crate::End;
 use packhorse_client_core::codec::DeliveryState;
@@ -20,10 +22,10 @@ use packhorse_history::{Event as Record, MessageId};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Without any confirm for so long the run has failed.
-const PATIENCE_NS: u64 = 60_000_000_000;
+/// The run fails after this long without a confirm.
+const TIMEOUT_NS: u64 = 60_000_000_000;
 
-/// A message without an outcome.
+/// An unconfirmed message.
 #[derive(Clone, Copy, Default)]
 struct Slot {
     sequence: u64,
@@ -32,19 +34,21 @@ struct Slot {
 }
 
 /// One producing connection.
-struct Link {
+struct Producer {
     wire: Wire,
     link: LinkId,
     number: u32,
     queue: usize,
-    /// The next sequence, and how many there are.
+    /// The sequence number of the next message.
     next: u64,
+    /// The number of messages to send.
     quota: u64,
     template: Template,
     /// A message that did not fit the session's window, and how much of it is sent.
     partial: Vec<u8>,
     partial_at: usize,
     slots: Vec<Slot>,
+    /// The indexes of the unused slots. An index is also the token of its delivery.
     free: Vec<u32>,
 }
 
@@ -53,20 +57,20 @@ struct Run<'a> {
     bench: &'a Bench,
     shared: &'a Shared,
     span: Span,
-    /// A message before its body.
+    /// The encoded part of a message that precedes its body.
     head: Vec<u8>,
     side: Side,
-    diary: Diary,
+    history: HistoryWriter,
 }
 
 /// The producers, attached, with credit, and not yet started.
 pub(super) struct Producers {
-    links: Vec<Link>,
+    links: Vec<Producer>,
     buffer: Vec<u8>,
 }
 
 impl Producers {
-    /// Connects all of them and waits for credit on each.
+    /// Connects all producers, and waits until each has credit.
     pub(super) fn attach(bench: &Bench, run: u64) -> Result<Producers, End> {
         let mut buffer = vec![0; READ_BYTES];
         let mut links = Vec::new();
@@ -80,8 +84,10 @@ impl Producers {
                 token: 0,
             };
             let link = wire.client.sender(session, &options)?;
-            let template = Template::new(run, bench.size).map_err(|e| End::Usage(e.to_string()))?;
-            links.push(Link {
+
+            let template =
+                Template::new(run, bench.size).map_err(|error| End::Usage(error.to_string()))?;
+            links.push(Producer {
                 wire,
                 link,
                 number,
@@ -95,16 +101,19 @@ impl Producers {
                 free: (0..bench.window).rev().collect(),
             });
         }
-        for one in &mut links {
-            one.wire.set_patience(Duration::from_nanos(MAX_SLEEP_NS))?;
+
+        for producer in &mut links {
+            producer
+                .wire
+                .set_read_timeout(Duration::from_nanos(MAX_SLEEP_NS))?;
             let begun = clock::now_ns();
-            while !one.wire.client.sendable(one.link) {
-                one.wire.write()?;
-                one.wire.read(&mut buffer, true, |_, _, _| Ok(()))?;
-                if clock::now_ns() - begun > PATIENCE_NS {
+            while !producer.wire.client.sendable(producer.link) {
+                producer.wire.write()?;
+                producer.wire.read(&mut buffer, true, |_, _, _| Ok(()))?;
+                if clock::now_ns() - begun > TIMEOUT_NS {
                     return Err(End::Refused(format!(
                         "the broker grants no credit for {}",
-                        bench.queue[one.queue]
+                        bench.queue[producer.queue]
                     )));
                 }
             }
@@ -112,13 +121,13 @@ impl Producers {
         Ok(Producers { links, buffer })
     }
 
-    /// Sends until the span or the count says stop and every message has its outcome.
+    /// Sends until the time or the count is reached, and every message has its outcome.
     pub(super) fn run(
         self,
         bench: &Bench,
         shared: &Shared,
         span: Span,
-        diary: Diary,
+        history: HistoryWriter,
     ) -> Result<Side, End> {
         let Producers {
             mut links,
@@ -131,81 +140,96 @@ impl Producers {
             span,
             side: Side::new(head.len() + bench.size),
             head,
-            diary,
+            history,
         };
+
         let mut readable = vec![false; links.len()];
-        let mut last = clock::now_ns();
-        let mut ticked = last;
+        let mut last_progress_ns = clock::now_ns();
+        let mut last_tick_ns = last_progress_ns;
         loop {
             if shared.abort.load(Ordering::Relaxed) {
                 return Err(End::Code(1));
             }
+
             let now = clock::now_ns();
-            let mut wake = now + MAX_SLEEP_NS;
-            let mut open = false;
-            for one in &mut links {
-                wake = wake.min(one.pump(&mut run)?);
-                open |= !one.ended(&run, now);
+            let mut wake_ns = now + MAX_SLEEP_NS;
+            let mut has_work = false;
+            for producer in &mut links {
+                wake_ns = wake_ns.min(producer.pump(&mut run)?);
+                has_work |= !producer.is_finished(&run, now);
             }
-            run.diary.flush()?;
-            for one in &mut links {
-                one.wire.write()?;
+
+            run.history.flush()?;
+            for producer in &mut links {
+                producer.wire.write()?;
             }
-            if !open {
+            if !has_work {
                 break;
             }
-            // One connection that only waits for the broker: reading is waiting, and saves a call.
-            let alone = links.len() == 1 && !links[0].wire.unwritten && bench.rate.is_none();
-            if !alone {
-                let wait = wake.saturating_sub(clock::now_ns());
-                wire::wait(links.iter().map(|one| &one.wire), wait, &mut readable)?;
+
+            // A single connection that waits only for the broker can block in the read, which saves
+            // the poll.
+            let blocks_in_read =
+                links.len() == 1 && !links[0].wire.unwritten && bench.rate.is_none();
+            if !blocks_in_read {
+                let wait = wake_ns.saturating_sub(clock::now_ns());
+                wire::wait(
+                    links.iter().map(|producer| &producer.wire),
+                    wait,
+                    &mut readable,
+                )?;
             }
+
             let before = run.side.done;
-            for (one, readable) in links.iter_mut().zip(&readable) {
-                if alone || *readable {
-                    one.read(&mut run, alone, &mut buffer)?;
+            for (producer, readable) in links.iter_mut().zip(&readable) {
+                if blocks_in_read || *readable {
+                    producer.read(&mut run, blocks_in_read, &mut buffer)?;
                 }
             }
+
             let now = clock::now_ns();
             if run.side.done > before {
-                last = now;
+                last_progress_ns = now;
                 shared.confirmed.store(run.side.done, Ordering::Relaxed);
             }
-            if links.iter().any(|one| one.in_flight() > 0) && now.saturating_sub(last) > PATIENCE_NS
+            if links.iter().any(|producer| producer.in_flight() > 0)
+                && now.saturating_sub(last_progress_ns) > TIMEOUT_NS
             {
                 return Err(End::Refused(format!(
                     "no confirm received for {} s; {} messages are unconfirmed",
-                    PATIENCE_NS / 1_000_000_000,
-                    links.iter().map(Link::in_flight).sum::<usize>()
+                    TIMEOUT_NS / 1_000_000_000,
+                    links.iter().map(Producer::in_flight).sum::<usize>()
                 )));
             }
-            if now - ticked > MAX_SLEEP_NS {
-                ticked = now;
-                for one in &mut links {
-                    one.wire.tick()?;
+
+            if now - last_tick_ns > MAX_SLEEP_NS {
+                last_tick_ns = now;
+                for producer in &mut links {
+                    producer.wire.tick()?;
                 }
             }
         }
-        for one in links {
-            one.wire.close(&mut buffer)?;
+
+        for producer in links {
+            producer.wire.close(&mut buffer)?;
         }
-        run.diary.end()?;
+        run.history.end()?;
         Ok(run.side)
     }
 }
 
-impl Link {
+impl Producer {
     fn in_flight(&self) -> usize {
         self.slots.len() - self.free.len()
     }
 
     /// Whether nothing is left to send or to wait for.
-    fn ended(&self, run: &Run<'_>, now: u64) -> bool {
+    fn is_finished(&self, run: &Run<'_>, now: u64) -> bool {
         self.sent_all(run, now) && self.partial.is_empty() && self.in_flight() == 0
     }
 
-    /// Whether no further message begins. What is due before the end is sent, however late: left out, the worst latencies
-    /// would be missing.
+    /// Returns whether the last message has been started. A message that was due before the end is
+    /// sent however late, because leaving it out would hide the worst latencies.
     fn sent_all(&self, run: &Run<'_>, now: u64) -> bool {
         let next_ns = self.due_ns(run).unwrap_or(now);
         self.next >= self.quota || next_ns >= run.span.stop_ns
@@ -216,7 +240,8 @@ impl Link {
         run.bench.due_ns(run.span.start_ns, self.number, self.next)
     }
 
-    /// Sends what may be sent. Answers when the next message is due, if time is all that it waits for.
+    /// Sends as much as possible. Returns when the next message is due, or `u64::MAX` if the
+    /// producer does not wait for a time.
     fn pump(&mut self, run: &mut Run<'_>) -> Result<u64, End> {
         loop {
             let client = &mut self.wire.client;
@@ -230,6 +255,7 @@ impl Link {
                 self.partial.clear();
                 self.partial_at = 0;
             }
+
             let now = clock::now_ns();
             if self.sent_all(run, now) {
                 return Ok(u64::MAX);
@@ -240,37 +266,38 @@ impl Link {
             let Some(&slot) = self.free.last() else {
                 return Ok(u64::MAX);
             };
+
             let due = self.due_ns(run);
             if let Some(due) = due {
                 if due > now {
                     return Ok(due);
                 }
-                run.side.late(now - due);
+                run.side.record_lateness(now - due);
             }
+
             let client = &mut self.wire.client;
             if !client.sendable(self.link) || client.output_len() > OUTPUT_BYTES {
                 return Ok(u64::MAX);
             }
+
             let message = MessageId::new(self.number, self.next);
             let (body, crc) = self
                 .template
                 .stamp(message)
-                .map_err(|e| End::Usage(e.to_string()))?;
-            let queue = &run.bench.queue[self.queue];
-            let size_bytes = run.bench.size as u32;
-            let persistent = run.bench.durable;
+                .map_err(|error| End::Usage(error.to_string()))?;
             let send = Record::Send {
                 message,
-                queue,
-                size_bytes,
+                queue: &run.bench.queue[self.queue],
+                size_bytes: run.bench.size as u32,
                 crc,
-                persistent,
+                persistent: run.bench.durable,
                 ttl_ms: 0,
                 delay_ms: 0,
                 priority: 4,
                 tx: None,
             };
-            run.diary.put(now, &send)?;
+            run.history.put(now, &send)?;
+
             let token = u64::from(slot);
             if client.fits(self.link, run.head.len() + body.len()) {
                 let pieces = [Piece::Copy(&run.head), Piece::Copy(body)];
@@ -280,20 +307,21 @@ impl Link {
                 self.partial.extend_from_slice(&run.head);
                 self.partial.extend_from_slice(body);
             }
+
             self.free.pop();
             self.slots[slot as usize] = Slot {
                 sequence: self.next,
                 at_ns: due.unwrap_or(now),
             };
             self.next += 1;
-            run.side.begun(now);
+            run.side.record_start(now);
             run.shared.sent.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Takes in confirms.
+    /// Reads once, and records the confirms.
     fn read(&mut self, run: &mut Run<'_>, wait: bool, buffer: &mut [u8]) -> Result<(), End> {
-        let Link {
+        let Producer {
             wire,
             slots,
             free,
@@ -308,12 +336,13 @@ impl Link {
                 if outcome.repeated || outcome.state == Decision::Received {
                     continue;
                 }
+
                 let slot = slots[outcome.token as usize];
                 let message = MessageId::new(*number, slot.sequence);
                 free.push(outcome.token as u32);
                 if outcome.state != Decision::Accepted {
                     let why = refusal(outcome.state, state.as_ref());
-                    run.diary.put(
+                    run.history.put(
                         now,
                         &Record::SentRejected {
                             message,
@@ -326,15 +355,17 @@ impl Link {
                         .refused += 1;
                     continue;
                 }
-                run.diary.put(now, &Record::SentOk { message })?;
-                // Of a schedule, what was due in the span counts, however late it came.
-                let counts = run.span.counts(if run.bench.rate.is_some() {
+
+                run.history.put(now, &Record::SentOk { message })?;
+                // With a schedule, a message is measured if it was due in the span, however late
+                // its confirm.
+                let counts = run.span.is_measured(if run.bench.rate.is_some() {
                     slot.at_ns
                 } else {
                     now
                 });
                 run.side
-                    .happened(now, counts.then(|| now.saturating_sub(slot.at_ns)));
+                    .record_done(now, counts.then(|| now.saturating_sub(slot.at_ns)));
             }
             Ok(())
         })?;
@@ -346,7 +377,13 @@ fn refusal(decision: Decision, state: Option<&DeliveryState<'_>>) -> String {
     match state {
         Some(DeliveryState::Rejected(rejected)) => rejected.error.map_or_else(
             || "rejected".into(),
-            |e| format!("{}: {}", e.condition, e.description.unwrap_or("rejected")),
+            |error| {
+                format!(
+                    "{}: {}",
+                    error.condition,
+                    error.description.unwrap_or("rejected")
+                )
+            },
         ),
         _ => format!("{decision:?}"),
     }

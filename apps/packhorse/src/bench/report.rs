@@ -1,4 +1,4 @@
-//! The result of a run. It is what `--json` prints, and the text for people is made from it.
+//! The result of a run, as JSON or text.
 
 use super::findings::Findings;
 use super::verdict::Verdict;
@@ -11,9 +11,9 @@ pub(crate) struct Report {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) settings: Option<Settings>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) producer: Option<Figures>,
+    pub(super) producer: Option<Statistics>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) consumer: Option<Figures>,
+    pub(super) consumer: Option<Statistics>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) mover: Option<Mover>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -53,7 +53,7 @@ pub(super) enum ScenarioSettings {
 
 /// What one side measured. `counted` and the rate cover only the measured span.
 #[derive(Serialize)]
-pub(super) struct Figures {
+pub(super) struct Statistics {
     pub(super) total: u64,
     pub(super) total_seconds: f64,
     pub(super) counted: u64,
@@ -84,11 +84,12 @@ pub(super) struct Latencies {
     pub(super) count: u64,
 }
 
-/// The workers that move messages. `figures` counts their units of work, each of which may move several messages.
+/// The workers that move messages. `statistics` counts their units of work, each of which may move
+/// several messages.
 #[derive(Serialize)]
 pub(super) struct Mover {
     #[serde(flatten)]
-    pub(super) figures: Figures,
+    pub(super) statistics: Statistics,
     pub(super) whole_us: Option<Latencies>,
     pub(super) messages: u64,
     pub(super) messages_total: u64,
@@ -111,24 +112,24 @@ pub(super) struct Recovery {
 
 impl Report {
     pub(super) fn print(&self) {
-        if let Some(figures) = &self.producer {
-            figures.print_rate("producer", "confirmed");
-            print_latencies("confirm latency", figures.confirm_us.as_ref());
+        if let Some(statistics) = &self.producer {
+            statistics.print_rate("producer", "confirmed");
+            print_latencies("confirm latency", statistics.confirm_us.as_ref());
         }
-        if let Some(figures) = &self.consumer {
-            figures.print_rate("consumer", "received");
-            print_latencies("end to end", figures.end_to_end_us.as_ref());
+        if let Some(statistics) = &self.consumer {
+            statistics.print_rate("consumer", "received");
+            print_latencies("end to end", statistics.end_to_end_us.as_ref());
         }
         if let Some(Mover {
-            figures,
+            statistics,
             messages,
             messages_per_second,
             ..
         }) = &self.mover
         {
-            figures.print_rate("mover", "done");
+            statistics.print_rate("mover", "done");
             outln!("          {messages} messages moved: {messages_per_second:.0} a second");
-            print_latencies("end to answer", figures.confirm_us.as_ref());
+            print_latencies("end to answer", statistics.confirm_us.as_ref());
         }
         if let Some(Recovery {
             answered,
@@ -139,11 +140,16 @@ impl Report {
         {
             outln!("recover   {answered} of {expected} branches in {milliseconds:.1} ms");
         }
+
+        self.print_violations();
+    }
+
+    fn print_violations(&self) {
         let sides = self
             .producer
             .iter()
             .chain(&self.consumer)
-            .chain(self.mover.as_ref().map(|mover| &mover.figures));
+            .chain(self.mover.as_ref().map(|mover| &mover.statistics));
         let of_recovery = self
             .recover
             .iter()
@@ -154,6 +160,7 @@ impl Report {
         {
             outln!("violation {}", escape(violation));
         }
+
         if let Some(verdict) = &self.history {
             outln!("checker   {}", verdict.line());
             for violation in verdict.0.violations() {
@@ -164,6 +171,7 @@ impl Report {
                 );
             }
         }
+
         let has_received =
             self.consumer.is_some() || self.mover.is_some() || self.recover.is_some();
         match self.violations {
@@ -174,7 +182,7 @@ impl Report {
     }
 }
 
-impl Figures {
+impl Statistics {
     fn print_rate(&self, side: &str, verb: &str) {
         outln!(
             "{side:<9} {:>12} {verb} in {:.1} s: {:.0} a second",
@@ -199,6 +207,7 @@ fn print_latencies(what: &str, latencies: Option<&Latencies>) {
     else {
         return;
     };
+
     let [p50, p90, p99, p99_9, p99_99, max] = [p50, p90, p99, p99_9, p99_99, max].map(time);
     outln!(
         "          {what}: p50 {p50}, p90 {p90}, p99 {p99}, p99.9 {p99_9}, p99.99 {p99_99}, max {max} ({count} messages)"

@@ -1,7 +1,7 @@
-//! What came so far: each message once, in order per producer and link, unchanged, on its own queue.
+//! Checks that each message arrives once, and in order for each producer and link.
 //!
-//! A run without faults has no reason for any exception, so each one is a violation. Memory is a number per producer and one
-//! per message that came before its neighbor.
+//! A benchmark injects no faults, so every exception is a violation. The check keeps one number per
+//! producer and link, and one per message that arrived ahead of its predecessor.
 
 use super::findings::Findings;
 use packhorse_history::MessageId;
@@ -10,9 +10,9 @@ use std::collections::BTreeSet;
 /// One producer's messages.
 #[derive(Clone, Debug, Default)]
 struct Producer {
-    /// All below came.
+    /// All lower sequence numbers have been received.
     next: u64,
-    /// What came beyond.
+    /// The received sequence numbers above `next`.
     ahead: BTreeSet<u64>,
 }
 
@@ -26,7 +26,6 @@ pub(super) struct Seen {
 }
 
 impl Seen {
-    /// Nothing came yet.
     pub(super) fn new(producers: u32, links: u32) -> Seen {
         Seen {
             producers: vec![Producer::default(); producers as usize],
@@ -35,8 +34,8 @@ impl Seen {
         }
     }
 
-    /// A message came on this link. True: for the first time.
-    pub(super) fn came(&mut self, message: MessageId, link: u32) -> bool {
+    /// Checks a message that was received on a link. Returns whether it is new.
+    pub(super) fn on_received(&mut self, message: MessageId, link: u32) -> bool {
         let MessageId { producer, sequence } = message;
         let count = self.producers.len();
         let Some(known) = self.producers.get_mut(producer as usize) else {
@@ -53,6 +52,7 @@ impl Seen {
                 .duplicated += 1;
             return false;
         }
+
         if sequence == known.next {
             known.next += 1;
             while known.ahead.first() == Some(&known.next) {
@@ -62,6 +62,7 @@ impl Seen {
         } else {
             known.ahead.insert(sequence);
         }
+
         let highest = &mut self.highest[link as usize * count + producer as usize];
         if sequence < *highest {
             let before = *highest - 1;
@@ -75,7 +76,7 @@ impl Seen {
         true
     }
 
-    /// The end: so many messages were confirmed, and so many different ones came.
+    /// Records the lost messages, given the numbers of confirmed and of distinct received ones.
     pub(super) fn end(&mut self, expected: u64, received: u64) {
         let lost = expected.saturating_sub(received);
         if lost > 0 {
@@ -101,7 +102,7 @@ mod tests {
         let mut seen = Seen::new(2, 2);
         let mut received = 0;
         for &(producer, sequence, link) in came {
-            received += u64::from(seen.came(MessageId::new(producer, sequence), link));
+            received += u64::from(seen.on_received(MessageId::new(producer, sequence), link));
         }
         seen.end(3, received);
         seen.findings.violations
@@ -155,7 +156,7 @@ mod tests {
     fn only_the_first_violations_are_told() {
         let mut seen = Seen::new(1, 1);
         for _ in 0..100 {
-            seen.came(MessageId::new(0, 0), 0);
+            seen.on_received(MessageId::new(0, 0), 0);
         }
         assert_eq!(
             (

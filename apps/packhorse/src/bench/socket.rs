@@ -26,9 +26,11 @@ impl Socket {
         let mut tcp = connected?;
         tcp.set_nodelay(true)?;
         tcp.set_read_timeout(Some(DIAL_TIMEOUT))?;
+
         let Some(tls) = tls else {
             return Ok(Socket { tcp, tls: None });
         };
+
         let mut session = Session::new(tls.connection()?);
         match session.handshake(&mut tcp) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
@@ -43,7 +45,8 @@ impl Socket {
 
     /// Reads once. Even with `wait`, an incomplete TLS record gives `WouldBlock`.
     ///
-    /// With a buffer of at least 128 KiB, no decrypted input stays behind, so polling `tcp` is reliable.
+    /// With a buffer of at least 128 KiB, no decrypted input stays behind, so polling `tcp` is
+    /// reliable.
     pub(super) fn read(&mut self, buffer: &mut [u8], wait: bool) -> io::Result<usize> {
         let mut raw = Raw {
             tcp: &self.tcp,
@@ -55,7 +58,8 @@ impl Socket {
         }
     }
 
-    /// Writes once. Without `wait`, accepted bytes may stay buffered until the next write, which may be empty.
+    /// Writes once. Without `wait`, accepted bytes may stay buffered until the next write, which
+    /// may be empty.
     pub(super) fn write(&mut self, slices: &[IoSlice<'_>], wait: bool) -> io::Result<usize> {
         let mut raw = Raw {
             tcp: &self.tcp,
@@ -81,16 +85,13 @@ struct Raw<'a> {
 
 impl Read for Raw<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        Ok(recv(
-            self.tcp,
-            buffer,
-            if self.wait {
-                RecvFlags::empty()
-            } else {
-                RecvFlags::DONTWAIT
-            },
-        )?
-        .1)
+        let flags = if self.wait {
+            RecvFlags::empty()
+        } else {
+            RecvFlags::DONTWAIT
+        };
+        let (_, length) = recv(self.tcp, buffer, flags)?;
+        Ok(length)
     }
 }
 

@@ -1,6 +1,4 @@
-//! What the checker says of the history that a run has written.
-//!
-//! Judges nothing itself: `core/history` does.
+//! Runs the checker of `core/history` on the history that a run has written.
 
 use crate::End;
 use packhorse_history::{Invariant, Options, Report, check_files};
@@ -14,12 +12,12 @@ use std::path::Path;
 pub(super) struct Verdict(pub(super) Report);
 
 /// Checks the files of both sides in the folder.
-pub(super) fn judge(folder: &Path) -> Result<Verdict, End> {
+pub(super) fn check_history(folder: &Path) -> Result<Verdict, End> {
     let open = |side: &str| {
         let name = format!("{side}.jsonl");
         let path = folder.join(&name);
         let file = File::open(&path)
-            .map_err(|e| End::Refused(format!("cannot read {}: {e}", path.display())))?;
+            .map_err(|error| End::Refused(format!("cannot read {}: {error}", path.display())))?;
         Ok((name, BufReader::with_capacity(1 << 20, file)))
     };
     let sources = ["producer", "consumer"]
@@ -28,11 +26,11 @@ pub(super) fn judge(folder: &Path) -> Result<Verdict, End> {
         .collect::<Result<Vec<_>, End>>()?;
     check_files(sources, &Options::default())
         .map(Verdict)
-        .map_err(|e| End::Refused(format!("invalid history: {e}")))
+        .map_err(|error| End::Refused(format!("invalid history: {error}")))
 }
 
 impl Verdict {
-    /// Says how much there was to check of each invariant, and how many violations there are.
+    /// Returns a summary: the number of checks for each invariant, and the number of violations.
     pub(super) fn line(&self) -> String {
         let mut invariants = Invariant::ALL;
         invariants.sort_by_key(|invariant| invariant.code());

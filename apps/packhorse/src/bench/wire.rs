@@ -1,4 +1,4 @@
-//! One connection of many on one thread: reads and writes that do not wait, and a wait for all of them.
+//! A client connection that shares its thread with others, and the poll over all of them.
 
 use super::clock;
 use super::socket::Socket;
@@ -18,14 +18,16 @@ pub(super) const READ_BYTES: usize = 256 << 10;
 pub(super) const MAX_SLEEP_NS: u64 = 50_000_000;
 /// Output of a connection above which no further message is added until some is written.
 pub(super) const OUTPUT_BYTES: usize = 256 << 10;
-/// Pieces of output handed to one call.
+/// Maximum slices in one vectored write.
 const PIECES: usize = 64;
 
-/// A client connection that shares its thread with others. The socket is blocking; each call chooses whether to wait.
+/// A client connection that shares its thread with others. The socket is blocking; each call
+/// chooses whether to wait.
 pub(super) struct Wire {
     pub(super) client: Client,
     socket: Socket,
-    held: Vec<u8>,
+    /// The start of a frame that has not arrived completely.
+    partial_frame: Vec<u8>,
     start: Instant,
     is_open: bool,
     /// Whether the last write left output behind.
@@ -38,6 +40,7 @@ impl Wire {
         let endpoint = Endpoint::amqp(&amqp.amqp)?;
         let socket = Socket::connect(&endpoint, amqp.tls.load(&endpoint)?)
             .map_err(|error| crate::tls::unreachable(&endpoint, "--amqp", &error))?;
+
         let options = Options {
             container_id: amqp::container_id(purpose),
             hostname: Some(endpoint.host.clone()),
@@ -47,16 +50,18 @@ impl Wire {
             },
             ..Options::default()
         };
+
         let client = Client::new(options, 0);
         let start = Instant::now();
         let mut wire = Wire {
             client,
             socket,
-            held: Vec::new(),
+            partial_frame: Vec::new(),
             start,
             is_open: false,
             unwritten: false,
         };
+
         let mut buffer = vec![0; READ_BYTES];
         while !wire.is_open {
             if wire.start.elapsed() >= amqp::REPLY_TIMEOUT {
@@ -65,6 +70,7 @@ impl Wire {
             wire.write()?;
             wire.read(&mut buffer, true, |_, _, _| Ok(()))?;
         }
+
         let session = wire.client.begin(0)?;
         Ok((wire, session))
     }
@@ -73,23 +79,25 @@ impl Wire {
         self.start.elapsed().as_millis() as u64
     }
 
-    /// Reads what is there and hands out its events, with the time of the read. False: nothing was there.
+    /// Reads once, and passes each event to `on_event` with the time of the read. Returns whether
+    /// there was any input.
     pub(super) fn read(
         &mut self,
         buffer: &mut [u8],
         wait: bool,
-        mut on: impl FnMut(&mut Client, Event<'_>, u64) -> Result<(), End>,
+        mut on_event: impl FnMut(&mut Client, Event<'_>, u64) -> Result<(), End>,
     ) -> Result<bool, End> {
         let bytes = match self.socket.read(buffer, wait) {
             Ok(0) => return Err(End::Unreachable("the broker closed the connection".into())),
             Ok(bytes) => bytes,
-            Err(e) if matches!(e.kind(), WouldBlock | Interrupted) => return Ok(false),
-            Err(e) => return Err(lost(e)),
+            Err(error) if matches!(error.kind(), WouldBlock | Interrupted) => return Ok(false),
+            Err(error) => return Err(lost(error)),
         };
+
         let now_ns = clock::now_ns();
         let now_ms = self.now_ms();
         let mut input = Input {
-            partial: &mut self.held,
+            partial: &mut self.partial_frame,
             fresh: &buffer[..bytes],
         };
         let was_open = self.is_open;
@@ -98,6 +106,7 @@ impl Wire {
             _ if was_open => End::Unreachable(format!("AMQP connection failed: {failure}")),
             _ => End::Refused(failure.to_string()),
         };
+
         while let Some(event) = self.client.next(&mut input, now_ms).map_err(failed)? {
             match event {
                 Event::Opened(_) => self.is_open = true,
@@ -120,7 +129,7 @@ impl Wire {
                     };
                     return Err(end(format!("the broker closed the connection: {reason}")));
                 }
-                event => on(&mut self.client, event, now_ns)?,
+                event => on_event(&mut self.client, event, now_ns)?,
             }
         }
         Ok(true)
@@ -134,59 +143,63 @@ impl Wire {
             if !self.unwritten {
                 return Ok(());
             }
+
             let mut pieces = [IoSlice::new(&[]); PIECES];
             let mut count = 0;
-            for (place, piece) in pieces.iter_mut().zip(self.client.output()) {
-                *place = IoSlice::new(piece);
+            for (slice, piece) in pieces.iter_mut().zip(self.client.output()) {
+                *slice = IoSlice::new(piece);
                 count += 1;
             }
             match self.socket.write(&pieces[..count], false) {
                 Ok(bytes) => self.client.written(bytes),
-                Err(e) if e.kind() == WouldBlock => return Ok(()),
-                Err(e) if e.kind() == Interrupted => {}
-                Err(e) => return Err(lost(e)),
+                Err(error) if error.kind() == WouldBlock => return Ok(()),
+                Err(error) if error.kind() == Interrupted => {}
+                Err(error) => return Err(lost(error)),
             }
         }
     }
 
-    /// Keeps the connection alive when the peer wants to hear from us.
+    /// Runs the connection's timers, which send heartbeats.
     pub(super) fn tick(&mut self) -> Result<(), End> {
         let now_ms = self.now_ms();
         if self.client.next_deadline().is_some_and(|at| at <= now_ms) {
             self.client
                 .on_tick(now_ms)
-                .map_err(|e| End::Unreachable(format!("connection error: {e}")))?;
+                .map_err(|error| End::Unreachable(format!("connection error: {error}")))?;
         }
         Ok(())
     }
 
-    /// How long a waiting read waits.
-    pub(super) fn set_patience(&self, patience: Duration) -> Result<(), End> {
+    /// Sets how long a blocking read waits.
+    pub(super) fn set_read_timeout(&self, timeout: Duration) -> Result<(), End> {
         self.socket
             .tcp
-            .set_read_timeout(Some(patience))
-            .map_err(|e| End::Unreachable(e.to_string()))
+            .set_read_timeout(Some(timeout))
+            .map_err(|error| End::Unreachable(error.to_string()))
     }
 
-    /// Closes in order: what was said before has reached the broker when this returns. Answer: the broker said so too, and
-    /// nothing came that nobody looked at.
+    /// Closes the connection after all earlier output. Returns whether the broker confirmed the
+    /// close, with no unchecked message before it.
     pub(super) fn close(mut self, buffer: &mut [u8]) -> Result<bool, End> {
         let now_ms = self.now_ms();
         if self.client.close(now_ms).is_err() {
             return Ok(false);
         }
+
         let mut unread = false;
-        self.set_patience(Duration::from_millis(100))?;
+        self.set_read_timeout(Duration::from_millis(100))?;
         let until = Instant::now() + Duration::from_secs(10);
         while Instant::now() < until {
             self.write()?;
             match self.socket.read(buffer, true) {
-                // Whatever still comes is not for us; the answer and the end of the stream follow each other.
+                // The stream has ended without the broker's close frame.
                 Ok(0) => return Ok(false),
-                Err(e) if matches!(e.kind(), ConnectionReset | BrokenPipe) => return Ok(false),
+                Err(error) if matches!(error.kind(), ConnectionReset | BrokenPipe) => {
+                    return Ok(false);
+                }
                 Ok(bytes) => {
                     let mut input = Input {
-                        partial: &mut self.held,
+                        partial: &mut self.partial_frame,
                         fresh: &buffer[..bytes],
                     };
                     while let Ok(Some(event)) = self.client.next(&mut input, now_ms) {
@@ -196,8 +209,8 @@ impl Wire {
                         }
                     }
                 }
-                Err(e) if matches!(e.kind(), WouldBlock | Interrupted) => {}
-                Err(e) => return Err(lost(e)),
+                Err(error) if matches!(error.kind(), WouldBlock | Interrupted) => {}
+                Err(error) => return Err(lost(error)),
             }
         }
         Err(End::Unreachable(
@@ -219,8 +232,8 @@ fn lost(error: std::io::Error) -> End {
     ))
 }
 
-/// Waits until one of the connections can be read, or written if it has output left, at most `wait_ns`. Fills
-/// `readable`.
+/// Waits up to `wait_ns` until a connection has input or can write its pending output. Sets one
+/// flag per connection in `readable`.
 pub(super) fn wait<'a>(
     wires: impl Iterator<Item = &'a Wire>,
     wait_ns: u64,
@@ -236,14 +249,16 @@ pub(super) fn wait<'a>(
     let mut fds: Vec<_> = wires
         .map(|wire| PollFd::new(&wire.socket.tcp, flags(wire)))
         .collect();
+
     let timeout = Timespec {
         tv_sec: (wait_ns / 1_000_000_000) as i64,
         tv_nsec: (wait_ns % 1_000_000_000) as _,
     };
     match poll(&mut fds, Some(&timeout)) {
         Ok(_) | Err(Errno::INTR) => {}
-        Err(e) => return Err(lost(e.into())),
+        Err(error) => return Err(lost(error.into())),
     }
+
     readable.clear();
     readable.extend(fds.iter().map(|fd| {
         fd.revents()

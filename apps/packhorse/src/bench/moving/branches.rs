@@ -1,4 +1,5 @@
-//! Branches that stay prepared: the log of them, and whether a broker that died knows them all.
+//! The scenarios `prepare` and `recover`: logs prepared branches, and checks that a restarted
+//! broker reports all of them.
 
 use super::ring::Ring;
 use super::{count, plan};
@@ -14,38 +15,41 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-/// How long an answer may take.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Branches of a page.
-const PAGE: u32 = 1000;
-/// Commits without an answer.
-const COMMITS: usize = 100;
+/// Time allowed for each response of the coordinator.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Branches per recover request.
+const PAGE_SIZE: u32 = 1000;
+/// Maximum outstanding commit requests.
+const COMMIT_WINDOW: usize = 100;
 
-/// Writes the branches whose prepare was answered, one a line.
+/// Writes the XIDs of the prepared branches to `--log`, one per line.
 pub(super) fn write_log(bench: &Bench, prepared: &[Xid]) -> Result<(), End> {
     let Some(path) = &bench.log else {
         return Ok(());
     };
     let text: String = prepared.iter().map(|xid| xid.to_string() + "\n").collect();
     std::fs::write(path, text)
-        .map_err(|e| End::Refused(format!("cannot write {}: {e}", path.display())))
+        .map_err(|error| End::Refused(format!("cannot write {}: {error}", path.display())))
 }
 
 fn read_log(path: &Path) -> Result<BTreeSet<Xid>, End> {
     let wrong = |why: &dyn std::fmt::Display| End::Refused(format!("{}: {why}", path.display()));
     let text = crate::input::read_text(path, crate::input::Limit::BRANCH_LOG)?;
     text.lines()
-        .map(|line| Xid::parse(line).map_err(|e| wrong(&e)))
+        .map(|line| Xid::parse(line).map_err(|error| wrong(&error)))
         .collect()
 }
 
-/// Asks for all branches that are in doubt and compares them with the log; then commits them and counts what is in the queues.
+/// Asks for all branches that are in doubt and compares them with the log; then commits them and
+/// counts what is in the queues.
 pub(crate) fn recover(bench: &Bench) -> Result<Report, End> {
     let expected = read_log(bench.log.as_deref().unwrap_or(Path::new("")))?;
+
     let begun_ns = clock::now_ns();
-    let mut asker = Asker::open(bench)?;
-    let answered = asker.recover()?;
+    let mut manager = Manager::open(bench)?;
+    let answered = manager.recover()?;
     let complete_ns = clock::now_ns();
+
     let missing = expected
         .iter()
         .filter(|xid| !answered.contains(xid))
@@ -55,11 +59,14 @@ pub(crate) fn recover(bench: &Bench) -> Result<Report, End> {
         .filter(|xid| !expected.contains(xid))
         .count();
     let ordered = answered.windows(2).all(|pair| pair[0] < pair[1]);
-    asker.commit(&answered)?;
-    asker.wire.close(&mut asker.buffer)?;
+
+    manager.commit(&answered)?;
+    manager.wire.close(&mut manager.buffer)?;
+
     let plan = plan(bench, bench.run.unwrap_or(0), bench.span(0));
     let mut ring = Ring::new(bench.queue.len(), bench.ring.unwrap_or(0));
     count(&plan, &mut vec![0; READ_BYTES], &mut ring)?;
+
     if missing > 0 || unexpected > 0 || !ordered {
         let what = format_args!(
             "recover: {missing} branches are missing, {unexpected} are unexpected, in order: {ordered}"
@@ -68,6 +75,7 @@ pub(crate) fn recover(bench: &Bench) -> Result<Report, End> {
     }
     let violations =
         ring.findings.violations.total() + missing as u64 + unexpected as u64 + u64::from(!ordered);
+
     let recovery = Recovery {
         expected: expected.len(),
         answered: answered.len(),
@@ -86,14 +94,14 @@ pub(crate) fn recover(bench: &Bench) -> Result<Report, End> {
 }
 
 /// A transaction manager after a crash.
-struct Asker {
+struct Manager {
     wire: Wire,
     controller: LinkId,
     buffer: Vec<u8>,
 }
 
-impl Asker {
-    fn open(bench: &Bench) -> Result<Asker, End> {
+impl Manager {
+    fn open(bench: &Bench) -> Result<Manager, End> {
         let (mut wire, session) = Wire::open(&bench.amqp, "bench-recover")?;
         let options = ControllerOptions {
             name: "bench-recover",
@@ -101,36 +109,36 @@ impl Asker {
             token: 0,
         };
         let controller = wire.client.controller(session, &options)?;
-        wire.set_patience(PATIENCE)?;
-        let mut asker = Asker {
+        wire.set_read_timeout(TIMEOUT)?;
+
+        let mut manager = Manager {
             wire,
             controller,
             buffer: vec![0; READ_BYTES],
         };
-        while !asker.wire.client.sendable(controller) {
-            asker.turn(|_, _| Ok(()))?;
+        while !manager.wire.client.sendable(controller) {
+            manager.turn(|_, _| Ok(()))?;
         }
-        Ok(asker)
+        Ok(manager)
     }
 
     fn turn(
         &mut self,
-        mut on: impl FnMut(&mut Client, Event<'_>) -> Result<(), End>,
+        mut on_event: impl FnMut(&mut Client, Event<'_>) -> Result<(), End>,
     ) -> Result<(), End> {
         self.wire.write()?;
-        if self
-            .wire
-            .read(&mut self.buffer, true, |client, event, _| on(client, event))?
-        {
+        if self.wire.read(&mut self.buffer, true, |client, event, _| {
+            on_event(client, event)
+        })? {
             return Ok(());
         }
         Err(End::Refused(format!(
             "no response from the coordinator for {} s",
-            PATIENCE.as_secs()
+            TIMEOUT.as_secs()
         )))
     }
 
-    /// All branches in doubt, page by page.
+    /// Lists all in-doubt branches, page by page.
     fn recover(&mut self) -> Result<Vec<Xid>, End> {
         let mut all: Vec<Xid> = Vec::new();
         loop {
@@ -139,8 +147,12 @@ impl Asker {
                 global_id: xid.global(),
                 branch_qualifier: xid.qualifier(),
             });
-            let request = Request::Recover(XaRecover { after, max: PAGE });
+            let request = Request::Recover(XaRecover {
+                after,
+                max: PAGE_SIZE,
+            });
             self.wire.client.request(self.controller, 0, &request)?;
+
             let mut more = None;
             while more.is_none() {
                 self.turn(|_, event| {
@@ -152,48 +164,48 @@ impl Asker {
                             "unexpected response to recover: {state:?}"
                         )));
                     };
-                    for x in result
+                    for listed in result
                         .xids(&Limits::default())
-                        .map_err(|e| End::Refused(e.to_string()))?
+                        .map_err(|error| End::Refused(error.to_string()))?
                     {
-                        let xid = Xid::new(x.format_id, x.global_id, x.branch_qualifier);
-                        all.push(xid.map_err(|e| End::Refused(e.to_string()))?);
+                        let xid =
+                            Xid::new(listed.format_id, listed.global_id, listed.branch_qualifier);
+                        all.push(xid.map_err(|error| End::Refused(error.to_string()))?);
                     }
                     more = Some(result.more);
                     Ok(())
                 })?;
             }
+
             if more == Some(false) {
                 return Ok(all);
             }
         }
     }
 
-    /// Commits them in this order.
+    /// Commits the branches in the given order.
     fn commit(&mut self, xids: &[Xid]) -> Result<(), End> {
-        let mut asked = 0;
+        let mut requested = 0;
         let mut done = 0;
         while done < xids.len() {
-            while asked < xids.len()
-                && asked - done < COMMITS
+            while requested < xids.len()
+                && requested - done < COMMIT_WINDOW
                 && self.wire.client.sendable(self.controller)
             {
-                let xid = &xids[asked];
-                let format_id = xid.format_id();
-                let global_id = xid.global();
-                let branch_qualifier = xid.qualifier();
+                let xid = &xids[requested];
                 let commit = XaCommit {
-                    format_id,
-                    global_id,
-                    branch_qualifier,
+                    format_id: xid.format_id(),
+                    global_id: xid.global(),
+                    branch_qualifier: xid.qualifier(),
                     one_phase: false,
                 };
                 let request = Request::Commit(commit);
                 self.wire
                     .client
-                    .request(self.controller, asked as u64, &request)?;
-                asked += 1;
+                    .request(self.controller, requested as u64, &request)?;
+                requested += 1;
             }
+
             self.turn(|client, event| {
                 let Event::Outcomes { state } = event else {
                     return Ok(());

@@ -1,7 +1,8 @@
-//! Workers that move messages from queue to queue: the same messages go round all the time, so that nothing but the moving is
-//! measured, and each queue's order shows whether any was lost, doubled or overtaken.
+//! The scenarios in which workers move messages between pairs of queues.
 //!
-//! All connections are on one thread. What goes round is filled in before the run, and counted and taken away after it.
+//! A fixed set of messages circulates, so that only the moves are measured, and the order in each
+//! queue reveals any loss, duplicate or reordering. The queues are filled before the run, and
+//! emptied and counted after it. All connections share one thread.
 
 mod branches;
 mod ring;
@@ -11,10 +12,10 @@ pub(super) use branches::recover;
 
 use super::clock::{self, Span};
 use super::control::Shared;
-use super::figures::{Side, per_second};
-use super::intact::{Intact, message_head};
 use super::options::{Bench, Scenario};
-use super::report::{Figures, Mover, Report, ScenarioSettings};
+use super::report::{Mover, Report, ScenarioSettings, Statistics};
+use super::statistics::{Side, per_second};
+use super::verifier::{Verifier, message_head};
 use super::wire::{self, MAX_SLEEP_NS, READ_BYTES, Wire};
 use crate::End;
 use packhorse_client_core::{
@@ -26,26 +27,26 @@ use ring::Ring;
 use std::sync::atomic::Ordering;
 use worker::{Links, Mode, Moved, Plan, Worker};
 
-/// Without any progress for so long the run has failed.
-const PATIENCE_NS: u64 = 60_000_000_000;
-/// How long nothing may come from a queue before it is counted as it is.
-const COUNT_PATIENCE_NS: u64 = 10_000_000_000;
+/// The run fails after this long without progress.
+const TIMEOUT_NS: u64 = 60_000_000_000;
+/// The final count ends after this long without a message.
+const COUNT_TIMEOUT_NS: u64 = 10_000_000_000;
 
-/// Of the caller's number for a link, the kind; the rest is the worker's place on its connection.
+/// A link's token is its worker's index on the connection times `KINDS`, plus one of these kinds.
 const KINDS: u64 = 4;
 const RECEIVER: u64 = 0;
 const SENDER: u64 = 1;
 const CONTROLLER: u64 = 2;
 
 /// One connection and its workers, each with a session of its own.
-struct Place {
+struct Connection {
     wire: Wire,
     workers: Vec<Worker>,
 }
 
-/// All workers, attached, with what they move in their queues.
+/// All workers, with their links attached and their queues filled.
 pub(super) struct Movers {
-    places: Vec<Place>,
+    connections: Vec<Connection>,
     buffer: Vec<u8>,
     run: u64,
 }
@@ -54,13 +55,17 @@ impl Movers {
     /// Connects, attaches all links, and fills the queues.
     pub(super) fn attach(bench: &Bench, run: u64) -> Result<Movers, End> {
         let plan = plan(bench, run, bench.span(0));
-        let mut places = Vec::new();
-        for connection in 0..bench.connections {
-            let (mut wire, first) = Wire::open(&bench.amqp, &format!("bench-mover-{connection}"))?;
+        let mut connections = Vec::new();
+        for index in 0..bench.connections {
+            let (mut wire, first) = Wire::open(&bench.amqp, &format!("bench-mover-{index}"))?;
             let mut session = Some(first);
             let mut workers = Vec::new();
-            for number in (connection..bench.workers).step_by(bench.connections as usize) {
-                let session = session.take().map_or_else(|| wire.client.begin(0), Ok)?;
+            for number in (index..bench.workers).step_by(bench.connections as usize) {
+                // The first worker uses the session that was opened with the connection.
+                let session = match session.take() {
+                    Some(first) => first,
+                    None => wire.client.begin(0)?,
+                };
                 let links = attach(
                     &mut wire.client,
                     session,
@@ -70,10 +75,11 @@ impl Movers {
                 )?;
                 workers.push(Worker::new(&plan, number, links)?);
             }
-            places.push(Place { wire, workers });
+            connections.push(Connection { wire, workers });
         }
+
         let mut movers = Movers {
-            places,
+            connections,
             buffer: vec![0; READ_BYTES],
             run,
         };
@@ -86,20 +92,21 @@ impl Movers {
         let begun = clock::now_ns();
         loop {
             let mut filled = true;
-            for place in &mut self.places {
-                for worker in &mut place.workers {
+            for connection in &mut self.connections {
+                for worker in &mut connection.workers {
                     let ready = worker
                         .links
                         .controller
-                        .is_none_or(|link| place.wire.client.sendable(link));
-                    filled &= worker.fill(&mut place.wire.client, plan)? && ready;
+                        .is_none_or(|link| connection.wire.client.sendable(link));
+                    filled &= worker.fill(&mut connection.wire.client, plan)? && ready;
                 }
             }
             if filled {
                 return Ok(());
             }
+
             self.turn(plan, &mut moved)?;
-            if clock::now_ns() - begun > PATIENCE_NS {
+            if clock::now_ns() - begun > TIMEOUT_NS {
                 return Err(End::Refused(
                     "cannot fill the queues: the broker granted no credit or sent no confirms"
                         .into(),
@@ -108,48 +115,54 @@ impl Movers {
         }
     }
 
-    /// Moves until the span or the count says stop, then counts what is there.
+    /// Moves messages until the time or the count is reached, and then verifies the queues.
     pub(super) fn run(mut self, bench: &Bench, shared: &Shared, span: Span) -> Result<Report, End> {
         let plan = plan(bench, self.run, span);
         let mut moved = Moved::new(&plan);
-        let mut last = (0, clock::now_ns());
-        let mut ticked = last.1;
+        let mut last_done = 0;
+        let mut last_progress_ns = clock::now_ns();
+        let mut last_tick_ns = last_progress_ns;
         loop {
             if shared.abort.load(Ordering::Relaxed) {
                 return Err(End::Code(1));
             }
+
             let mut over = true;
-            for place in &mut self.places {
-                for worker in &mut place.workers {
-                    worker.grant(&mut place.wire.client, &plan)?;
-                    worker.pump(&mut place.wire.client, &plan)?;
-                    over &= worker.over();
+            for connection in &mut self.connections {
+                for worker in &mut connection.workers {
+                    worker.grant(&mut connection.wire.client, &plan)?;
+                    worker.pump(&mut connection.wire.client, &plan)?;
+                    over &= worker.is_finished();
                 }
             }
             if over {
                 break;
             }
+
             self.turn(&plan, &mut moved)?;
             let now = clock::now_ns();
-            if moved.side.done > last.0 {
-                last = (moved.side.done, now);
+            if moved.side.done > last_done {
+                last_done = moved.side.done;
+                last_progress_ns = now;
                 shared.confirmed.store(moved.messages, Ordering::Relaxed);
             }
-            if now.saturating_sub(last.1.max(span.start_ns)) > PATIENCE_NS {
+            if now.saturating_sub(last_progress_ns.max(span.start_ns)) > TIMEOUT_NS {
                 return Err(End::Refused(format!(
                     "no message was moved for {} s",
-                    PATIENCE_NS / 1_000_000_000
+                    TIMEOUT_NS / 1_000_000_000
                 )));
             }
-            if now - ticked > MAX_SLEEP_NS {
-                ticked = now;
-                for place in &mut self.places {
-                    place.wire.tick()?;
+
+            if now - last_tick_ns > MAX_SLEEP_NS {
+                last_tick_ns = now;
+                for connection in &mut self.connections {
+                    connection.wire.tick()?;
                 }
             }
         }
-        for place in self.places {
-            place.wire.close(&mut self.buffer)?;
+
+        for connection in self.connections {
+            connection.wire.close(&mut self.buffer)?;
         }
         if bench.scenario == Scenario::Prepare {
             branches::write_log(bench, &moved.prepared)?;
@@ -159,33 +172,31 @@ impl Movers {
         Ok(moved.into_report(&plan))
     }
 
-    /// Writes, waits, reads.
+    /// Writes all output, waits for input, and passes it to the workers.
     fn turn(&mut self, plan: &Plan<'_>, moved: &mut Moved) -> Result<(), End> {
-        for place in &mut self.places {
-            place.wire.write()?;
+        for connection in &mut self.connections {
+            connection.wire.write()?;
         }
+
         let mut readable = Vec::new();
         wire::wait(
-            self.places.iter().map(|place| &place.wire),
+            self.connections.iter().map(|connection| &connection.wire),
             MAX_SLEEP_NS,
             &mut readable,
         )?;
-        for (place, _) in self
-            .places
-            .iter_mut()
-            .zip(&readable)
-            .filter(|(_, readable)| **readable)
-        {
-            place.read(plan, &mut self.buffer, moved)?;
+        for (connection, is_readable) in self.connections.iter_mut().zip(readable) {
+            if is_readable {
+                connection.read(plan, &mut self.buffer, moved)?;
+            }
         }
         Ok(())
     }
 }
 
-impl Place {
+impl Connection {
     fn read(&mut self, plan: &Plan<'_>, buffer: &mut [u8], moved: &mut Moved) -> Result<(), End> {
-        let Place { wire, workers, .. } = self;
-        let mut told = Vec::new();
+        let Connection { wire, workers, .. } = self;
+        let mut outcomes = Vec::new();
         wire.read(buffer, false, |client: &mut Client, event, now| {
             match event {
                 Event::Message(transfer) => {
@@ -194,9 +205,9 @@ impl Place {
                     }
                 }
                 Event::Outcomes { state } => {
-                    told.clear();
-                    told.extend_from_slice(client.outcomes());
-                    for outcome in &told {
+                    outcomes.clear();
+                    outcomes.extend_from_slice(client.outcomes());
+                    for outcome in &outcomes {
                         let Some(worker) = workers.get_mut((outcome.link_token / KINDS) as usize)
                         else {
                             continue;
@@ -229,20 +240,20 @@ impl Moved {
     }
 
     fn into_report(mut self, plan: &Plan<'_>) -> Report {
-        let Span { from_ns, to_ns, .. } = plan.span;
-        let seconds = (to_ns != u64::MAX).then(|| (to_ns - from_ns) as f64 / 1e9);
+        let seconds = plan.span.measured_seconds();
         self.side.findings = self.ring.findings;
         let violations = self.side.findings.violations.total();
-        let figures = Figures {
+
+        let statistics = Statistics {
             confirm_us: self.side.latencies(),
-            ..self.side.figures(seconds)
+            ..self.side.statistics(seconds)
         };
         let mover = Mover {
             whole_us: self.whole.latencies(),
             messages: self.counted,
             messages_total: self.messages,
-            messages_per_second: per_second(self.counted, figures.seconds),
-            figures,
+            messages_per_second: per_second(self.counted, statistics.seconds),
+            statistics,
         };
         let scenario = ScenarioSettings::Moving {
             workers: plan.bench.workers,
@@ -261,7 +272,7 @@ impl Moved {
 fn plan(bench: &Bench, run: u64, span: Span) -> Plan<'_> {
     let head = message_head(bench.size, Some(bench.durable));
     let mode = match bench.scenario {
-        Scenario::Pipe | Scenario::Transform => Mode::Alone,
+        Scenario::Pipe | Scenario::Transform => Mode::Untransacted,
         Scenario::LocalTx => Mode::Local,
         Scenario::Xa => Mode::Branch { commit: true },
         Scenario::Prepare | Scenario::Recover => Mode::Branch { commit: false },
@@ -273,7 +284,7 @@ fn plan(bench: &Bench, run: u64, span: Span) -> Plan<'_> {
         batch: bench.batch.unwrap_or(1),
         span,
         head,
-        intact: Intact::new(bench, run),
+        verifier: Verifier::new(bench, run),
     }
 }
 
@@ -283,11 +294,12 @@ fn attach(
     session: SessionId,
     plan: &Plan<'_>,
     number: u32,
-    place: u64,
+    worker_index: u64,
 ) -> Result<Links, End> {
     let queue = |number: u32| plan.bench.queue[number as usize].as_str();
     let name = format!("bench-{number}");
-    let token = |kind| place * KINDS + kind;
+    let token = |kind| worker_index * KINDS + kind;
+
     let receiver = ReceiverOptions {
         name: &name,
         address: queue(number),
@@ -301,6 +313,7 @@ fn attach(
         settle: SenderSettleMode::Unsettled,
         token: token(SENDER),
     };
+
     let name = format!("bench-control-{number}");
     let xa = matches!(plan.mode, Mode::Branch { .. });
     let controller = ControllerOptions {
@@ -308,20 +321,23 @@ fn attach(
         xa,
         token: token(CONTROLLER),
     };
+
     Ok(Links {
         receiver: client.receiver(session, &receiver)?,
         sender: client.sender(session, &sender)?,
-        controller: (plan.mode != Mode::Alone)
-            .then(|| client.controller(session, &controller))
-            .transpose()?,
+        controller: match plan.mode {
+            Mode::Untransacted => None,
+            _ => Some(client.controller(session, &controller)?),
+        },
     })
 }
 
-/// Takes what is left from all queues: each message of the ring must be there once, in its order.
+/// Empties all queues, and checks that each message of the ring is there once and in order.
 fn count(plan: &Plan<'_>, buffer: &mut [u8], ring: &mut Ring) -> Result<(), End> {
     ring.stop();
     let (mut wire, session) = Wire::open(&plan.bench.amqp, "bench-counter")?;
     let expected = plan.bench.ring.unwrap_or(0) * plan.bench.queue.len() as u64 / 2;
+
     let mut links: Vec<LinkId> = Vec::new();
     for (queue, address) in plan.bench.queue.iter().enumerate() {
         let credit = plan.bench.credit;
@@ -334,26 +350,30 @@ fn count(plan: &Plan<'_>, buffer: &mut [u8], ring: &mut Ring) -> Result<(), End>
         };
         links.push(wire.client.receiver(session, &options)?);
     }
+
     let mut joiners: Vec<_> = links
         .iter()
         .map(|_| packhorse_client_core::Joiner::default())
         .collect();
-    let mut left = 0;
+    let mut received = 0;
     let mut last = clock::now_ns();
+    // Once a drain is requested, the number of links that the broker has answered.
     let mut drained: Option<usize> = None;
+
     while drained.is_none_or(|drained| drained < links.len())
-        && clock::now_ns() - last < COUNT_PATIENCE_NS
+        && clock::now_ns() - last < COUNT_TIMEOUT_NS
     {
-        if left >= expected && drained.is_none() {
-            // What comes beyond is too much.
+        if received >= expected && drained.is_none() {
+            // The drain reveals any surplus messages.
             for link in &links {
                 wire.client.drain(*link)?;
             }
             drained = Some(0);
         }
+
         wire.write()?;
         wire::wait([&wire].into_iter(), MAX_SLEEP_NS, &mut Vec::new())?;
-        let before = left;
+        let before = received;
         wire.read(buffer, false, |client, event, _| {
             match event {
                 Event::Drained { .. } => drained = drained.map(|drained| drained + 1),
@@ -362,29 +382,31 @@ fn count(plan: &Plan<'_>, buffer: &mut [u8], ring: &mut Ring) -> Result<(), End>
                     let Some(bytes) = joiners[queue].push(&transfer) else {
                         return Ok(());
                     };
-                    match plan.intact.check(bytes) {
-                        Checked::Intact(message) => ring.left(queue, message),
+                    match plan.verifier.check(bytes) {
+                        Checked::Intact(message) => ring.on_leftover(queue, message),
                         Checked::Corrupt(message) => ring.findings.record_corrupt(message),
                         Checked::Unreadable | Checked::OtherRun(_) => {
-                            return Err(super::intact::not_empty(&plan.bench.queue[queue]));
+                            return Err(super::verifier::not_empty(&plan.bench.queue[queue]));
                         }
                     }
-                    left += 1;
+                    received += 1;
                     client.settle(transfer.link, transfer.delivery_id, Verdict::Accept)?;
                 }
                 _ => {}
             }
             Ok(())
         })?;
-        if left > before {
+
+        if received > before {
             last = clock::now_ns();
         }
-        for link in links.iter().filter(|_| drained.is_none()) {
-            if wire.client.credit(*link) <= plan.bench.credit / 2 {
+        for link in &links {
+            if drained.is_none() && wire.client.credit(*link) <= plan.bench.credit / 2 {
                 wire.client.grant(*link, plan.bench.credit)?;
             }
         }
     }
+
     wire.close(buffer)?;
     ring.end();
     Ok(())

@@ -1,8 +1,8 @@
-//! What goes round in a pair of queues: a fixed number of messages, each moved from the one to the other and back again.
+//! Checks the fixed set of messages that circulates between a pair of queues.
 //!
-//! Each queue has one worker that takes from it, so its messages always come in the order of their numbers, the first behind the last. A
-//! message that is lost, doubled or out of its place shows at once; how it ended up is counted when nothing moves any more.
-//! Must not know how they are moved.
+//! Each queue has one consumer, so its messages arrive in sequence, wrapping from the last to the
+//! first. A lost, duplicated or reordered message breaks that sequence at once. The final count
+//! shows which of these it was.
 
 use crate::bench::findings::Findings;
 use packhorse_history::MessageId;
@@ -11,7 +11,7 @@ use packhorse_history::MessageId;
 pub(super) struct Ring {
     /// Messages of a pair.
     count: u64,
-    /// What comes next from each queue, where that is known.
+    /// The sequence number that is expected next from each queue, if it is known.
     next: Vec<Option<u64>>,
     /// How often each message was found at the end.
     left: Vec<u8>,
@@ -19,7 +19,7 @@ pub(super) struct Ring {
 }
 
 impl Ring {
-    /// Nothing came yet.
+    /// Creates the state for freshly filled queues, with `count` messages per pair.
     pub(super) fn new(queues: usize, count: u64) -> Ring {
         let next = (0..queues)
             .map(|queue| Some(Ring::filled(queue, count).start))
@@ -33,7 +33,7 @@ impl Ring {
         }
     }
 
-    /// Numbers of the messages that a queue has in the beginning: half of its pair's.
+    /// Returns the sequence numbers that a queue starts with: half of those of its pair.
     pub(super) fn filled(queue: usize, count: u64) -> std::ops::Range<u64> {
         if queue.is_multiple_of(2) {
             0..count / 2
@@ -42,8 +42,8 @@ impl Ring {
         }
     }
 
-    /// A message came from a queue.
-    pub(super) fn came(&mut self, queue: usize, message: MessageId) {
+    /// Checks a message that was received from a queue.
+    pub(super) fn on_received(&mut self, queue: usize, message: MessageId) {
         let MessageId { producer, sequence } = message;
         if producer as usize != queue / 2 {
             let what = format_args!(
@@ -58,6 +58,7 @@ impl Ring {
                 .corrupt += 1;
             return;
         }
+
         let expected = self.next[queue].replace((sequence + 1) % self.count);
         if let Some(expected) = expected.filter(|expected| *expected != sequence) {
             let what = format_args!(
@@ -67,40 +68,39 @@ impl Ring {
         }
     }
 
-    /// Nothing moves any more: from now on what is left is counted, wherever it is.
+    /// Begins the final count, in which each queue may start at any sequence number.
     pub(super) fn stop(&mut self) {
         self.next.fill(None);
     }
 
-    /// A message was left in a queue.
-    pub(super) fn left(&mut self, queue: usize, message: MessageId) {
-        self.came(queue, message);
-        let place = u64::from(message.producer) * self.count + message.sequence;
-        if let Some(times) = self
-            .left
-            .get_mut(place as usize)
-            .filter(|_| message.sequence < self.count)
+    /// Counts a message that was left in a queue after the run.
+    pub(super) fn on_leftover(&mut self, queue: usize, message: MessageId) {
+        self.on_received(queue, message);
+
+        let index = u64::from(message.producer) * self.count + message.sequence;
+        if message.sequence < self.count
+            && let Some(copies) = self.left.get_mut(index as usize)
         {
-            *times = times.saturating_add(1);
+            *copies = copies.saturating_add(1);
         }
     }
 
-    /// All that was left has been counted.
+    /// Ends the final count, and records the messages that were not found exactly once.
     pub(super) fn end(&mut self) {
-        for (place, times) in std::mem::take(&mut self.left).into_iter().enumerate() {
+        for (index, copies) in std::mem::take(&mut self.left).into_iter().enumerate() {
             let message = MessageId::new(
-                (place as u64 / self.count) as u32,
-                place as u64 % self.count,
+                (index as u64 / self.count) as u32,
+                index as u64 % self.count,
             );
-            if times == 0 {
+            if copies == 0 {
                 self.findings
                     .record(format_args!(
                         "message {message} is missing from both of its queues"
                     ))
                     .lost += 1;
-            } else if times > 1 {
-                let what = format_args!("message {message} has {times} copies");
-                self.findings.record(what).duplicated += u64::from(times) - 1;
+            } else if copies > 1 {
+                let what = format_args!("message {message} has {copies} copies");
+                self.findings.record(what).duplicated += u64::from(copies) - 1;
             }
         }
     }
@@ -111,16 +111,17 @@ mod tests {
     use super::*;
     use crate::bench::findings::Violations;
 
-    /// Messages of the first pair, of which there are four, come from the first queue; then these are left in both.
+    /// Messages of the first pair, of which there are four, come from the first queue; then these
+    /// are left in both.
     fn run(came: &[u64], left: [&[u64]; 2]) -> Violations {
         let mut ring = Ring::new(2, 4);
         for &sequence in came {
-            ring.came(0, MessageId::new(0, sequence));
+            ring.on_received(0, MessageId::new(0, sequence));
         }
         ring.stop();
         for (queue, left) in left.into_iter().enumerate() {
             for &sequence in left {
-                ring.left(queue, MessageId::new(0, sequence));
+                ring.on_leftover(queue, MessageId::new(0, sequence));
             }
         }
         ring.end();
@@ -178,8 +179,8 @@ mod tests {
     #[test]
     fn what_comes_from_a_queue_of_another_pair_is_misrouted_and_yet_not_lost() {
         let mut ring = Ring::new(4, 2);
-        ring.came(0, MessageId::new(0, 0));
-        ring.came(2, MessageId::new(0, 1));
+        ring.on_received(0, MessageId::new(0, 0));
+        ring.on_received(2, MessageId::new(0, 1));
         assert_eq!(
             ring.findings.violations,
             Violations {

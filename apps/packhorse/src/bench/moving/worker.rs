@@ -1,15 +1,15 @@
-//! One worker: takes messages from its queue and sends them on to the other of its pair, alone, in local transactions or in branches.
+//! A worker, which moves messages from its queue to the other queue of its pair. It does no I/O.
 //!
-//! A link to the coordinator is a thread of control: it asks, and goes on when the answer is there, as a client's session and a
-//! transaction manager do. Of local transactions the next is declared right behind the end of the one before. Must not know
-//! sockets or what the others do.
+//! Like a transaction manager, it waits for each response of the coordinator before its next
+//! request. Only the declaration of a local transaction is pipelined, behind the discharge of the
+//! previous one.
 
 use super::ring::Ring;
 use crate::End;
 use crate::bench::clock::{self, Span};
-use crate::bench::figures::Side;
-use crate::bench::intact::Intact;
 use crate::bench::options::Bench;
+use crate::bench::statistics::Side;
+use crate::bench::verifier::Verifier;
 use crate::bench::wire::OUTPUT_BYTES;
 use packhorse_client_core::codec::{DeliveryState, Discharge, Outcome};
 use packhorse_client_core::transaction::{
@@ -23,41 +23,42 @@ use packhorse_history::body::Template;
 use packhorse_model::Xid;
 use std::collections::VecDeque;
 
-/// The format of our branches' names.
+/// The parts that all XIDs of a run have in common.
 const FORMAT_ID: i32 = 0x5048;
+const BRANCH_QUALIFIER: &[u8] = b"1";
 
 /// How messages are moved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// Sent; acknowledged when that is confirmed.
-    Alone,
+    /// Without a transaction: the original is acknowledged when its copy is confirmed.
+    Untransacted,
     /// In local transactions.
     Local,
-    /// In branches; which are committed, or left prepared.
+    /// In XA branches, which are committed or left prepared.
     Branch { commit: bool },
 }
 
-/// What a request is about: the caller's number of its delivery.
+/// The delivery tokens of coordinator requests, by which their responses are told apart.
 const BEGIN: u64 = 0;
 const END: u64 = 1;
 const PREPARE: u64 = 2;
 const COMMIT: u64 = 3;
 
-/// Where a worker is.
+/// The state of a worker's current transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// Between two transactions.
     Idle,
-    /// A transaction is asked for.
+    /// Waiting for the response to `declare` or `xa-start`.
     Beginning,
     /// Messages are moved.
     Working,
-    /// An answer is waited for: `discharge`, or `xa-end`.
+    /// Waiting for the response to `discharge` or `xa-end`.
     Ending,
     Preparing,
     Committing,
-    /// It does nothing further.
-    Over,
+    /// The worker starts no more work.
+    Finished,
 }
 
 /// What does not change during a run.
@@ -67,23 +68,24 @@ pub(super) struct Plan<'a> {
     pub(super) mode: Mode,
     pub(super) batch: u32,
     pub(super) span: Span,
-    /// A message before its body.
+    /// The encoded part of a message that precedes its body.
     pub(super) head: Vec<u8>,
-    pub(super) intact: Intact,
+    pub(super) verifier: Verifier,
 }
 
 /// What all workers measure together.
 pub(super) struct Moved {
-    /// Of transactions or branches, or of messages that are moved alone: from the request to end it, or the sending, to the last
-    /// answer.
+    /// Times from the request that ends a transaction to its last response. Without transactions,
+    /// from a send to its confirm.
     pub(super) side: Side,
-    /// The same from the beginning of a transaction on.
+    /// Times from the beginning of a transaction to its last response.
     pub(super) whole: Side,
     pub(super) ring: Ring,
-    /// Messages moved, and those of them that count.
+    /// All messages moved.
     pub(super) messages: u64,
+    /// Messages moved in the measured span.
     pub(super) counted: u64,
-    /// Branches whose prepare was answered and that stay so.
+    /// The branches that were left prepared.
     pub(super) prepared: Vec<Xid>,
 }
 
@@ -95,35 +97,42 @@ pub(super) struct Links {
     pub(super) controller: Option<LinkId>,
 }
 
-/// A message that is moved alone and has no confirm yet.
+/// An unconfirmed message that is moved without a transaction.
 #[derive(Clone, Copy, Default)]
 struct Slot {
     delivery: u32,
     at_ns: u64,
 }
 
-/// Moves messages from one queue of a pair to the other, optionally in local transactions or XA branches.
+/// A message that has been received and not yet sent on.
+struct Received {
+    delivery: u32,
+    sequence: u64,
+}
+
+/// Moves messages from one queue of a pair to the other, optionally in local transactions or XA
+/// branches.
 pub(super) struct Worker {
     pub(super) number: u32,
     pub(super) links: Links,
-    /// What is to be filled in before the run: numbers of messages of its target.
+    /// The sequence numbers that remain to be sent to the target queue before the run.
     pub(super) filling: std::ops::Range<u64>,
     joiner: Joiner,
     template: Template,
-    /// Messages that came and are not moved yet: delivery and sequence.
-    held: VecDeque<(u32, u64)>,
+    received: VecDeque<Received>,
     phase: Phase,
     txn: Vec<u8>,
-    /// The transaction after this one: whether it is asked for, and its id when it is there.
+    /// Whether a `declare` is outstanding.
     declaring: bool,
+    /// The id of the next transaction, if it arrived before the current one ended.
     next_txn: Option<Vec<u8>>,
     /// Messages of the present transaction.
     taken: u32,
-    /// Messages sent and not answered.
-    open: u32,
+    /// Messages sent and not yet confirmed.
+    unconfirmed: u32,
     begun_ns: u64,
     ended_ns: u64,
-    /// Transactions begun; messages sent alone.
+    /// Transactions begun, or without transactions, messages sent.
     begun: u64,
     quota: u64,
     slots: Vec<Slot>,
@@ -139,14 +148,14 @@ impl Worker {
             filling: Ring::filled(number as usize ^ 1, plan.bench.ring.unwrap_or(0)),
             joiner: Joiner::default(),
             template: Template::new(plan.run, plan.bench.size)
-                .map_err(|e| End::Usage(e.to_string()))?,
-            held: VecDeque::new(),
+                .map_err(|error| End::Usage(error.to_string()))?,
+            received: VecDeque::new(),
             phase: Phase::Idle,
             txn: Vec::new(),
             declaring: false,
             next_txn: None,
             taken: 0,
-            open: 0,
+            unconfirmed: 0,
             begun_ns: 0,
             ended_ns: 0,
             begun: 0,
@@ -157,19 +166,17 @@ impl Worker {
     }
 
     /// Whether nothing is left to do or to wait for.
-    pub(super) fn over(&self) -> bool {
-        self.phase == Phase::Over && self.open == 0
+    pub(super) fn is_finished(&self) -> bool {
+        self.phase == Phase::Finished && self.unconfirmed == 0
     }
 
-    // ---- out ----
-
-    /// Fills the queue that it sends to. True: all is sent, and confirmed.
+    /// Fills the target queue. Returns whether all messages are sent and confirmed.
     pub(super) fn fill(&mut self, client: &mut Client, plan: &Plan<'_>) -> Result<bool, End> {
         while !self.filling.is_empty() && self.may_send(client, plan) {
             self.send(client, plan, self.filling.start, 0)?;
             self.filling.start += 1;
         }
-        Ok(self.filling.is_empty() && self.open == 0)
+        Ok(self.filling.is_empty() && self.unconfirmed == 0)
     }
 
     fn may_send(&self, client: &Client, plan: &Plan<'_>) -> bool {
@@ -192,36 +199,39 @@ impl Worker {
         let (body, _) = self
             .template
             .stamp(message)
-            .map_err(|e| End::Usage(e.to_string()))?;
+            .map_err(|error| End::Usage(error.to_string()))?;
+
         let pieces = [Piece::Copy(&plan.head), Piece::Copy(body)];
-        if self.phase == Phase::Working && plan.mode != Mode::Alone {
+        if self.phase == Phase::Working && plan.mode != Mode::Untransacted {
             client.send_in(&self.txn, self.links.sender, token, false, &pieces)?;
         } else {
             client.send(self.links.sender, token, false, &pieces)?;
         }
-        self.open += 1;
+        self.unconfirmed += 1;
         Ok(())
     }
 
-    /// Does what can be done.
+    /// Advances as far as the received messages and the credit allow.
     pub(super) fn pump(&mut self, client: &mut Client, plan: &Plan<'_>) -> Result<(), End> {
         let now = clock::now_ns();
         let stopping = now >= plan.span.stop_ns;
         if self.phase == Phase::Idle {
             if stopping || self.begun >= self.quota {
-                self.phase = Phase::Over;
-            } else if now >= plan.span.start_ns && !self.held.is_empty() {
+                self.phase = Phase::Finished;
+            } else if now >= plan.span.start_ns && !self.received.is_empty() {
                 self.begin(client, plan)?;
             }
         }
+
         if self.phase != Phase::Working {
             return Ok(());
         }
-        if plan.mode == Mode::Alone {
-            return self.pump_alone(client, plan, stopping);
+        if plan.mode == Mode::Untransacted {
+            return self.pump_untransacted(client, plan, stopping);
         }
+
         while self.taken < plan.batch && self.may_send(client, plan) {
-            let Some((delivery, sequence)) = self.held.pop_front() else {
+            let Some(Received { delivery, sequence }) = self.received.pop_front() else {
                 break;
             };
             if self.taken == 0 && plan.mode == Mode::Local {
@@ -231,16 +241,17 @@ impl Worker {
             client.settle_in(&self.txn, self.links.receiver, delivery, Verdict::Accept)?;
             self.taken += 1;
         }
+
         if self.taken == plan.batch || (stopping && self.taken > 0) {
             self.end(client, plan, stopping)?;
         } else if stopping {
-            // Its end rolls back what is empty.
-            self.phase = Phase::Over;
+            // Closing the connection rolls back the empty transaction.
+            self.phase = Phase::Finished;
         }
         Ok(())
     }
 
-    fn pump_alone(
+    fn pump_untransacted(
         &mut self,
         client: &mut Client,
         plan: &Plan<'_>,
@@ -250,7 +261,7 @@ impl Worker {
             && self.begun < self.quota
             && self.may_send(client, plan)
             && let Some(&slot) = self.free.last()
-            && let Some((delivery, sequence)) = self.held.pop_front()
+            && let Some(Received { delivery, sequence }) = self.received.pop_front()
         {
             self.free.pop();
             self.slots[slot as usize] = Slot {
@@ -260,13 +271,14 @@ impl Worker {
             self.send(client, plan, sequence, u64::from(slot))?;
             self.begun += 1;
         }
+
         if stopping || self.begun >= self.quota {
-            self.phase = Phase::Over;
+            self.phase = Phase::Finished;
         }
         Ok(())
     }
 
-    fn ask(&self, client: &mut Client, token: u64, request: &Request<'_>) -> Result<(), End> {
+    fn request(&self, client: &mut Client, token: u64, request: &Request<'_>) -> Result<(), End> {
         let Some(controller) = self.links.controller else {
             return Ok(());
         };
@@ -278,23 +290,20 @@ impl Worker {
         self.taken = 0;
         self.phase = Phase::Beginning;
         match plan.mode {
-            Mode::Alone => self.phase = Phase::Working,
+            Mode::Untransacted => self.phase = Phase::Working,
             Mode::Local => self.declare(client)?,
             Mode::Branch { .. } => {
                 self.begun += 1;
                 self.begun_ns = clock::now_ns();
                 let xid = self.xid(plan);
-                let format_id = FORMAT_ID;
-                let global_id = &xid[..];
-                let branch_qualifier = &b"1"[..];
                 let start = XaStart {
-                    format_id,
-                    global_id,
-                    branch_qualifier,
+                    format_id: FORMAT_ID,
+                    global_id: &xid,
+                    branch_qualifier: BRANCH_QUALIFIER,
                     flags: flags::NONE,
                     timeout: 0,
                 };
-                self.ask(client, BEGIN, &Request::Start(start))?;
+                self.request(client, BEGIN, &Request::Start(start))?;
             }
         }
         Ok(())
@@ -303,43 +312,36 @@ impl Worker {
     fn declare(&mut self, client: &mut Client) -> Result<(), End> {
         self.begun += 1;
         self.declaring = true;
-        self.ask(client, BEGIN, &Request::Declare)
+        self.request(client, BEGIN, &Request::Declare)
     }
 
     fn end(&mut self, client: &mut Client, plan: &Plan<'_>, stopping: bool) -> Result<(), End> {
         self.phase = Phase::Ending;
         self.ended_ns = clock::now_ns();
         if plan.mode == Mode::Local {
-            self.ask(
-                client,
-                END,
-                &Request::Discharge(Discharge {
-                    txn_id: &self.txn,
-                    fail: false,
-                }),
-            )?;
+            let discharge = Discharge {
+                txn_id: &self.txn,
+                fail: false,
+            };
+            self.request(client, END, &Request::Discharge(discharge))?;
             if !stopping && self.begun < self.quota {
                 self.declare(client)?;
             }
             return Ok(());
         }
+
         let xid = self.xid(plan);
-        let format_id = FORMAT_ID;
-        let global_id = &xid[..];
-        let branch_qualifier = &b"1"[..];
-        self.ask(
-            client,
-            END,
-            &Request::End(XaEnd {
-                format_id,
-                global_id,
-                branch_qualifier,
-                flags: flags::SUCCESS,
-            }),
-        )
+        let end = XaEnd {
+            format_id: FORMAT_ID,
+            global_id: &xid,
+            branch_qualifier: BRANCH_QUALIFIER,
+            flags: flags::SUCCESS,
+        };
+        self.request(client, END, &Request::End(end))
     }
 
-    /// The global id of the present branch: run, worker, number. Ordered as they are begun.
+    /// Returns the global id of the current branch. A worker's ids sort in the order of their
+    /// creation.
     fn xid(&self, plan: &Plan<'_>) -> [u8; 20] {
         let mut id = [0; 20];
         id[..8].copy_from_slice(&plan.run.to_be_bytes());
@@ -348,9 +350,7 @@ impl Worker {
         id
     }
 
-    // ---- in ----
-
-    /// A frame of a message that came.
+    /// Handles one frame of an incoming message.
     pub(super) fn on_message(
         &mut self,
         plan: &Plan<'_>,
@@ -361,26 +361,30 @@ impl Worker {
         let Some(bytes) = self.joiner.push(transfer) else {
             return Ok(());
         };
+
         let queue = self.number as usize;
         let message =
-            plan.intact
+            plan.verifier
                 .identify(bytes, &plan.bench.queue[queue], &mut moved.ring.findings)?;
-        moved.ring.came(queue, message);
-        self.held.push_back((delivery, message.sequence));
+        moved.ring.on_received(queue, message);
+        self.received.push_back(Received {
+            delivery,
+            sequence: message.sequence,
+        });
         Ok(())
     }
 
-    /// Credit for as many messages as it may hold.
+    /// Renews the credit when half of it is used, unless too many received messages wait.
     pub(super) fn grant(&self, client: &mut Client, plan: &Plan<'_>) -> Result<(), End> {
         if client.credit(self.links.receiver) <= plan.bench.credit / 2
-            && self.held.len() <= plan.bench.credit as usize
+            && self.received.len() <= plan.bench.credit as usize
         {
             client.grant(self.links.receiver, plan.bench.credit)?;
         }
         Ok(())
     }
 
-    /// What became of a message that it sent.
+    /// Handles the outcome of a sent message.
     pub(super) fn on_sent(
         &mut self,
         client: &mut Client,
@@ -393,7 +397,8 @@ impl Worker {
         if outcome.repeated || outcome.state == Decision::Received {
             return Ok(());
         }
-        self.open -= 1;
+
+        self.unconfirmed -= 1;
         let accepted = match state {
             Some(DeliveryState::Transactional(state)) => {
                 matches!(state.outcome, Some(Outcome::Accepted))
@@ -407,8 +412,9 @@ impl Worker {
             );
             moved.ring.findings.record(what).refused += 1;
         }
-        // Before the run messages are only filled in.
-        if plan.mode == Mode::Alone && self.phase != Phase::Idle {
+
+        // While the queues are filled, the worker is idle and has no original to acknowledge.
+        if plan.mode == Mode::Untransacted && self.phase != Phase::Idle {
             let slot = self.slots[outcome.token as usize];
             self.free.push(outcome.token as u32);
             let verdict = if accepted {
@@ -423,7 +429,7 @@ impl Worker {
         Ok(())
     }
 
-    /// What the coordinator said.
+    /// Handles a response of the coordinator.
     pub(super) fn on_answer(
         &mut self,
         client: &mut Client,
@@ -436,6 +442,7 @@ impl Worker {
         if outcome.repeated {
             return Ok(());
         }
+
         let answer = response(state);
         match (outcome.token, answer) {
             (BEGIN, Response::Declared(id)) => {
@@ -445,7 +452,7 @@ impl Worker {
                 } else {
                     self.work_in(id);
                 }
-                return Ok(());
+                Ok(())
             }
             (END, Response::Accepted) if plan.mode == Mode::Local => {
                 self.done(plan, moved, self.ended_ns, self.begun_ns, now);
@@ -457,26 +464,38 @@ impl Worker {
                 if let Some(id) = self.next_txn.take() {
                     self.work_in(&id);
                 }
-                return Ok(());
+                Ok(())
             }
-            (END | PREPARE | COMMIT, Response::Result(result)) if result.code == 0 => {}
-            (_, answer) => {
-                return Err(End::Refused(format!(
-                    "unexpected coordinator response to request {}: {answer:?}",
-                    outcome.token
-                )));
+            (END | PREPARE | COMMIT, Response::Result(result)) if result.code == 0 => {
+                self.advance_branch(client, plan, moved, outcome.token, now)
             }
+            (_, answer) => Err(End::Refused(format!(
+                "unexpected coordinator response to request {}: {answer:?}",
+                outcome.token
+            ))),
         }
+    }
+
+    /// Takes the next step of the two-phase commit, after the request `completed` has succeeded.
+    fn advance_branch(
+        &mut self,
+        client: &mut Client,
+        plan: &Plan<'_>,
+        moved: &mut Moved,
+        completed: u64,
+        now: u64,
+    ) -> Result<(), End> {
         let Mode::Branch { commit } = plan.mode else {
             return Err(End::Refused(
                 "the coordinator sent an XA response to a local transaction request".into(),
             ));
         };
+
         let xid = self.xid(plan);
         let format_id = FORMAT_ID;
         let global_id = &xid[..];
-        let branch_qualifier = &b"1"[..];
-        match outcome.token {
+        let branch_qualifier = BRANCH_QUALIFIER;
+        match completed {
             END => {
                 self.phase = Phase::Preparing;
                 let prepare = XaPrepare {
@@ -484,7 +503,7 @@ impl Worker {
                     global_id,
                     branch_qualifier,
                 };
-                self.ask(client, PREPARE, &Request::Prepare(prepare))
+                self.request(client, PREPARE, &Request::Prepare(prepare))
             }
             PREPARE if commit => {
                 self.phase = Phase::Committing;
@@ -494,14 +513,14 @@ impl Worker {
                     branch_qualifier,
                     one_phase: false,
                 };
-                self.ask(client, COMMIT, &Request::Commit(commit))
+                self.request(client, COMMIT, &Request::Commit(commit))
             }
             _ => {
                 if !commit {
                     let xid = Xid::new(format_id, global_id, branch_qualifier);
                     moved
                         .prepared
-                        .push(xid.map_err(|e| End::Refused(e.to_string()))?);
+                        .push(xid.map_err(|error| End::Refused(error.to_string()))?);
                 }
                 self.done(plan, moved, self.ended_ns, self.begun_ns, now);
                 self.phase = Phase::Idle;
@@ -517,17 +536,20 @@ impl Worker {
         self.phase = Phase::Working;
     }
 
-    /// What was taken is moved.
+    /// Records the latencies and messages of a finished transaction or single move.
     fn done(&mut self, plan: &Plan<'_>, moved: &mut Moved, ended_ns: u64, begun_ns: u64, now: u64) {
-        let counts = plan.span.counts(now);
-        moved.side.begun(begun_ns);
+        let counts = plan.span.is_measured(now);
+        moved.side.record_start(begun_ns);
         moved
             .side
-            .happened(now, counts.then(|| now.saturating_sub(ended_ns)));
+            .record_done(now, counts.then(|| now.saturating_sub(ended_ns)));
         moved
             .whole
-            .happened(now, counts.then(|| now.saturating_sub(begun_ns)));
+            .record_done(now, counts.then(|| now.saturating_sub(begun_ns)));
+
         moved.messages += u64::from(self.taken);
-        moved.counted += if counts { u64::from(self.taken) } else { 0 };
+        if counts {
+            moved.counted += u64::from(self.taken);
+        }
     }
 }

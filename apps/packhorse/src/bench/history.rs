@@ -1,6 +1,8 @@
-//! The history of one side as `docs/formats/history.md` has it, if somebody wants it.
+//! Records the history of the producers or consumers for `--history`, in the format of
+//! `docs/formats/history.md`.
 //!
-//! An act is in the file before its bytes go out: the loops call [`Diary::flush`] before they write.
+//! An action must be in the file before the broker sees it, so the loops call
+//! [`HistoryWriter::flush`] before they write to a socket.
 
 use super::clock;
 use crate::End;
@@ -11,18 +13,21 @@ use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Writes the history. Without a folder it writes nothing.
-pub(super) struct Diary(Option<JsonlWriter<File>>);
+pub(super) struct HistoryWriter(Option<JsonlWriter<File>>);
 
-impl Diary {
+impl HistoryWriter {
     /// Begins `NAME.jsonl` in the folder.
-    pub(super) fn new(folder: Option<&Path>, name: &str, run: u64) -> Result<Diary, End> {
+    pub(super) fn new(folder: Option<&Path>, name: &str, run: u64) -> Result<HistoryWriter, End> {
         let Some(folder) = folder else {
-            return Ok(Diary(None));
+            return Ok(HistoryWriter(None));
         };
-        std::fs::create_dir_all(folder).map_err(|e| failed(folder, &e))?;
+
+        std::fs::create_dir_all(folder).map_err(|error| create_failed(folder, &error))?;
         let path = folder.join(format!("{name}.jsonl"));
-        let file = File::create(&path).map_err(|e| failed(&path, &e))?;
-        // One boot, one monotonic clock. Where it cannot be read all files are of the same machine anyway.
+        let file = File::create(&path).map_err(|error| create_failed(&path, &error))?;
+
+        // The boot id identifies the monotonic clock. Without one, all files are assumed to share a
+        // clock.
         let clock = packhorse_os::boot_id().unwrap_or_default();
         let wall = SystemTime::now()
             .duration_since(UNIX_EPOCH)
@@ -36,17 +41,22 @@ impl Diary {
             mono_ns: clock::now_ns(),
             wall_ns: wall.as_nanos() as u64,
         };
-        let writer = JsonlWriter::new(file, &header).map_err(|e| failed(&path, &e))?;
-        Ok(Diary(Some(writer)))
+
+        let writer =
+            JsonlWriter::new(file, &header).map_err(|error| create_failed(&path, &error))?;
+        Ok(HistoryWriter(Some(writer)))
     }
 
     pub(super) fn put(&mut self, at_ns: u64, event: &Event<'_>) -> Result<(), End> {
-        self.0.as_mut().map_or(Ok(()), |writer| {
-            writer.put(at_ns, event).map_err(|e| lost(&e))
-        })
+        match &mut self.0 {
+            Some(writer) => writer
+                .put(at_ns, event)
+                .map_err(|error| write_failed(&error)),
+            None => Ok(()),
+        }
     }
 
-    /// A message came, whole and unchanged as far as its body says; `bytes`: all of it.
+    /// Records a delivery. `bytes` is the whole encoded message.
     pub(super) fn received(
         &mut self,
         at_ns: u64,
@@ -58,14 +68,16 @@ impl Diary {
         let Some(writer) = &mut self.0 else {
             return Ok(());
         };
+
         let limits = Limits {
             message_head_bytes: u32::MAX,
             ..Limits::default()
         };
         let view = MessageView::parse(bytes, &limits)
-            .map_err(|e| End::Refused(format!("message {message}: {e}")))?;
+            .map_err(|error| End::Refused(format!("message {message}: {error}")))?;
         let delivery_count = view.header().delivery_count.unwrap_or(0);
         let redelivered = delivery_count > 0;
+
         let event = Event::Recv {
             message,
             consumer,
@@ -75,36 +87,38 @@ impl Diary {
             crc_ok: true,
             tx: None,
         };
-        writer.put(at_ns, &event).map_err(|e| lost(&e))
+        writer
+            .put(at_ns, &event)
+            .map_err(|error| write_failed(&error))
     }
 
-    /// Whether anybody will read this.
-    pub(super) fn kept(&self) -> bool {
+    /// Returns whether a history is being recorded.
+    pub(super) fn is_enabled(&self) -> bool {
         self.0.is_some()
     }
 
-    /// Everything so far goes to the file.
+    /// Writes the buffered events to the file.
     pub(super) fn flush(&mut self) -> Result<(), End> {
         self.0
             .as_mut()
             .map_or(Ok(()), JsonlWriter::flush)
-            .map_err(|e| lost(&e))
+            .map_err(|error| write_failed(&error))
     }
 
-    /// The last event.
+    /// Records the end of the history, and flushes it.
     pub(super) fn end(&mut self) -> Result<(), End> {
         self.put(clock::now_ns(), &Event::End)?;
         self.flush()
     }
 }
 
-fn failed(path: &Path, error: &std::io::Error) -> End {
+fn create_failed(path: &Path, error: &std::io::Error) -> End {
     End::Refused(format!(
         "cannot write the history {}: {error}",
         path.display()
     ))
 }
 
-fn lost(error: &std::io::Error) -> End {
+fn write_failed(error: &std::io::Error) -> End {
     End::Refused(format!("cannot write the history: {error}"))
 }

@@ -1,4 +1,4 @@
-//! Whether a message is one of this run, and whole.
+//! Verifies that a message belongs to this run and is unchanged.
 
 use super::findings::Findings;
 use super::options::Bench;
@@ -7,24 +7,25 @@ use packhorse_client_core::{Body, BodySection, Draft, Limits, MessageView};
 use packhorse_history::MessageId;
 use packhorse_history::body::{self, Checked};
 
-/// What all messages of a run have in common.
-pub(super) struct Intact {
+/// Checks received messages against what all messages of the run have in common.
+pub(super) struct Verifier {
     run: u64,
     size: usize,
-    /// What stands before the body in a message as it was sent: the head of the data section.
+    /// The header of the data section, which directly precedes the body.
     prefix: Vec<u8>,
 }
 
-impl Intact {
-    pub(super) fn new(bench: &Bench, run: u64) -> Intact {
-        Intact {
+impl Verifier {
+    pub(super) fn new(bench: &Bench, run: u64) -> Verifier {
+        Verifier {
             run,
             size: bench.size,
             prefix: message_head(bench.size, None),
         }
     }
 
-    /// Returns the id of a message from `queue`, and records it if it is corrupt. Fails for a message of another run.
+    /// Returns the id of a message from `queue`, and records it if it is corrupt. Fails for a
+    /// message of another run.
     pub(super) fn identify(
         &self,
         bytes: &[u8],
@@ -41,9 +42,10 @@ impl Intact {
         }
     }
 
-    /// Whose the message is, and whether it is whole.
+    /// Identifies a message, and verifies its body.
     pub(super) fn check(&self, bytes: &[u8]) -> Checked {
-        // As we send them, the body is the end; a broker that adds a footer, or another size, takes the longer way.
+        // Usually the body is the end of the message. Parsing is needed only if the broker has
+        // added a footer or the size differs.
         let at = bytes.len().saturating_sub(self.size);
         if bytes[..at].ends_with(&self.prefix) {
             let checked = body::check(self.run, &bytes[at..]);
@@ -51,6 +53,7 @@ impl Intact {
                 return checked;
             }
         }
+
         let limits = Limits {
             message_head_bytes: u32::MAX,
             ..Limits::default()
@@ -58,9 +61,10 @@ impl Intact {
         let Ok(view) = MessageView::parse(bytes, &limits) else {
             return Checked::Unreadable;
         };
+
         match view.body().next() {
             Some(BodySection::Data(data)) => match body::check(self.run, data) {
-                // Whole, and yet not of the size that was sent: two bodies in one, or a section too many.
+                // A valid checksum does not rule out a body of the wrong size.
                 Checked::Intact(message) if data.len() != self.size => Checked::Corrupt(message),
                 checked => checked,
             },
@@ -81,7 +85,7 @@ pub(super) fn message_head(size: usize, durable: Option<bool>) -> Vec<u8> {
     head
 }
 
-/// A queue has messages of somebody else.
+/// Returns the error for a queue that holds messages from outside this run.
 pub(super) fn not_empty(queue: &str) -> End {
     End::Refused(format!(
         "{queue} holds messages that this run did not send, which were left in place; use an empty queue, or delete \
@@ -104,7 +108,7 @@ mod tests {
     #[test]
     fn a_message_is_checked_with_whatever_stands_around_its_body() {
         let bench = Line::parse_from(["bench", "--size", "100"]).bench;
-        let intact = Intact::new(&bench, 5);
+        let verifier = Verifier::new(&bench, 5);
         let message = MessageId::new(3, 4);
         let mut body = [0; 100];
         body::fill(5, message, &mut body).unwrap();
@@ -117,27 +121,27 @@ mod tests {
             durable: Some(true),
             ..Draft::new(Body::Data(&body))
         });
-        assert_eq!(intact.check(&plain), Checked::Intact(message));
+        assert_eq!(verifier.check(&plain), Checked::Intact(message));
         let footer = [&plain[..], &[0x00, 0x53, 0x78, 0xc1, 0x01, 0x00]].concat();
-        assert_eq!(intact.check(&footer), Checked::Intact(message));
+        assert_eq!(verifier.check(&footer), Checked::Intact(message));
         let mut changed = plain.clone();
         *changed.last_mut().unwrap() ^= 1;
-        assert_eq!(intact.check(&changed), Checked::Corrupt(message));
+        assert_eq!(verifier.check(&changed), Checked::Corrupt(message));
         let mut longer = [0; 120];
         body::fill(5, message, &mut longer).unwrap();
         assert_eq!(
-            intact.check(&encode(Draft::new(Body::Data(&longer)))),
+            verifier.check(&encode(Draft::new(Body::Data(&longer)))),
             Checked::Corrupt(message)
         );
         body::fill(6, message, &mut body).unwrap();
         assert_eq!(
-            intact.check(&encode(Draft::new(Body::Data(&body)))),
+            verifier.check(&encode(Draft::new(Body::Data(&body)))),
             Checked::OtherRun(6)
         );
         assert_eq!(
-            intact.check(&encode(Draft::new(Body::Text("hello")))),
+            verifier.check(&encode(Draft::new(Body::Text("hello")))),
             Checked::Unreadable
         );
-        assert_eq!(intact.check(b""), Checked::Unreadable);
+        assert_eq!(verifier.check(b""), Checked::Unreadable);
     }
 }

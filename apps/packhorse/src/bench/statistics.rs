@@ -1,30 +1,31 @@
-//! What one side measured.
+//! The throughput and latencies of one side of a run: its producers, consumers or workers.
 
 use super::findings::Findings;
-use super::report::{Figures, Latencies};
+use super::report::{Latencies, Statistics};
 use hdrhistogram::Histogram;
 
-/// Longest latency that is told apart, ns.
+/// The histogram records longer latencies as this value.
 const LONGEST_NS: u64 = 600_000_000_000;
 
-/// Figures of one side: of all messages, and of those that count.
+/// The measurements of one side.
 pub(super) struct Side {
     /// Messages confirmed, or received for the first time.
     pub(super) done: u64,
-    /// Of those, the ones that count.
+    /// The part of `done` that falls into the measured span.
     counted: u64,
-    /// When the first one was sent or came, when the last was done.
+    /// When the first message was sent or received.
     first_ns: u64,
+    /// When the last message was done.
     last_ns: u64,
     latency: Histogram<u64>,
-    /// How late the generator itself was at most, behind a schedule.
+    /// The generator's largest delay behind the schedule of `--rate`.
     late_ns: u64,
     message_bytes: usize,
     pub(super) findings: Findings,
 }
 
 impl Side {
-    /// Nothing happened yet; messages are of so many bytes, encoded.
+    /// `message_bytes` is the encoded size of a message, or 0 for a side that does not send.
     pub(super) fn new(message_bytes: usize) -> Side {
         let latency = Histogram::new_with_bounds(1, LONGEST_NS, 3)
             .expect("the bounds are those of any histogram");
@@ -40,15 +41,15 @@ impl Side {
         }
     }
 
-    /// A message is sent, or comes.
-    pub(super) fn begun(&mut self, now_ns: u64) {
+    /// Records that a message is sent or arrives.
+    pub(super) fn record_start(&mut self, now_ns: u64) {
         if self.first_ns == 0 {
             self.first_ns = now_ns;
         }
     }
 
-    /// A message is done; with its latency if it counts.
-    pub(super) fn happened(&mut self, now_ns: u64, latency_ns: Option<u64>) {
+    /// Counts a finished message. It has a latency only if it belongs to the measured span.
+    pub(super) fn record_done(&mut self, now_ns: u64, latency_ns: Option<u64>) {
         self.done += 1;
         self.last_ns = now_ns;
         if let Some(latency) = latency_ns {
@@ -57,17 +58,18 @@ impl Side {
         }
     }
 
-    /// A message goes out so much later than it was due.
-    pub(super) fn late(&mut self, by_ns: u64) {
+    /// Records that a message is sent this long after its scheduled time.
+    pub(super) fn record_lateness(&mut self, by_ns: u64) {
         self.late_ns = self.late_ns.max(by_ns);
     }
 
-    /// Returns the figures without latencies. `seconds` is the length of the measured span, if the run had one.
-    pub(super) fn figures(&self, seconds: Option<f64>) -> Figures {
+    /// Returns the statistics without latencies. `seconds` is the length of the measured span, if
+    /// the run had one.
+    pub(super) fn statistics(&self, seconds: Option<f64>) -> Statistics {
         let total_seconds = self.last_ns.saturating_sub(self.first_ns) as f64 / 1e9;
         let seconds = seconds.unwrap_or(total_seconds);
         let sends = self.message_bytes > 0;
-        Figures {
+        Statistics {
             total: self.done,
             total_seconds,
             counted: self.counted,
@@ -82,20 +84,20 @@ impl Side {
     }
 
     pub(super) fn latencies(&self) -> Option<Latencies> {
-        let [p50, p90, p99, p99_9, p99_99] = [50.0, 90.0, 99.0, 99.9, 99.99]
-            .map(|percent| us(self.latency.value_at_percentile(percent)));
-        let max = us(self.latency.max());
-        let mean = (self.latency.mean() / 100.0).round() / 10.0;
-        let count = self.latency.len();
-        (count > 0).then_some(Latencies {
-            p50,
-            p90,
-            p99,
-            p99_9,
-            p99_99,
-            max,
-            mean,
-            count,
+        if self.latency.is_empty() {
+            return None;
+        }
+
+        let percentile = |percent| us(self.latency.value_at_percentile(percent));
+        Some(Latencies {
+            p50: percentile(50.0),
+            p90: percentile(90.0),
+            p99: percentile(99.0),
+            p99_9: percentile(99.9),
+            p99_99: percentile(99.99),
+            max: us(self.latency.max()),
+            mean: (self.latency.mean() / 100.0).round() / 10.0,
+            count: self.latency.len(),
         })
     }
 }
@@ -120,15 +122,15 @@ mod tests {
     #[test]
     fn rates_are_of_the_span_and_latencies_of_what_counts() {
         let mut side = Side::new(1100);
-        side.begun(1_000_000_000);
+        side.record_start(1_000_000_000);
         for n in 1..=100u64 {
-            side.happened(1_000_000_000 + n * 10_000_000, (n > 50).then_some(n * 1000));
+            side.record_done(1_000_000_000 + n * 10_000_000, (n > 50).then_some(n * 1000));
         }
-        let spanned = side.figures(Some(0.5));
+        let spanned = side.statistics(Some(0.5));
         assert_eq!((spanned.total, spanned.counted), (100, 50));
         assert_eq!((spanned.per_second, spanned.total_seconds), (100.0, 1.0));
         let points = side.latencies().unwrap();
         assert_eq!((points.p50, points.max, points.count), (75.0, 100.0, 50));
-        assert_eq!(side.figures(None).per_second, 50.0);
+        assert_eq!(side.statistics(None).per_second, 50.0);
     }
 }
