@@ -32,9 +32,11 @@ pub(crate) enum Verb {
 pub(crate) struct QueueSettings(PolicyPatch);
 
 fn flag(setting: &'static PolicySetting) -> Arg {
+    // Clap needs a static name. The few strings live until the process ends.
     let long: &'static str = setting.name.replace('_', "-").leak();
     let arg = Arg::new(setting.name).long(long).help(setting.help);
     let arg = arg.value_parser(move |text: &str| parse_address_setting(setting, text));
+
     match setting.kind {
         SettingKind::Flag => arg
             .value_name("BOOL")
@@ -73,7 +75,8 @@ impl Args for QueueSettings {
 impl FromArgMatches for QueueSettings {
     fn from_arg_matches(matches: &ArgMatches) -> Result<QueueSettings, clap::Error> {
         let mut settings = QueueSettings(PolicyPatch::default());
-        settings.update_from_arg_matches(matches).map(|()| settings)
+        settings.update_from_arg_matches(matches)?;
+        Ok(settings)
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -123,14 +126,15 @@ pub(crate) fn queue_create(name: &str, settings: &QueueSettings, online: &Online
     )
 }
 
-pub(crate) fn queue_update(
-    Update {
+pub(crate) fn queue_update(update: &Update) -> CommandResult {
+    let Update {
         name,
         settings,
         unset,
         online,
-    }: &Update,
-) -> CommandResult {
+    } = update;
+
+    // The API removes a setting whose value is null.
     let mut changes: Map<_, _> = unset
         .iter()
         .map(|setting| (setting.name.to_string(), Value::Null))
@@ -141,6 +145,7 @@ pub(crate) fn queue_update(
             "give a setting to change; see `packhorse queue update --help`".into(),
         ));
     }
+
     request(
         online,
         Method::PATCH,
@@ -165,12 +170,12 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
 pub(crate) fn summary(settings: &Map<String, Value>) -> String {
     settings
         .iter()
-        .map(|(name, value)| format!("{name}={}", shown(value)))
+        .map(|(name, value)| format!("{name}={}", setting_text(value)))
         .collect::<Vec<_>>()
         .join(" ")
 }
 
-fn shown(value: &Value) -> String {
+fn setting_text(value: &Value) -> String {
     if value.is_null() {
         "none".into()
     } else {
@@ -210,8 +215,9 @@ fn show(address: Answer<AddressSettings>) {
             (None, Some(rule)) => format!("[[address]] {}", rule.pattern),
             (None, None) => "default".into(),
         };
-        table.row([name.clone(), shown(value), origin]);
+        table.row([name.clone(), setting_text(value), origin]);
     }
+
     if let Some(node) = &address.home_node {
         table.row(["home_node".into(), node.clone(), "cluster".into()]);
     }

@@ -1,4 +1,5 @@
-//! The connection of `send`, `receive` and `tx prepare`, and the exit codes for the client library's errors.
+//! The connection of `send`, `receive` and `tx prepare`, and the exit codes for the client
+//! library's errors.
 
 use crate::End;
 use crate::cli::Amqp;
@@ -19,7 +20,8 @@ pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time without any frame, heartbeats included, after which the broker counts as gone.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Connects and runs `command` on this thread. The socket is served only while `command` awaits something.
+/// Connects and runs `command` on this thread. The socket is served only while `command` awaits
+/// something.
 pub(crate) fn run(
     amqp: &Amqp,
     client_id: Option<String>,
@@ -30,6 +32,7 @@ pub(crate) fn run(
         .build();
     let runtime =
         runtime.map_err(|error| End::Unreachable(format!("cannot start the client: {error}")))?;
+
     let result = runtime.block_on(async { command(&connect(amqp, client_id).await?).await });
     // A name lookup that has timed out may still be running.
     runtime.shutdown_background();
@@ -42,6 +45,7 @@ async fn connect(amqp: &Amqp, client_id: Option<String>) -> Result<Connection, E
         Some(tls) => ConnectOptions::new(format!("amqps://{endpoint}"))?.tls_config(tls.config),
         None => ConnectOptions::new(format!("amqp://{endpoint}"))?,
     };
+
     // Each command limits its own waits, since a full queue or a large message may take any time.
     let mut options = options
         .dialer(dial)
@@ -56,40 +60,47 @@ async fn connect(amqp: &Amqp, client_id: Option<String>) -> Result<Connection, E
     if let Some((user, password)) = credentials(amqp, &endpoint).password {
         options = options.credentials(user, password);
     }
-    let connected = timeout(REPLY_TIMEOUT, options.connect())
-        .await
-        .map_err(|_| not_amqp(&endpoint))?;
-    connected.map_err(
-        |error| match (error.kind(), error.condition(), cause(&error)) {
-            (ErrorKind::Tls, _, cause) => handshake_failed(&endpoint, "--amqp", cause),
-            (ErrorKind::Unreachable, None, cause) => no_broker(&endpoint, "--amqp", cause),
-            (ErrorKind::Unauthorized, None, cause) => login_refused(cause),
-            (_, _, cause) => End::Refused(cause),
-        },
-    )
+
+    let Ok(connected) = timeout(REPLY_TIMEOUT, options.connect()).await else {
+        return Err(not_amqp(&endpoint));
+    };
+    connected.map_err(|error| connect_failed(&endpoint, &error))
 }
 
+fn connect_failed(endpoint: &Endpoint, error: &Error) -> End {
+    let cause = cause(error);
+    match (error.kind(), error.condition()) {
+        (ErrorKind::Tls, _) => handshake_failed(endpoint, "--amqp", cause),
+        (ErrorKind::Unreachable, None) => no_broker(endpoint, "--amqp", cause),
+        (ErrorKind::Unauthorized, None) => login_refused(cause),
+        _ => End::Refused(cause),
+    }
+}
+
+/// Connects to the first address of `host` that answers.
 async fn dial(host: String, port: u16) -> io::Result<TcpStream> {
-    let mut connected = Err(io::Error::new(
-        io::ErrorKind::InvalidInput,
-        "the host has no address",
-    ));
+    let mut last_error = io::Error::new(io::ErrorKind::InvalidInput, "the host has no address");
     for address in tokio::net::lookup_host((host, port)).await? {
-        if connected.is_err() {
-            connected = timeout(DIAL_TIMEOUT, TcpStream::connect(address))
-                .await
-                .unwrap_or_else(|late| Err(late.into()));
+        match timeout(DIAL_TIMEOUT, TcpStream::connect(address)).await {
+            Ok(Ok(stream)) => {
+                stream.set_nodelay(true)?;
+                return Ok(stream);
+            }
+            Ok(Err(error)) => last_error = error,
+            Err(elapsed) => last_error = elapsed.into(),
         }
     }
-    connected.and_then(|stream| stream.set_nodelay(true).map(|()| stream))
+    Err(last_error)
 }
 
 /// Closes cleanly. All earlier settlements have reached the broker when this returns.
 pub(crate) async fn close(connection: &Connection) -> Result<(), End> {
-    let silent = |_| End::Unreachable("the broker did not respond to the close".into());
-    Ok(timeout(REPLY_TIMEOUT, connection.close())
-        .await
-        .map_err(silent)??)
+    match timeout(REPLY_TIMEOUT, connection.close()).await {
+        Ok(closed) => Ok(closed?),
+        Err(_) => Err(End::Unreachable(
+            "the broker did not respond to the close".into(),
+        )),
+    }
 }
 
 pub(crate) fn container_id(purpose: &str) -> String {
@@ -99,6 +110,7 @@ pub(crate) fn container_id(purpose: &str) -> String {
 pub(crate) fn credentials(amqp: &Amqp, endpoint: &Endpoint) -> Credentials {
     let mut credentials = Credentials::default();
     credentials.certificate = endpoint.tls && amqp.tls.cert.is_some();
+    // With a certificate, a user name without a password does not ask for a password login.
     credentials.password = amqp
         .login
         .resolve(endpoint)
@@ -108,7 +120,8 @@ pub(crate) fn credentials(amqp: &Amqp, endpoint: &Endpoint) -> Credentials {
     credentials
 }
 
-/// Returns options that fetch only what is asked for, and take any message, however large or malformed.
+/// Returns options that fetch only what is asked for, and take any message, however large or
+/// malformed.
 pub(crate) fn consumer_options() -> ConsumerOptions {
     ConsumerOptions::new()
         .prefetch(0)

@@ -1,4 +1,5 @@
-//! `packhorse backup`: stores a consistent copy of a running broker's data directory, and verifies it.
+//! `packhorse backup`: stores a consistent copy of a running broker's data directory, and verifies
+//! it.
 
 use crate::cli::Online;
 use crate::http::{Method, download};
@@ -21,13 +22,14 @@ pub(crate) fn run(Backup { dir, online }: &Backup) -> CommandResult {
     let dir = expand(dir);
     let failed = |error: CopyError| End::Refused(format!("no backup was made: {error}"));
     let target = Destination::create(&dir, None).map_err(failed)?;
+
     let mut meter = Meter::new();
     let show = &mut |done: u64, total: u64| {
         meter.show(|| format!("copying: {} of {} MiB", done >> 20, total >> 20))
     };
-    target
-        .receive(download(online, &Method::POST, "/api/v1/backup")?, show)
-        .map_err(failed)?;
+    let stream = download(online, &Method::POST, "/api/v1/backup")?;
+    target.receive(stream, show).map_err(failed)?;
+
     let findings = StoppedStore::open(&dir)
         .and_then(|mut store| store.verify(&mut progress()))
         .map_err(|error| {
@@ -36,6 +38,7 @@ pub(crate) fn run(Backup { dir, online }: &Backup) -> CommandResult {
                 dir.display()
             ))
         })?;
+
     report::print(&findings, "backed up", online.json);
     if findings.is_damaged() {
         let text = "the backup is complete but damaged, and the data directory probably is too; check both disks";

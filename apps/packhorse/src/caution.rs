@@ -18,13 +18,17 @@ const NAMES: &[&str] = &[
 pub(crate) fn warn(command: &Command, matches: &ArgMatches) {
     for arg in command.get_arguments() {
         let id = arg.get_id().as_str();
-        let values = matches.try_get_raw(id).ok().flatten();
-        let given = values.filter(|_| matches.value_source(id) != Some(ValueSource::DefaultValue));
-        for caution in given
-            .into_iter()
-            .flatten()
-            .filter_map(|value| caution(command.get_name(), arg, value.to_str()?))
-        {
+        let Ok(Some(values)) = matches.try_get_raw(id) else {
+            continue;
+        };
+        if matches.value_source(id) == Some(ValueSource::DefaultValue) {
+            continue;
+        }
+
+        for text in values.filter_map(|value| value.to_str()) {
+            let Some(caution) = caution(command.get_name(), arg, text) else {
+                continue;
+            };
             let flag = arg
                 .get_long()
                 .map(|long| format!("--{long}: "))
@@ -32,6 +36,7 @@ pub(crate) fn warn(command: &Command, matches: &ArgMatches) {
             errln!("packhorse: warning: {flag}{}", escape(&redact(&caution)));
         }
     }
+
     if let Some((name, matches)) = matches.subcommand()
         && let Some(command) = command.find_subcommand(name)
     {
@@ -42,18 +47,20 @@ pub(crate) fn warn(command: &Command, matches: &ArgMatches) {
 fn caution(command: &str, arg: &Arg, text: &str) -> Option<String> {
     let long = arg.get_long().unwrap_or_default();
     if let Some(zero) = meaning_of_zero(command, long)
-        .filter(|_| parse_count(text).or(parse_millis(text).ok()) == Some(0))
+        && parse_count(text).or(parse_millis(text).ok()) == Some(0)
     {
         return Some(zero.into());
     }
+
     if let Some(setting) = PolicySetting::find(arg.get_id().as_str())
-        .filter(|_| matches!(command, "create" | "update"))
+        && matches!(command, "create" | "update")
     {
         // Clap does not say whether the alias with the unit was used.
         let alias = format!("--{long}-ms");
         let has_unit = std::env::args_os().any(|word| word.to_string_lossy().starts_with(&alias));
         return setting_caution(setting, if has_unit { &alias } else { long }, text);
     }
+
     match arg.get_value_names()?.first()?.as_str() {
         // The durations of a benchmark default to seconds.
         "DURATION" if command != "bench" => duration_caution(text),

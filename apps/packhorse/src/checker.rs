@@ -1,6 +1,4 @@
-//! `packhorse checker FILE…`: opens the histories of a run and says what the checker found.
-//!
-//! Judges nothing itself: `core/history` does.
+//! `packhorse checker FILE…`: runs the checker of `core/history` on recorded client histories.
 
 use crate::{CommandResult, End};
 use packhorse_history::{Options, check_files};
@@ -8,7 +6,8 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::PathBuf;
 
-/// Judges the files as one history: exit 0 no violation, 1 violations, 2 a file cannot be read as a history.
+/// Checks the files as one history. The exit code is 1 for violations, and 2 for an unreadable
+/// file.
 pub(crate) fn run(files: &[PathBuf], json: bool) -> CommandResult {
     let mut sources = Vec::with_capacity(files.len());
     for path in files {
@@ -19,6 +18,7 @@ pub(crate) fn run(files: &[PathBuf], json: bool) -> CommandResult {
             BufReader::with_capacity(1 << 20, file),
         ));
     }
+
     let report =
         check_files(sources, &Options::default()).map_err(|error| End::Usage(error.to_string()))?;
     if json {
@@ -28,6 +28,7 @@ pub(crate) fn run(files: &[PathBuf], json: bool) -> CommandResult {
             outln!("{}", crate::output::escape(line));
         }
     }
+
     if report.is_clean() {
         Ok(())
     } else {

@@ -3,7 +3,7 @@
 use crate::cli::Online;
 use crate::http::{Answer, Method, encode, get, get_node_pages, query, request};
 use crate::output::escape;
-use crate::table::print_fields;
+use crate::table::{Row, print_fields};
 use crate::tx::age;
 use crate::{CommandResult, nodes};
 use clap::{Args, Subcommand};
@@ -72,8 +72,7 @@ pub(crate) trait Resource: Response {
 
     fn identity(&self) -> (&str, &Client);
 
-    /// Returns its cells, and what blocks it.
-    fn row(&self) -> (Vec<String>, Option<String>);
+    fn row(&self) -> Row;
 }
 
 impl Resource for Connection {
@@ -94,33 +93,20 @@ impl Resource for Connection {
         (&self.id, &self.client)
     }
 
-    fn row(&self) -> (Vec<String>, Option<String>) {
-        let Connection {
-            id,
-            client:
-                Client {
-                    peer,
-                    user,
-                    container,
-                },
-            encrypted,
-            sessions,
-            links,
-            ..
-        } = self;
-        (
-            cells![
-                id,
-                peer,
-                user,
-                container,
-                encrypted,
+    fn row(&self) -> Row {
+        Row {
+            cells: cells![
+                self.id,
+                self.client.peer,
+                self.client.user,
+                self.client.container,
+                self.encrypted,
                 age(self.age_ms),
-                sessions,
-                links
+                self.sessions,
+                self.links
             ],
-            cause(&self.blocked),
-        )
+            blocked: blocked_by(&self.blocked),
+        }
     }
 }
 
@@ -133,17 +119,14 @@ impl Resource for Session {
         (&self.id, &self.client)
     }
 
-    fn row(&self) -> (Vec<String>, Option<String>) {
-        (
-            cells![
-                self.id,
-                self.connection,
-                self.client.user,
-                self.client.container,
-                self.links
-            ],
-            None,
-        )
+    fn row(&self) -> Row {
+        Row::new(cells![
+            self.id,
+            self.connection,
+            self.client.user,
+            self.client.container,
+            self.links
+        ])
     }
 }
 
@@ -166,41 +149,36 @@ impl Resource for Link {
         (&self.id, &self.client)
     }
 
-    fn row(&self) -> (Vec<String>, Option<String>) {
-        let Link {
-            id,
-            role,
-            address,
-            credit,
-            unsettled,
-            client: Client {
-                user, container, ..
-            },
-            selector,
-            ..
-        } = self;
-        (
-            cells![
-                id, role, address, credit, unsettled, user, container, selector, self.name
+    fn row(&self) -> Row {
+        Row {
+            cells: cells![
+                self.id,
+                self.role,
+                self.address,
+                self.credit,
+                self.unsettled,
+                self.client.user,
+                self.client.container,
+                self.selector,
+                self.name
             ],
-            cause(&self.blocked),
-        )
+            blocked: blocked_by(&self.blocked),
+        }
     }
 }
 
-fn cause(
-    BlockedState {
-        blocked,
-        blocked_by,
-    }: &BlockedState,
-) -> Option<String> {
-    let addresses = Vec::from_iter(blocked_by.iter().map(String::as_str));
+fn blocked_by(state: &BlockedState) -> Option<String> {
+    if !state.blocked {
+        return None;
+    }
+
+    let addresses = Vec::from_iter(state.blocked_by.iter().map(String::as_str));
     let cause = if addresses.is_empty() {
         "the full data disk".into()
     } else {
         addresses.join(", ")
     };
-    blocked.then(|| format!("blocked by {cause}"))
+    Some(format!("blocked by {cause}"))
 }
 
 /// `queue` returns the queue that the filters name.
@@ -237,7 +215,8 @@ pub(crate) fn run<P: Page<Item: Resource>, F: Args>(
             )?;
             nodes
                 .table(P::Item::HEADINGS, rows)
-                .print_unless_json(online)
+                .print_unless_json(online.json);
+            Ok(())
         }
         Verb::Show { id, online } => get(
             online,

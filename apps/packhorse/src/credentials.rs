@@ -1,4 +1,5 @@
-//! The login of client commands. Each part comes from its flag, else from the URL, else from the environment.
+//! The login of client commands. Each part comes from its flag, else from the URL, else from the
+//! environment.
 
 use crate::endpoint::Endpoint;
 use base64::Engine;
@@ -31,15 +32,14 @@ impl UserLogin {
                 .or_else(|| url.clone())
                 .or_else(|| variable(name))
         };
-        let password =
-            choose(&self.password, &endpoint.password, "PACKHORSE_PASSWORD").unwrap_or_default();
-        Some((
-            choose(&self.user, &endpoint.user, "PACKHORSE_USER")?,
-            password,
-        ))
+
+        let user = choose(&self.user, &endpoint.user, "PACKHORSE_USER")?;
+        let password = choose(&self.password, &endpoint.password, "PACKHORSE_PASSWORD");
+        Some((user, password.unwrap_or_default()))
     }
 
-    /// Returns the value of the `Authorization` header. A token takes precedence over a user from the environment.
+    /// Returns the value of the `Authorization` header. A token takes precedence over a user from
+    /// the environment.
     pub(crate) fn authorization(&self, endpoint: &Endpoint) -> Option<String> {
         match variable("PACKHORSE_TOKEN") {
             Some(token) if self.user.is_none() && endpoint.user.is_none() => {

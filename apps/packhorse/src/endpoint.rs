@@ -10,7 +10,8 @@ pub(crate) const AMQP_PORT: u16 = 5672;
 const AMQPS_PORT: u16 = 5671;
 pub(crate) const HTTP_PORT: u16 = 8672;
 
-/// Where a broker listens, and the credentials that came with that address. Displays as `HOST:PORT`.
+/// Where a broker listens, and the credentials that came with that address. Displays as
+/// `HOST:PORT`.
 pub(crate) struct Endpoint {
     /// A name or an IP address, without brackets.
     pub(crate) host: String,
@@ -24,13 +25,12 @@ impl Endpoint {
     /// Parses `--amqp`. A path is ignored: it names a virtual host, and the broker has only one.
     pub(crate) fn amqp(text: &str) -> Result<Endpoint, End> {
         let parsed = split_scheme(text, "amqp").and_then(|(scheme, rest)| {
-            parse(scheme, rest, |_| {
-                Some(if scheme == Scheme::Tls {
-                    AMQPS_PORT
-                } else {
-                    AMQP_PORT
-                })
-            })
+            let default_port = if scheme == Scheme::Tls {
+                AMQPS_PORT
+            } else {
+                AMQP_PORT
+            };
+            parse(scheme, rest, |_| Some(default_port))
         });
         parsed.map(|(endpoint, _)| endpoint).map_err(|why| {
             End::Usage(format!("--amqp (PACKHORSE_AMQP): {why}; must be HOST:PORT or amqp://[USER:PASSWORD@]HOST:PORT, with amqps:// for TLS"))
@@ -52,6 +52,7 @@ impl Endpoint {
                 _ => Err("a path is not supported".into()),
             }
         });
+
         parsed.map_err(|why| {
             End::Usage(format!(
                 "--url (PACKHORSE_URL): {why}; must be http://HOST:PORT, https://HOST:PORT or HOST:PORT"
@@ -91,6 +92,7 @@ fn split_scheme<'t>(text: &'t str, expected: &str) -> Result<(Scheme, &'t str), 
     else {
         return Ok((Scheme::Absent, text));
     };
+
     match scheme.to_ascii_lowercase() {
         scheme if scheme == expected || scheme == "tcp" => Ok((Scheme::Plain, rest)),
         scheme if scheme.strip_suffix('s') == Some(expected) => Ok((Scheme::Tls, rest)),
@@ -105,12 +107,15 @@ fn parse(
 ) -> Result<(Endpoint, Uri), String> {
     // Splitting at the last `@` accepts passwords whose special characters are not percent-encoded.
     let (credentials, location) = text.rsplit_once('@').unwrap_or(("", text));
-    let location =
-        if location.trim_start_matches(':').parse::<u64>().is_ok() && !location.starts_with("::") {
-            format!("127.0.0.1:{}", location.trim_start_matches(':'))
-        } else {
-            location.into()
-        };
+
+    // A port alone, as `5672` or `:5672`, is on this machine. `::1` is an address.
+    let bare_port = location.trim_start_matches(':');
+    let location = if bare_port.parse::<u64>().is_ok() && !location.starts_with("::") {
+        format!("127.0.0.1:{bare_port}")
+    } else {
+        location.into()
+    };
+
     let uri: Uri = format!("tcp://{location}")
         .parse()
         .map_err(|_| "the host is invalid")?;
@@ -121,6 +126,7 @@ fn parse(
     if uri.query().is_some() {
         return Err("options after ? are not supported".into());
     }
+
     let host = authority.host().trim_matches(['[', ']']).to_string();
     let port = if authority.as_str() == authority.host() {
         default_port(&host).ok_or("the port is missing")?
@@ -129,42 +135,52 @@ fn parse(
             .port_u16()
             .ok_or("the port is not a number up to 65535")?
     };
+
     let mut credentials = credentials
         .splitn(2, ':')
         .map(|part| percent_decode_str(part).decode_utf8_lossy().into_owned());
     let user = credentials.next().filter(|user| !user.is_empty());
     let password = credentials.next();
-    Ok((
-        Endpoint {
-            host,
-            port,
-            tls: scheme == Scheme::Tls,
-            user,
-            password,
-        },
-        uri,
-    ))
+
+    let endpoint = Endpoint {
+        host,
+        port,
+        tls: scheme == Scheme::Tls,
+        user,
+        password,
+    };
+    Ok((endpoint, uri))
 }
 
 /// Returns the `USER:PASSWORD@` part of a URL.
 fn credentials(text: &str) -> Option<&str> {
-    let (_, rest) = text
-        .split_once("://")
-        .filter(|(scheme, _)| !matches!(*scheme, "queue" | "topic"))?;
-    Some(&rest[..=rest.rfind('@')?]).filter(|credentials| credentials.contains(':'))
+    let (scheme, rest) = text.split_once("://")?;
+    if matches!(scheme, "queue" | "topic") {
+        return None;
+    }
+
+    let credentials = &rest[..=rest.rfind('@')?];
+    if credentials.contains(':') {
+        Some(credentials)
+    } else {
+        None
+    }
 }
 
-/// Hides the credentials of every URL on the command line, for errors that quote a misplaced argument.
+/// Hides the credentials of every URL on the command line, for errors that quote a misplaced
+/// argument.
 pub(crate) fn redact(message: &str) -> String {
-    std::env::args_os().fold(message.into(), |message, argument| {
-        match credentials(&argument.to_string_lossy()) {
-            Some(secret) => message.replace(secret, "***@"),
-            None => message,
+    let mut message = message.to_string();
+    for argument in std::env::args_os() {
+        if let Some(secret) = credentials(&argument.to_string_lossy()) {
+            message = message.replace(secret, "***@");
         }
-    })
+    }
+    message
 }
 
-/// Refuses a broker URL in place of a queue address, which would create a queue with a password in its name.
+/// Refuses a broker URL in place of a queue address, which would create a queue with a password in
+/// its name.
 pub(crate) fn queue_address(text: &str) -> Result<String, &'static str> {
     match credentials(text) {
         Some(_) => {

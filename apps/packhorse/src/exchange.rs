@@ -2,7 +2,7 @@
 
 use crate::CommandResult;
 use crate::cli::Online;
-use crate::http::{Answer, Method, body, encode, query, request, text};
+use crate::http::{Answer, Method, body, encode, get, query, request, text};
 use crate::network::Paging;
 use crate::output::escape;
 use clap::{Args, Subcommand};
@@ -85,17 +85,21 @@ pub(crate) struct Bound {
 }
 
 impl Named {
-    fn change(&self, method: Method, body: &str, verb: &str) -> CommandResult {
+    fn change(&self, method: Method, body: &str, done: &str) -> CommandResult {
         request(
             &self.online,
             method,
             &format!("{PATH}/{}", encode(&self.name)),
             body,
-            |it: Answer<Exchange>| {
+            |exchange: Answer<Exchange>| {
                 outln!(
                     "exchange {} {}",
-                    escape(&it.name),
-                    if it.status == 201 { "created" } else { verb }
+                    escape(&exchange.name),
+                    if exchange.status == 201 {
+                        "created"
+                    } else {
+                        done
+                    }
                 );
             },
         )
@@ -122,13 +126,14 @@ impl Bound {
                     .collect(),
             ),
         };
+
         request(
             &online,
             Method::POST,
             &format!("{PATH}/{}/{action}", encode(&name)),
             &body(&binding),
-            |it: Answer<Binding>| {
-                outln!("{} {done} {}", escape(&it.destination), escape(&name));
+            |binding: Answer<Binding>| {
+                outln!("{} {done} {}", escape(&binding.destination), escape(&name));
             },
         )
     }
@@ -140,7 +145,15 @@ pub(crate) fn run(verb: ExchangeVerb) -> CommandResult {
             PATH,
             &[],
             &["EXCHANGE", "TYPE", "DELAYED", "INTERNAL", "ALTERNATE"],
-            |it| cells![it.name, it.kind, it.delayed, it.internal, it.alternate],
+            |exchange| {
+                cells![
+                    exchange.name,
+                    exchange.kind,
+                    exchange.delayed,
+                    exchange.internal,
+                    exchange.alternate
+                ]
+            },
         ),
         ExchangeVerb::Create {
             exchange,
@@ -164,47 +177,49 @@ pub(crate) fn run(verb: ExchangeVerb) -> CommandResult {
             &format!("{PATH}/{}/bindings", encode(&name)),
             &[],
             &["DESTINATION", "KIND", "KEY", "HEADERS"],
-            |it| {
-                let headers = Vec::from_iter(
-                    it.arguments
-                        .iter()
-                        .flatten()
-                        .map(|(name, value)| format!("{name}={}", text(value))),
-                );
-                cells![
-                    it.destination,
-                    if it.to_exchange == Some(true) {
-                        "exchange"
-                    } else {
-                        "queue"
-                    },
-                    it.key,
-                    headers.join(" ")
-                ]
-            },
+            binding_row,
         ),
         ExchangeVerb::Explain {
-            exchange: Named { name, online },
+            exchange,
             routing_key,
             header,
-        } => {
-            let headers = serde_json::Value::from_iter(header).to_string();
-            let query = query(&[("key", routing_key.as_deref()), ("headers", Some(&headers))]);
-            request(
-                &online,
-                Method::GET,
-                &format!("{PATH}/{}/explain{query}", encode(&name)),
-                "",
-                |it: Answer<Route>| {
-                    outln!("{}", escape(&it.explanation));
-                    it.queues
-                        .iter()
-                        .filter(|_| it.queues.len() > 1)
-                        .for_each(|queue| outln!("  {}", escape(queue)));
-                },
-            )
-        }
+        } => explain(&exchange, routing_key.as_deref(), header),
         ExchangeVerb::Bind(binding) => binding.change("bind", "bound to"),
         ExchangeVerb::Unbind(binding) => binding.change("unbind", "unbound from"),
     }
+}
+
+fn binding_row(binding: &Binding) -> Vec<String> {
+    let kind = if binding.to_exchange == Some(true) {
+        "exchange"
+    } else {
+        "queue"
+    };
+    let headers: Vec<_> = binding
+        .arguments
+        .iter()
+        .flatten()
+        .map(|(name, value)| format!("{name}={}", text(value)))
+        .collect();
+    cells![binding.destination, kind, binding.key, headers.join(" ")]
+}
+
+fn explain(
+    exchange: &Named,
+    routing_key: Option<&str>,
+    headers: Vec<(String, String)>,
+) -> CommandResult {
+    let headers = serde_json::Value::from_iter(headers).to_string();
+    let query = query(&[("key", routing_key), ("headers", Some(&headers))]);
+    let path = format!("{PATH}/{}/explain{query}", encode(&exchange.name));
+
+    get(&exchange.online, &path, |answer: Answer<Route>| {
+        let route = answer.body;
+        outln!("{}", escape(&route.explanation));
+        if route.queues.len() > 1 {
+            for queue in &route.queues {
+                outln!("  {}", escape(queue));
+            }
+        }
+    })
 }

@@ -46,7 +46,7 @@ pub(crate) struct Rule {
 }
 
 impl Rule {
-    fn change(&self, method: Method, body: &str, verb: &str) -> CommandResult {
+    fn change(&self, method: Method, body: &str, done: &str) -> CommandResult {
         request(
             &self.online,
             method,
@@ -56,7 +56,7 @@ impl Rule {
                 outln!(
                     "forwarding rule {} {}",
                     escape(&rule.name),
-                    if rule.status == 201 { "created" } else { verb }
+                    if rule.status == 201 { "created" } else { done }
                 );
             },
         )

@@ -1,4 +1,5 @@
-//! Files that are derived from the commands and settings: completions, man pages and the configuration template.
+//! Files that are derived from the commands and settings: completions, man pages and the
+//! configuration template.
 
 use crate::cli::Cli;
 use crate::{CommandResult, End, output};
@@ -29,7 +30,8 @@ pub(crate) fn man_pages(dir: &Path) -> CommandResult {
     })
 }
 
-/// Uses dotted keys, so that `[section]` tables can be appended to the file.
+/// Prints every setting with its default. The keys are dotted, so that `[section]` tables can be
+/// appended to the file.
 pub(crate) fn config_template() -> CommandResult {
     outln!("{TEMPLATE_HEADER}");
     for setting in SETTINGS {
@@ -68,6 +70,7 @@ pub(crate) fn with_unit(kind: Kind, number: u64) -> Option<String> {
         ],
         _ => return None,
     };
+
     let (unit, size) = units
         .into_iter()
         .find(|(_, size)| number > 0 && number.is_multiple_of(*size))?;

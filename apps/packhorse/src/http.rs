@@ -41,10 +41,14 @@ pub(crate) fn encode(text: &str) -> PercentEncode<'_> {
 
 /// Builds a query string from the parameters that have a value.
 pub(crate) fn query(parameters: &[(&str, Option<&str>)]) -> String {
-    let pairs = parameters
-        .iter()
-        .filter_map(|&(key, value)| Some(format!("&{key}={}", encode(value?))));
-    pairs.collect::<String>().replacen('&', "?", 1)
+    let mut query = String::new();
+    for (key, value) in parameters {
+        if let Some(value) = value {
+            let separator = if query.is_empty() { '?' } else { '&' };
+            query += &format!("{separator}{key}={}", encode(value));
+        }
+    }
+    query
 }
 
 /// Returns a JSON value for display: a string without its quotes, anything else as JSON.
@@ -148,21 +152,20 @@ fn visit_pages(
     visit: &mut dyn FnMut(Reply) -> Result<Option<String>, End>,
 ) -> Result<NodeColumn, End> {
     let mut column = NodeColumn::default();
-    let size = limit
-        .or((!online.json).then_some(MAX_PAGE))
-        .map(|size| size.to_string());
+    let size = match limit {
+        Some(limit) => Some(limit.to_string()),
+        None if online.json => None,
+        None => Some(MAX_PAGE.to_string()),
+    };
     let mut after = after.map(str::to_string);
+
     loop {
-        let query = query(
-            &[
-                filters,
-                &[("limit", size.as_deref()), ("after", after.as_deref())],
-            ]
-            .concat(),
-        );
+        let paging = [("limit", size.as_deref()), ("after", after.as_deref())];
+        let query = query(&[filters, &paging].concat());
         let Some(reply) = fetch(online, &Method::GET, &format!("{path}{query}"), "")? else {
             return Ok(column);
         };
+
         let reply = reply.widened();
         column.add_page(&reply.json);
         after = visit(reply)?;
@@ -172,7 +175,8 @@ fn visit_pages(
     }
 }
 
-/// Sends a request. With `--json` it prints the response body; otherwise it passes a successful response to `show`.
+/// Sends a request. With `--json` it prints the response body; otherwise it passes a successful
+/// response to `show`.
 pub(crate) fn request<T: Response>(
     online: &Online,
     method: Method,
@@ -180,7 +184,10 @@ pub(crate) fn request<T: Response>(
     body: &str,
     show: impl FnOnce(Answer<T>),
 ) -> CommandResult {
-    fetch(online, &method, path, body)?.map_or(Ok(()), |reply| reply.decode().map(show))
+    if let Some(reply) = fetch(online, &method, path, body)? {
+        show(reply.decode()?);
+    }
+    Ok(())
 }
 
 /// Like [`request`], for a change that says on which nodes it was made.
@@ -194,9 +201,10 @@ pub(crate) fn change<T: Response>(
     let Some(reply) = fetch(online, &method, path, body)? else {
         return Ok(());
     };
+
     let json = reply.json.clone();
     show(reply.widened().decode()?);
-    nodes::print_reach(&json);
+    nodes::print_affected_nodes(&json);
     Ok(())
 }
 
@@ -210,26 +218,29 @@ pub(crate) fn fetch(
     let (status, bytes) = match (&online.data, &online.store) {
         (Some(dir), _) => {
             let is_new = !UsersFile::new(dir).dir().exists();
-            offline(users_file(dir, path), method, path, body)
-                .inspect(|_| warn_if_unused(&UsersFile::new(dir), is_new))
+            let response = offline_request(users_file(dir, path)?, method, path, body)?;
+            warn_if_unused(&UsersFile::new(dir), is_new);
+            response
         }
-        (_, Some(url)) => offline(users_database(url), method, path, body),
-        _ => exchange(online, method, path, body, TIMEOUT),
-    }?;
+        (_, Some(url)) => offline_request(users_database(url)?, method, path, body)?,
+        _ => exchange(online, method, path, body, TIMEOUT)?,
+    };
+
     if online.json {
         output::write(&bytes);
     }
-    parse(status, &bytes).map(|reply| (!online.json).then_some(reply))
+    let reply = parse(status, &bytes)?;
+    Ok(if online.json { None } else { Some(reply) })
 }
 
 /// Sends a request that is one step of a command. With `--json` it prints only a failure.
 pub(crate) fn call(online: &Online, method: Method, path: &str, body: &str) -> Result<Reply, End> {
     let (status, bytes) = exchange(online, &method, path, body, TIMEOUT)?;
-    parse(status, &bytes).inspect_err(|_| {
-        if online.json {
-            output::write(&bytes)
-        }
-    })
+    let reply = parse(status, &bytes);
+    if reply.is_err() && online.json {
+        output::write(&bytes);
+    }
+    reply
 }
 
 /// Returns the body of a response that may have any size and take any time.
@@ -240,6 +251,7 @@ pub(crate) fn download(
 ) -> Result<impl Read + use<>, End> {
     let (head, mut body) = send(online, method, path, "", None, Ok)?.into_parts();
     if !head.status.is_success() {
+        // For this status, parsing returns the broker's error.
         parse(
             head.status.as_u16(),
             &body.read_to_vec().unwrap_or_default(),
@@ -259,11 +271,13 @@ fn parse(status: u16, bytes: &[u8]) -> Result<Reply, End> {
             Err(_) => format!("HTTP status {status}"),
         }));
     }
+
     if !json.is_object() {
         return Err(End::Unreachable(
             "the response is not JSON; --url must name the HTTP port of a broker".into(),
         ));
     }
+
     Ok(Reply {
         status,
         json,
@@ -282,7 +296,8 @@ fn users_database(url: &str) -> Result<UsersDatabase, End> {
     Ok(users)
 }
 
-/// Points out a mistyped path or a wrong working directory, which would leave the intended broker unchanged.
+/// Points out a mistyped path or a wrong working directory, which would leave the intended broker
+/// unchanged.
 fn warn_if_unused(users: &UsersFile, is_new: bool) {
     if let Ok(dir) = users.dir().canonicalize()
         && !users.is_used()
@@ -307,7 +322,9 @@ fn users_file(dir: &Path, path: &str) -> Result<UsersFile, End> {
         );
         return Err(End::Code(crate::server::CONFIGURATION));
     }
-    // Only adding a user may create the directory. For anything else, a missing one is a mistyped path.
+
+    // Only adding a user may create the directory. For anything else, a missing one is a mistyped
+    // path.
     if !path.ends_with("?exists=false") && !UsersFile::new(dir).dir().is_dir() {
         return Err(End::Refused(format!(
             "--data {}: there is no such directory",
@@ -317,14 +334,15 @@ fn users_file(dir: &Path, path: &str) -> Result<UsersFile, End> {
     Ok(UsersFile::new(dir))
 }
 
-fn offline(
-    users: Result<impl UserStore + 'static, End>,
+/// Runs the management API's own handler in this process. Returns the status and the body.
+fn offline_request(
+    users: impl UserStore + 'static,
     method: &Method,
     path: &str,
     body: &str,
 ) -> Result<(u16, Vec<u8>), End> {
-    let accounts = Accounts::open(users?, Policy::default(), drop)
-        .map_err(|error| End::Refused(error.text))?;
+    let accounts =
+        Accounts::open(users, Policy::default(), drop).map_err(|error| End::Refused(error.text))?;
     packhorse_http::offline_request(accounts, method.as_str(), path, body)
         .map_err(|error| End::Refused(error.to_string()))
 }
@@ -337,30 +355,43 @@ pub(crate) fn exchange(
     body: &str,
     timeout: Duration,
 ) -> Result<(u16, Vec<u8>), End> {
-    let (status, bytes) = send(
-        online,
-        method,
-        &online.scope.apply(path),
-        body,
-        Some(timeout),
-        |response| {
-            Ok((
-                response.status().as_u16(),
-                response.into_body().into_with_config().read_to_vec()?,
-            ))
-        },
-    )?;
+    let read = |response: http::Response<Body>| {
+        let status = response.status().as_u16();
+        let bytes = response.into_body().into_with_config().read_to_vec()?;
+        Ok((status, bytes))
+    };
+    let path = online.scope.apply(path);
+    let (status, bytes) = send(online, method, &path, body, Some(timeout), read)?;
+
     // A change that has missed a node has still been made on the others.
     if status >= 400
         && !online.json
         && let Ok(json) = serde_json::from_slice::<Value>(&bytes)
         && json["code"] == "cluster-incomplete"
     {
-        nodes::print_reach(&json);
+        nodes::print_affected_nodes(&json);
     }
     Ok((status, bytes))
 }
 
+fn agent(online: &Online, endpoint: &Endpoint, timeout: Option<Duration>) -> Result<Agent, End> {
+    // The API is on loopback or an internal network, which a proxy from the environment cannot
+    // reach.
+    let config = Agent::config_builder()
+        .proxy(None)
+        .max_redirects(0)
+        .http_status_as_error(false)
+        .timeout_global(timeout)
+        .timeout_connect(Some(TIMEOUT))
+        .build();
+
+    Ok(match online.tls.load(endpoint)? {
+        Some(tls) => tls.agent(config),
+        None => config.new_agent(),
+    })
+}
+
+/// Sends a request with the login, and passes the response to `read`.
 fn send<T>(
     online: &Online,
     method: &Method,
@@ -370,23 +401,10 @@ fn send<T>(
     read: impl FnOnce(http::Response<Body>) -> Result<T, ureq::Error>,
 ) -> Result<T, End> {
     let endpoint = Endpoint::http(&online.url)?;
-    let base = format!(
-        "{}://{endpoint}",
-        if endpoint.tls { "https" } else { "http" }
-    );
-    // The API is on loopback or an internal network, which a proxy from the environment cannot reach.
-    let config = Agent::config_builder()
-        .proxy(None)
-        .max_redirects(0)
-        .http_status_as_error(false);
-    let config = config
-        .timeout_global(timeout)
-        .timeout_connect(Some(TIMEOUT))
-        .build();
-    let agent = match online.tls.load(&endpoint)? {
-        Some(tls) => tls.agent(config),
-        None => config.new_agent(),
-    };
+    let scheme = if endpoint.tls { "https" } else { "http" };
+    let base = format!("{scheme}://{endpoint}");
+    let agent = agent(online, &endpoint, timeout)?;
+
     let unreachable = |error: ureq::Error| match error {
         ureq::Error::Protocol(_) if base.starts_with("http:") => End::Unreachable(format!(
             "no broker at {base}: the response is not HTTP; check the port in --url, or use https://"
@@ -398,17 +416,19 @@ fn send<T>(
         ),
         error => tls::unreachable(&base, "--url", &error.into_io()),
     };
+
     let send = |authorization: Option<&str>, method: &Method, path: &str, body: &str| {
-        let request = Request::builder()
+        let mut request = Request::builder()
             .method(method)
             .uri(format!("{base}{path}"))
             .header(header::CONTENT_TYPE, "application/json");
-        let request = authorization.into_iter().fold(request, |request, value| {
-            request.header(header::AUTHORIZATION, value)
-        });
+        if let Some(value) = authorization {
+            request = request.header(header::AUTHORIZATION, value);
+        }
         let request = request
             .body(body)
             .map_err(|error| End::Usage(format!("cannot build the request: {error}")))?;
+
         if body.is_empty() {
             agent.run(request.map(|_| ()))
         } else {
@@ -416,23 +436,17 @@ fn send<T>(
         }
         .map_err(unreachable)
     };
-    // Secrets cross a network unencrypted only if the broker asks for them, which takes auth.allow_plaintext.
-    let is_exposed = !endpoint.tls && !endpoint.is_loopback();
-    let response = match is_exposed
-        .then(|| send(None, &Method::GET, "/api/v1/status", ""))
-        .transpose()?
-    {
-        Some(probe)
-            if probe.status() == 401 && !probe.headers().contains_key(header::WWW_AUTHENTICATE) =>
-        {
-            probe
+
+    // Secrets cross a network unencrypted only if the broker asks for them, which takes
+    // auth.allow_plaintext.
+    if !endpoint.tls && !endpoint.is_loopback() {
+        let probe = send(None, &Method::GET, "/api/v1/status", "")?;
+        if probe.status() == 401 && !probe.headers().contains_key(header::WWW_AUTHENTICATE) {
+            return read(probe).map_err(unreachable);
         }
-        _ => send(
-            online.login.authorization(&endpoint).as_deref(),
-            method,
-            path,
-            body,
-        )?,
-    };
+    }
+
+    let authorization = online.login.authorization(&endpoint);
+    let response = send(authorization.as_deref(), method, path, body)?;
     read(response).map_err(unreachable)
 }

@@ -31,6 +31,7 @@ pub(crate) fn assignment(text: &str) -> Result<(String, String), &'static str> {
         .ok_or("must be NAME=VALUE")
 }
 
+/// Checks a translated configuration as the broker would.
 fn check(configuration: &str) -> Result<(), String> {
     let mut effective = Effective::defaults();
     let read = effective.file(Path::new("the result"), configuration);
@@ -55,12 +56,15 @@ impl Import {
         mode: u32,
     ) -> Result<[PathBuf; N], End> {
         let paths = files.map(|(name, _)| self.out.join(name));
-        if let Some(path) = paths.iter().find(|path| path.exists() && !self.force) {
+        if !self.force
+            && let Some(path) = paths.iter().find(|path| path.exists())
+        {
             return Err(End::Refused(format!(
                 "{} exists; choose another --out, or replace it with --force",
                 path.display()
             )));
         }
+
         for (path, (_, text)) in paths.iter().zip(files) {
             // An existing file would keep its mode. If it stays, the creation fails.
             drop(fs::remove_file(path));
@@ -84,26 +88,38 @@ impl Import {
 pub(crate) fn run(import: &Import) -> CommandResult {
     let content = input::read(&import.file, input::Limit::CONFIGURATION)?;
     if rabbitmq::is_json(&content) {
-        let rabbitmq::Translation {
-            definitions,
-            omissions,
-        } = from_rabbitmq(&import.file, &content)?;
-        let [path] = import.write([("definitions.toml", &definitions)], 0o600)?;
-        omissions
-            .iter()
-            .for_each(|omission| outln!("{}", escape(omission)));
-        outln!(
-            "wrote {}; left out or changed: {}",
-            path.display(),
-            omissions.len()
-        );
-        outln!("next: packhorse definitions import {}", path.display());
-        return Ok(());
+        import_rabbitmq(import, &content)
+    } else {
+        import_activemq(import, &content)
     }
+}
+
+fn import_rabbitmq(import: &Import, content: &[u8]) -> CommandResult {
+    let rabbitmq::Translation {
+        definitions,
+        omissions,
+    } = from_rabbitmq(&import.file, content)?;
+    // Only the owner may read the file, because it can hold password hashes.
+    let [path] = import.write([("definitions.toml", &definitions)], 0o600)?;
+
+    for omission in &omissions {
+        outln!("{}", escape(omission));
+    }
+    outln!(
+        "wrote {}; left out or changed: {}",
+        path.display(),
+        omissions.len()
+    );
+    outln!("next: packhorse definitions import {}", path.display());
+    Ok(())
+}
+
+fn import_activemq(import: &Import, content: &[u8]) -> CommandResult {
     let properties = import.define.iter().cloned().collect();
     let translation =
-        translate(&content, &properties, &check).map_err(|why| refused(&import.file, &why))?;
+        translate(content, &properties, &check).map_err(|why| refused(&import.file, &why))?;
     check(&translation.configuration).map_err(|why| refused(&import.file, &why))?;
+
     let paths = import.write(
         [
             ("packhorse.toml", &translation.configuration),
@@ -111,9 +127,11 @@ pub(crate) fn run(import: &Import) -> CommandResult {
         ],
         0o666,
     )?;
+
     for Omission { line, what, reason } in &translation.omissions {
         outln!("line {line}: {}: {}", escape(what), escape(reason));
     }
+
     let [configuration, definitions] = paths.each_ref().map(|path| path.display());
     outln!(
         "wrote {configuration} and {definitions}; not translated: {}",

@@ -1,4 +1,5 @@
-//! Files that commands read. The name `-` stands for standard input. Whatever is read whole has a [`Limit`].
+//! Files that commands read. The name `-` stands for standard input. Whatever is read whole has a
+//! [`Limit`].
 
 use crate::End;
 use std::fs::File;
@@ -140,7 +141,8 @@ fn decode_utf16(bytes: &[u8]) -> io::Result<String> {
         .map_err(io::Error::other)
 }
 
-/// Opens lines of text as UTF-8, so that they can be read more than once. A pipe is copied to a temporary file.
+/// Opens lines of text as UTF-8, so that they can be read more than once. A pipe is copied to a
+/// temporary file.
 pub(crate) fn open_text(path: &Path) -> io::Result<File> {
     let mut source = source(path)?;
     let mut start = Vec::new();
@@ -167,12 +169,11 @@ fn temporary_copy(mut source: impl BufRead) -> io::Result<File> {
 
     let mut copy = io::BufWriter::new(tempfile::tempfile().map_err(failed)?);
     let mut line = Vec::new();
-    while source
-        .by_ref()
-        .take(Limit::LINE.bytes + 1)
-        .read_until(b'\n', &mut line)?
-        > 0
-    {
+    loop {
+        let mut limited = source.by_ref().take(Limit::LINE.bytes + 1);
+        if limited.read_until(b'\n', &mut line)? == 0 {
+            break;
+        }
         if line.len() as u64 > Limit::LINE.bytes {
             return Err(Limit::LINE.exceeded("more"));
         }

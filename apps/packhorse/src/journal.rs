@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 
 /// The exit code for damage, as for `serve`.
 pub(crate) const DAMAGED: u8 = 65;
+/// The exit code for a directory that a broker has locked, as for `serve`.
+const IN_USE: u8 = 66;
 
 #[derive(Subcommand)]
 pub(crate) enum Verb {
@@ -80,6 +82,7 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
             dir.display()
         )));
     }
+
     let result =
         StoppedStore::open(&dir)
             .map_err(CopyError::from)
@@ -88,64 +91,63 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
                 Verb::Dump { queue, .. } => Ok(dump::run(&mut store, queue.as_deref(), json)?),
                 Verb::Salvage { to, .. } => salvage(&mut store, &expand(to), json),
             });
-    let (code, text) = match result {
-        Ok(end) => return end,
-        Err(CopyError::Journal(OpenError::InUse { dir })) => {
-            (66, format!("{dir} is in use; stop its broker first"))
-        }
-        Err(CopyError::Journal(OpenError::InUseBy { dir, pid })) => (
-            66,
+
+    result.unwrap_or_else(|error| Err(report_failure(error, &dir)))
+}
+
+/// Prints why the store in `dir` could not be read or copied, and chooses the exit code.
+fn report_failure(error: CopyError, dir: &Path) -> End {
+    let CopyError::Journal(cause) = &error else {
+        return fail(1, &error.to_string());
+    };
+
+    let (code, text) = match cause {
+        OpenError::InUse { dir } => (IN_USE, format!("{dir} is in use; stop its broker first")),
+        OpenError::InUseBy { dir, pid } => (
+            IN_USE,
             format!("{dir} is in use by process {pid}; stop its broker first"),
         ),
-        Err(CopyError::Journal(OpenError::OtherFormat { file, .. }))
-            if !dir.join(&file).exists() =>
-        {
-            (
-                DAMAGED,
-                format!(
-                    "{} holds no Packhorse store; name the data directory of a broker",
-                    dir.display()
-                ),
-            )
-        }
-        Err(CopyError::Journal(OpenError::OtherFormat { file, found, known })) => (
+        OpenError::OtherFormat { file, .. } if !dir.join(file).exists() => (
+            DAMAGED,
+            format!(
+                "{} holds no Packhorse store; name the data directory of a broker",
+                dir.display()
+            ),
+        ),
+        OpenError::OtherFormat { file, found, known } => (
             DAMAGED,
             format!(
                 "in {}: {file} holds {found}, but this version supports {known}",
                 dir.display()
             ),
         ),
-        Err(ref error @ CopyError::Journal(ref cause)) => (cause.exit_code(), error.to_string()),
-        Err(error) => (1, error.to_string()),
+        _ => (cause.exit_code(), error.to_string()),
     };
-    Err(fail(code, &text))
+    fail(code, &text)
 }
 
+/// Checks the store. The outer error means that the check could not run, and the inner one that it
+/// found damage.
 fn verify(store: &mut StoppedStore, dir: &Path, json: bool) -> Result<CommandResult, CopyError> {
     let findings = store.verify(&mut progress())?;
-    report::print(
-        &findings,
-        if findings.is_damaged() {
-            "still intact"
-        } else {
-            "no damage"
-        },
-        json,
-    );
+    if !findings.is_damaged() {
+        report::print(&findings, "no damage", json);
+        return Ok(Ok(()));
+    }
+
+    report::print(&findings, "still intact", json);
+
     let dir = dir.display();
     let advice = format!(
         "{dir} is damaged; restore a backup, or run `packhorse journal salvage {dir} --to NEW_DIR`"
     );
-    Ok(if findings.is_damaged() {
-        Err(fail(DAMAGED, &advice))
-    } else {
-        Ok(())
-    })
+    Ok(Err(fail(DAMAGED, &advice)))
 }
 
 fn salvage(store: &mut StoppedStore, to: &Path, json: bool) -> Result<CommandResult, CopyError> {
     let findings = store.salvage(to, uuid::Uuid::new_v4().as_u64_pair().0, &mut progress())?;
     report::print(&findings, "salvaged", json);
+
     let advice = format!(
         "not everything was saved; to accept that, run `packhorse serve --data {}`",
         to.display()

@@ -49,11 +49,11 @@ use cli::{Cli, Queue, Tx, Verb};
 use packhorse_api::clients::{ConnectionPage, LinkPage, SessionPage};
 use std::process::ExitCode;
 
-/// Under churn its memory does not creep, unlike the C library's.
+/// Unlike the C library's allocator, mimalloc does not grow steadily under allocation churn.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The version as people are told.
+/// The version that commands print.
 #[cfg(not(feature = "planted"))]
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 #[cfg(feature = "planted")]
@@ -70,15 +70,15 @@ type CommandResult = Result<(), End>;
 enum End {
     /// 0: the reader of the output has closed its pipe.
     PipeClosed,
-    /// 1: the broker, or a check, said no.
+    /// 1: the broker refused the request, or a check failed.
     Refused(String),
-    /// 2: the command line makes no sense.
+    /// 2: the command line is invalid.
     Usage(String),
-    /// 3: no broker there.
+    /// 3: the broker is unreachable.
     Unreachable(String),
     /// 64: a setting is wrong.
     Misconfigured(packhorse_runtime::Mistake),
-    /// As `serve` ends.
+    /// This exit code. Any error has already been printed.
     Code(u8),
 }
 
@@ -89,15 +89,16 @@ fn main() -> ExitCode {
         }
         Err(error) => print_usage(&error),
     };
+
     if let Some(error) = output::failure() {
         errln!("packhorse: cannot write to standard output: {error}");
     }
     match end {
         Ok(()) | Err(End::PipeClosed) if output::failure().is_some() => ExitCode::FAILURE,
         Ok(()) | Err(End::PipeClosed) => ExitCode::SUCCESS,
-        Err(End::Refused(why)) => told(1, &why),
-        Err(End::Usage(why)) => told(2, &why),
-        Err(End::Unreachable(why)) => told(3, &why),
+        Err(End::Refused(why)) => exit_with(1, &why),
+        Err(End::Usage(why)) => exit_with(2, &why),
+        Err(End::Unreachable(why)) => exit_with(3, &why),
         Err(End::Misconfigured(mistake)) => {
             errln!("packhorse: {mistake}");
             ExitCode::from(server::CONFIGURATION)
@@ -116,7 +117,8 @@ fn parse() -> Result<(Cli, ArgMatches), clap::Error> {
 
 /// Prints the help, the version or an error in the arguments.
 fn print_usage(error: &clap::Error) -> CommandResult {
-    // A key that is given in place of its file looks like an unknown flag, which the error would quote.
+    // A key that is given in place of its file looks like an unknown flag, which the error would
+    // quote.
     if error.to_string().contains("-----BEGIN") {
         return Err(End::Usage(
             "an argument contains PEM data; give the path of a file".into(),
@@ -139,7 +141,7 @@ fn fail(code: u8, text: &str) -> End {
     End::Code(code)
 }
 
-fn told(code: u8, why: &str) -> ExitCode {
+fn exit_with(code: u8, why: &str) -> ExitCode {
     errln!("packhorse: {}", output::escape(&endpoint::redact(why)));
     ExitCode::from(code)
 }
@@ -168,7 +170,7 @@ fn run(verb: Verb) -> CommandResult {
             online,
         }) => online::queue_delete(
             &name,
-            &online::forced(force, reason.as_deref(), who),
+            &online::audit_query(force, reason.as_deref(), who),
             &online,
         ),
         Verb::Queue(Queue::Purge {
@@ -179,7 +181,7 @@ fn run(verb: Verb) -> CommandResult {
             online,
         }) => online::queue_purge(
             &name,
-            &online::forced(force, reason.as_deref(), who),
+            &online::audit_query(force, reason.as_deref(), who),
             &online,
         ),
         Verb::Queue(Queue::Messages(verb)) => messages::run_queue(verb),

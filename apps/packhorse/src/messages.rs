@@ -165,10 +165,10 @@ fn not_empty(text: &str) -> Result<String, &'static str> {
 pub(crate) fn run_queue(verb: QueueVerb) -> CommandResult {
     match verb {
         QueueVerb::Explain(queue) => {
-            fetch(&queue.online, &Method::GET, &queue.path("explain"), "")?
-                .map_or(Ok(()), |reply| {
-                    reply.widened().decode().map(browse::print_explanation)
-                })
+            if let Some(reply) = fetch(&queue.online, &Method::GET, &queue.path("explain"), "")? {
+                browse::print_explanation(reply.widened().decode()?);
+            }
+            Ok(())
         }
         QueueVerb::Browse(browse) => browse.run(),
         QueueVerb::Search { mut browse, text } => {
@@ -240,7 +240,7 @@ impl Queue {
     }
 
     fn change(&self, action: &str, done: &str) -> CommandResult {
-        nodes::Scope::require_support(&self.online)?;
+        nodes::require_scope_support(&self.online)?;
         change(
             &self.online,
             Method::POST,
@@ -257,31 +257,21 @@ impl Message {
         let is_plain = self.message.parse::<u64>().is_ok()
             || self.message.starts_with("id=")
             || split_id(&self.message).is_some();
-        self.queue.path(&format!(
-            "messages/{}{}",
-            if is_plain { "" } else { "id=" },
-            encode(&self.message)
-        ))
+        let prefix = if is_plain { "" } else { "id=" };
+        let id = encode(&self.message);
+        self.queue.path(&format!("messages/{prefix}{id}"))
     }
 }
 
 impl Filter {
     fn parameters(&self) -> [(&'static str, Option<&str>); 5] {
-        let Filter {
-            state,
-            selector,
-            search,
-            reason,
-            origin,
-        } = self;
         [
-            ("state", state),
-            ("selector", selector),
-            ("search", search),
-            ("reason", reason),
-            ("origin", origin),
+            ("state", self.state.as_deref()),
+            ("selector", self.selector.as_deref()),
+            ("search", self.search.as_deref()),
+            ("reason", self.reason.as_deref()),
+            ("origin", self.origin.as_deref()),
         ]
-        .map(|(name, value)| (name, value.as_deref()))
     }
 }
 
@@ -311,12 +301,15 @@ impl Bulk {
             limit: self.limit,
             all,
         };
+
         let online = &self.queue.online;
         let path = self.queue.path(&format!("messages/{action}"));
         let reply = operation::begin(online, Method::POST, &path, &body(&arguments))?;
         if reply.json[CLUSTER].is_object() {
-            return nodes::conclude(online, reply.json, !self.no_wait);
+            return nodes::conclude_cluster(online, reply.json, !self.no_wait);
         }
+
+        // Only the first response names the node, so it is carried over to the last one.
         let node = reply.json.get(NODE).cloned();
         let mut operation = reply.decode()?;
         if !self.no_wait {

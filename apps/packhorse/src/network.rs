@@ -8,7 +8,7 @@ mod removal;
 use crate::CommandResult;
 use crate::cli::Online;
 use crate::http::get_node_pages;
-
+use crate::table::Row;
 use clap::Args;
 use packhorse_api::Page;
 use packhorse_api::network::Progress;
@@ -54,10 +54,13 @@ impl Paging {
             self.limit,
             self.after.as_deref(),
             |page: P| {
-                rows.extend(page.into_items().iter().map(|item| (row(item), None)));
+                rows.extend(page.into_items().iter().map(|item| Row::new(row(item))));
             },
         )?;
-        nodes.table(headings, rows).print_unless_json(&self.online)
+        nodes
+            .table(headings, rows)
+            .print_unless_json(self.online.json);
+        Ok(())
     }
 }
 
@@ -67,32 +70,20 @@ fn progress_headings(first: &[&'static str]) -> Vec<&'static str> {
 }
 
 /// Appends the cells of [`PROGRESS`].
-fn with_progress(first: Vec<String>, progress: &Progress) -> Vec<String> {
-    let Progress {
-        state,
-        backlog,
-        moving,
-        confirmed_total,
-        received_total,
-        reason,
-        ..
-    } = progress;
-    let last = progress
+fn with_progress(mut row: Vec<String>, progress: &Progress) -> Vec<String> {
+    let last_progress = progress
         .last_progress_ms
         .map(|ms| format!("{} ago", crate::tx::age(ms)));
-    [
-        first,
-        cells![
-            state,
-            backlog,
-            moving,
-            confirmed_total,
-            received_total,
-            last,
-            reason
-        ],
-    ]
-    .concat()
+    row.extend(cells![
+        progress.state,
+        progress.backlog,
+        progress.moving,
+        progress.confirmed_total,
+        progress.received_total,
+        last_progress,
+        progress.reason
+    ]);
+    row
 }
 
 #[expect(

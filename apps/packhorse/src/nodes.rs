@@ -1,20 +1,21 @@
 //! The flags `--node` and `--cluster`, and how commands show the nodes of a cluster.
 
 use crate::cli::Online;
-use crate::http::{Answer, encode, text};
+use crate::http::{Answer, Method, call, encode, text};
 use crate::operation::{self, Meter, count};
 use crate::output::escape;
-use crate::table::{Table, entries};
+use crate::table::{Row, Table, entries};
 use crate::{CommandResult, End};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use packhorse_api::nodes::{CLUSTER, NODE, NODES, NodePart, by_node, items, parts};
 use packhorse_api::operations::OperationState;
 use serde_json::Value;
 
-const ONE: &str = "on_node";
-const ALL: &str = "on_cluster";
+const NODE_FLAG_ID: &str = "on_node";
+const CLUSTER_FLAG_ID: &str = "on_cluster";
 
-/// The nodes that a command is for. A command offers the flags by adding [`node_flag`] or [`flags`].
+/// The nodes that a command is for. A command offers the flags by adding [`node_flag`] or
+/// [`flags`].
 #[derive(Clone, Default)]
 pub(crate) struct Scope {
     node: Option<String>,
@@ -22,7 +23,7 @@ pub(crate) struct Scope {
 }
 
 pub(crate) fn node_flag() -> Arg {
-    Arg::new(ONE)
+    Arg::new(NODE_FLAG_ID)
         .long("node")
         .value_name("NODE")
         .help("Only on this node of the cluster")
@@ -32,25 +33,26 @@ pub(crate) fn flags() -> [Arg; 2] {
     let help = "Act on every node of the cluster instead of one, and fail if any is missed";
     [
         node_flag(),
-        Arg::new(ALL)
+        Arg::new(CLUSTER_FLAG_ID)
             .long("cluster")
             .action(ArgAction::SetTrue)
-            .conflicts_with(ONE)
+            .conflicts_with(NODE_FLAG_ID)
             .help(help),
     ]
 }
 
 impl FromArgMatches for Scope {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Scope, clap::Error> {
-        let node = matches.try_get_one(ONE).ok().flatten().cloned();
+        let node = matches.try_get_one(NODE_FLAG_ID).ok().flatten().cloned();
         Ok(Scope {
             node,
-            is_cluster: matches!(matches.try_get_one(ALL), Ok(Some(&true))),
+            is_cluster: matches!(matches.try_get_one(CLUSTER_FLAG_ID), Ok(Some(&true))),
         })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        Scope::from_arg_matches(matches).map(|scope| *self = scope)
+        *self = Scope::from_arg_matches(matches)?;
+        Ok(())
     }
 }
 
@@ -76,22 +78,27 @@ impl Scope {
         }
     }
 
-    /// Fails if a broker of an older version would ignore the flags and act on itself.
-    pub(crate) fn require_support(online: &Online) -> CommandResult {
-        if online.scope.node.is_some() || online.scope.is_cluster {
-            let plain = Online {
-                scope: Scope::default(),
-                ..online.clone()
-            };
-            crate::http::call(
-                &plain,
-                crate::http::Method::GET,
-                "/api/v1/queues?limit=1&cluster=false",
-                "",
-            )?;
-        }
-        Ok(())
+    /// Returns whether either flag was given.
+    pub(crate) fn is_given(&self) -> bool {
+        self.node.is_some() || self.is_cluster
     }
+}
+
+/// Fails if a broker of an older version would ignore `--node` and `--cluster`, and act on itself.
+pub(crate) fn require_scope_support(online: &Online) -> CommandResult {
+    if online.scope.is_given() {
+        let plain = Online {
+            scope: Scope::default(),
+            ..online.clone()
+        };
+        call(
+            &plain,
+            Method::GET,
+            "/api/v1/queues?limit=1&cluster=false",
+            "",
+        )?;
+    }
+    Ok(())
 }
 
 /// The last column of a list in a cluster: the node of each item, or each node's share of it.
@@ -99,6 +106,7 @@ impl Scope {
 pub(crate) struct NodeColumn {
     heading: Option<&'static str>,
     cells: Vec<String>,
+    /// The nodes that did not answer and have been warned about.
     unknown: Vec<String>,
 }
 
@@ -108,9 +116,10 @@ impl NodeColumn {
         for node in parts(page).iter().filter(|node| node.is_unknown()) {
             if !self.unknown.iter().any(|name| name == node.name) {
                 self.unknown.push(node.name.into());
-                warn(node);
+                warn_unknown(node);
             }
         }
+
         for (list, value) in entries(page) {
             for item in items(value).iter().filter(|item| item.is_object()) {
                 let (heading, cell) = match list.as_str() {
@@ -119,41 +128,41 @@ impl NodeColumn {
                     "subscriptions" => ("MESSAGES BY NODE", by_node(item, "messages")),
                     _ => ("NODE", item[NODE].as_str().unwrap_or_default().into()),
                 };
-                self.heading = self.heading.or((!cell.is_empty()).then_some(heading));
+                if self.heading.is_none() && !cell.is_empty() {
+                    self.heading = Some(heading);
+                }
                 self.cells.push(cell);
             }
         }
     }
 
-    /// Returns the table with this column, as [`Table::blocked_first`] does. A sum that lacks a node ends in `+?`.
-    pub(crate) fn table(
-        self,
-        header: &[&str],
-        mut rows: Vec<(Vec<String>, Option<String>)>,
-    ) -> Table {
-        let heading = self.heading.filter(|heading| !header.contains(heading));
-        for ((row, _), cell) in rows
-            .iter_mut()
-            .zip(self.cells)
-            .filter(|_| heading.is_some())
-        {
-            for (value, title) in row
-                .iter_mut()
-                .zip(header)
-                .skip(1)
-                .filter(|_| cell.contains("=unknown"))
-            {
-                if value.parse::<u64>().is_ok() && !["NAME", "CLIENT ID"].contains(title) {
-                    *value += "+?";
-                }
+    /// Returns the table with this column, as [`Table::blocked_first`] does. A sum that lacks a
+    /// node ends in `+?`.
+    pub(crate) fn table(self, header: &[&str], mut rows: Vec<Row>) -> Table {
+        let Some(heading) = self.heading.filter(|heading| !header.contains(heading)) else {
+            return Table::blocked_first(header, rows);
+        };
+
+        for (row, cell) in rows.iter_mut().zip(self.cells) {
+            if cell.contains("=unknown") {
+                mark_sums_incomplete(header, &mut row.cells);
             }
-            row.push(cell);
+            row.cells.push(cell);
         }
-        Table::blocked_first(&[header, heading.as_slice()].concat(), rows)
+        Table::blocked_first(&[header, &[heading]].concat(), rows)
     }
 }
 
-fn warn(node: &NodePart<'_>) {
+/// Appends `+?` to the numbers of a row. Names, as in the first column, may only look like numbers.
+fn mark_sums_incomplete(header: &[&str], cells: &mut [String]) {
+    for (value, title) in cells.iter_mut().zip(header).skip(1) {
+        if value.parse::<u64>().is_ok() && !["NAME", "CLIENT ID"].contains(title) {
+            *value += "+?";
+        }
+    }
+}
+
+fn warn_unknown(node: &NodePart<'_>) {
     errln!(
         "packhorse: warning: the part of node {} is unknown: {}",
         escape(node.name),
@@ -161,12 +170,14 @@ fn warn(node: &NodePart<'_>) {
     );
 }
 
-/// Prints a row for each node, and for a status their sum. `paths` name the statistics; by default, all that a node has.
-pub(crate) fn print_figures(json: &Value, paths: &[&str]) {
+/// Prints a row for each node, and for a status their sum. `paths` name the statistics; by default,
+/// all that a node has.
+pub(crate) fn print_statistics(json: &Value, paths: &[&str]) {
     let nodes = parts(json);
     let Some(first) = nodes.iter().find(|node| node.outcome == "ok") else {
         return;
     };
+
     let all = entries(first.json)
         .map(|(field, _)| field.as_str())
         .filter(|field| ![NODE, "outcome"].contains(field));
@@ -175,30 +186,36 @@ pub(crate) fn print_figures(json: &Value, paths: &[&str]) {
     } else {
         paths.into()
     };
+
     let title = |path: &&str| path.rsplit('/').next().unwrap_or_default().to_uppercase();
     let titles = Vec::from_iter([NODE].iter().chain(&paths).map(title));
     let mut table = Table::new(&Vec::from_iter(titles.iter().map(String::as_str)));
     for node in &nodes {
-        table.row(Vec::from_iter(
-            [node.name.into()]
-                .into_iter()
-                .chain(paths.iter().map(|path| node.figure(path))),
-        ));
+        let mut row = vec![node.name.to_string()];
+        row.extend(paths.iter().map(|path| node.figure(path)));
+        table.row(row);
     }
+
     let sums = NodePart {
         json: &json[CLUSTER],
         ..*first
     };
     if sums.json["totals"].is_object() {
-        let sums = paths.iter().map(|path| partial(json, sums.figure(path)));
-        table.row(Vec::from_iter(["(all)".into()].into_iter().chain(sums)));
+        let mut row = vec!["(all)".to_string()];
+        for path in &paths {
+            row.push(mark_if_incomplete(json, sums.figure(path)));
+        }
+        table.row(row);
     }
+
     outln!("");
     table.print();
-    nodes.iter().filter(|node| node.is_unknown()).for_each(warn);
+    for node in nodes.iter().filter(|node| node.is_unknown()) {
+        warn_unknown(node);
+    }
 }
 
-fn partial(json: &Value, sum: String) -> String {
+fn mark_if_incomplete(json: &Value, sum: String) -> String {
     if json[CLUSTER]["complete"] == false && sum.parse::<u64>().is_ok() {
         sum + "+?"
     } else {
@@ -208,8 +225,13 @@ fn partial(json: &Value, sum: String) -> String {
 
 /// Returns a field for display: the sum over the cluster if there is one.
 pub(crate) fn field_text(json: &Value, field: &str) -> Option<String> {
-    let sum = json[CLUSTER].get(field).map(|sum| partial(json, text(sum)));
-    sum.or_else(|| (!json[field].is_null()).then(|| text(&json[field])))
+    if let Some(sum) = json[CLUSTER].get(field) {
+        return Some(mark_if_incomplete(json, text(sum)));
+    }
+    match &json[field] {
+        Value::Null => None,
+        value => Some(text(value)),
+    }
 }
 
 /// Prints the statistics of all nodes, and the alarms of the others.
@@ -223,7 +245,8 @@ pub(crate) fn print_status(status: &Value) {
         "totals/bytes",
         "transactions/in_doubt",
     ];
-    print_figures(status, &paths);
+    print_statistics(status, &paths);
+
     for node in parts(status).iter().skip(1) {
         for alarm in items(&node.json["alarms"]) {
             outln!(
@@ -244,61 +267,48 @@ pub(crate) fn print_status(status: &Value) {
 }
 
 /// Says on which nodes a change was made.
-pub(crate) fn print_reach(json: &Value) {
+pub(crate) fn print_affected_nodes(json: &Value) {
     let nodes = parts(json);
-    if let Some(node) = json[NODE].as_str().filter(|_| nodes.is_empty()) {
+    if nodes.is_empty()
+        && let Some(node) = json[NODE].as_str()
+    {
         outln!("on node {} only; --cluster acts on all nodes", escape(node));
     }
-    for NodePart {
-        name,
-        outcome,
-        json,
-        ..
-    } in nodes
-    {
-        let result = &json["result"];
-        let mut line = match outcome {
+
+    for node in nodes {
+        let result = &node.json["result"];
+        let mut line = match node.outcome {
             "ok" => "done".into(),
             "absent" => "nothing to do".into(),
             "running" => format!("operation {} is running", text(&result["id"])),
             other => escape(other).into_owned(),
         };
-        line.extend(
-            result["messages"]
-                .as_u64()
-                .map(|messages| format!(", {}", count(messages))),
-        );
-        line.extend(
-            result["skipped"]
-                .as_u64()
-                .filter(|n| *n > 0)
-                .map(|skipped| format!(", {skipped} skipped")),
-        );
-        line.extend(
-            result["detail"]
-                .as_str()
-                .map(|detail| format!(": {}", escape(detail))),
-        );
-        outln!("node {}: {line}", escape(name));
+        if let Some(messages) = result["messages"].as_u64() {
+            line += &format!(", {}", count(messages));
+        }
+        if let Some(skipped @ 1..) = result["skipped"].as_u64() {
+            line += &format!(", {skipped} skipped");
+        }
+        if let Some(detail) = result["detail"].as_str() {
+            line += &format!(": {}", escape(detail));
+        }
+        outln!("node {}: {line}", escape(node.name));
     }
 }
 
 /// Follows the operations that `--cluster` has started, and prints each node's result.
-pub(crate) fn conclude(online: &Online, mut json: Value, waits: bool) -> CommandResult {
+pub(crate) fn conclude_cluster(online: &Online, mut json: Value, waits: bool) -> CommandResult {
     let silent = Online {
         json: false,
         ..online.clone()
     };
-    let shown = json[NODE].clone();
+    let top_level_node = json[NODE].clone();
     let mut cluster = json[CLUSTER].take();
     let mut failed = Vec::new();
     let mut messages = 0;
-    for entry in cluster
-        .get_mut(NODES)
-        .and_then(Value::as_array_mut)
-        .into_iter()
-        .flatten()
-    {
+
+    let nodes = cluster.get_mut(NODES).and_then(Value::as_array_mut);
+    for entry in nodes.into_iter().flatten() {
         if waits && entry["outcome"] == "running" {
             let started = Answer {
                 status: 202,
@@ -307,34 +317,37 @@ pub(crate) fn conclude(online: &Online, mut json: Value, waits: bool) -> Command
             }
             .decode()?;
             let (outcome, result) = match operation::follow(&silent, started, &mut Meter::new()) {
-                Ok(ended) => (
-                    if ended.state == OperationState::Done {
-                        "ok"
-                    } else {
-                        "failed"
-                    },
-                    ended.json,
-                ),
+                Ok(ended) if ended.state == OperationState::Done => ("ok", ended.json),
+                Ok(ended) => ("failed", ended.json),
                 Err(_) => ("unknown", Value::Null),
             };
-            failed.extend((outcome != "ok").then(|| text(&entry[NODE])));
-            if entry[NODE] == shown {
-                entries(&result).for_each(|(field, value)| json[field] = value.clone());
+
+            if outcome != "ok" {
+                failed.push(text(&entry[NODE]));
+            }
+            // The top level of the response repeats the result of one node.
+            if entry[NODE] == top_level_node {
+                for (field, value) in entries(&result) {
+                    json[field] = value.clone();
+                }
             }
             entry["outcome"] = outcome.into();
             entry["result"] = result;
         }
         messages += entry["result"]["messages"].as_u64().unwrap_or(0);
     }
+
     cluster["messages"] = messages.into();
     cluster["complete"] = failed.is_empty().into();
     json[CLUSTER] = cluster;
+
     if online.json {
         outln!("{json}");
     } else {
-        print_reach(&json);
+        print_affected_nodes(&json);
         outln!("{} in total", count(messages));
     }
+
     if failed.is_empty() {
         Ok(())
     } else {

@@ -15,96 +15,101 @@ use packhorse_model::SortedSet;
 use serde_json::Value;
 
 pub(crate) fn status(online: &Online) -> CommandResult {
-    get(online, "/api/v1/status", |status: Answer<Status>| {
-        let mut table = Table::new(&["STATUS", &verdict(&status)]);
-        for cause in &status.blocked {
-            let producers = blocked_producers(cause.producers);
-            let full = cause.address.as_deref().unwrap_or("the data disk");
-            let ids = cause.connections.join(", ");
-            table.row(cells![
-                "BLOCKED",
-                format!("{producers} because {full} is full (connections: {ids})")
-            ]);
-        }
-        // Each row has the name of its field.
-        macro_rules! rows {
+    get(online, "/api/v1/status", print_status)
+}
+
+fn print_status(answer: Answer<Status>) {
+    let status = &answer.body;
+    let mut table = Table::new(&["STATUS", &verdict(&answer)]);
+    for cause in &status.blocked {
+        let producers = blocked_producers(cause.producers);
+        let full = cause.address.as_deref().unwrap_or("the data disk");
+        let ids = cause.connections.join(", ");
+        table.row(cells![
+            "BLOCKED",
+            format!("{producers} because {full} is full (connections: {ids})")
+        ]);
+    }
+
+    // Each row has the name of its field.
+    macro_rules! rows {
             ($object:expr, $($field:ident),+) => {
                 $(table.row(cells![stringify!($field), $object.$field.to_string()]);)+
             };
         }
-        rows!(status, version, name);
-        table.row(cells![
-            field!(Status.broker_id),
-            status.broker_id.as_deref().unwrap_or("null")
-        ]);
-        rows!(
-            status,
-            state,
-            uptime_ms,
-            shards,
-            connections,
-            sessions,
-            links,
-            queues
-        );
-        rows!(status.totals, ready, scheduled, acquired, depth, bytes);
-        rows!(
-            status.totals,
-            enqueued_total,
-            acknowledged_total,
-            dead_lettered_total,
-            expired_total
-        );
-        for (reason, count) in status.discarded.iter().filter(|(_, count)| **count != 0) {
-            table.row(cells![format!("discarded.{reason}"), count]);
+    rows!(status, version, name);
+    table.row(cells![
+        field!(Status.broker_id),
+        status.broker_id.as_deref().unwrap_or("null")
+    ]);
+    rows!(
+        status,
+        state,
+        uptime_ms,
+        shards,
+        connections,
+        sessions,
+        links,
+        queues
+    );
+    rows!(status.totals, ready, scheduled, acquired, depth, bytes);
+    rows!(
+        status.totals,
+        enqueued_total,
+        acknowledged_total,
+        dead_lettered_total,
+        expired_total
+    );
+    for (reason, count) in status.discarded.iter().filter(|(_, count)| **count != 0) {
+        table.row(cells![format!("discarded.{reason}"), count]);
+    }
+    rows!(status, memory_bytes);
+
+    for part in [
+        field!(Status.transactions),
+        field!(Status.store),
+        field!(Status.disk),
+        field!(Status.compaction),
+        field!(Status.scrub),
+        field!(Status.database),
+        field!(Status.redundancy),
+    ] {
+        for (name, value) in entries(&answer.json[part]).filter(|(_, value)| !value.is_null()) {
+            table.row([format!("{part}.{name}"), text(value)]);
         }
-        rows!(status, memory_bytes);
-        for part in [
-            field!(Status.transactions),
-            field!(Status.store),
-            field!(Status.disk),
-            field!(Status.compaction),
-            field!(Status.scrub),
-            field!(Status.database),
-            field!(Status.redundancy),
-        ] {
-            for (name, value) in entries(&status.json[part]).filter(|(_, value)| !value.is_null()) {
-                table.row([format!("{part}.{name}"), text(value)]);
-            }
-        }
-        for alarm in &status.alarms {
-            table.row(cells![format!("ALARM {}", alarm.code), alarm.text]);
-        }
-        table.print();
-        nodes::print_status(&status.json);
-    })
+    }
+
+    for alarm in &status.alarms {
+        table.row(cells![format!("ALARM {}", alarm.code), alarm.text]);
+    }
+    table.print();
+    nodes::print_status(&answer.json);
 }
 
 /// Says in one line whether the broker, or any node of its cluster, needs an operator.
 fn verdict(status: &Answer<Status>) -> String {
     let nodes = parts(&status.json);
     let mut concerns = Vec::new();
-    let all = Vec::from_iter(
-        [&status.json]
-            .into_iter()
-            .chain(nodes.iter().skip(1).map(|node| node.json)),
-    );
+    // The first part is this node, whose alarms are at the top level.
+    let mut all = vec![&status.json];
+    all.extend(nodes.iter().skip(1).map(|node| node.json));
     let listed = |list: &'static str| all.iter().flat_map(move |node| items(&node[list]));
+
     if !matches!(status.state, BrokerState::Ready | BrokerState::Standby) {
         concerns.push(status.state.to_string());
     }
     let blocked = listed("blocked")
         .filter_map(|cause| cause["producers"].as_u64())
         .sum();
-    concerns.extend((blocked > 0).then(|| blocked_producers(blocked)));
-    concerns.extend(
-        nodes
-            .iter()
-            .filter(|node| node.is_unknown())
-            .map(|node| format!("node {} unknown", node.name)),
-    );
+    if blocked > 0 {
+        concerns.push(blocked_producers(blocked));
+    }
+    for node in nodes.iter().filter(|node| node.is_unknown()) {
+        concerns.push(format!("node {} unknown", node.name));
+    }
     let codes = SortedSet::from_iter(listed("alarms").filter_map(|alarm| alarm["code"].as_str()));
     concerns.extend(codes.iter().map(|code| format!("alarm {code}")));
+
     if concerns.is_empty() {
         format!("healthy: {}, no alarm, no blocked producer", status.state)
     } else {
@@ -141,10 +146,10 @@ fn show(queue: Answer<Queue>) {
         }
     }
     table.print();
-    nodes::print_figures(&queue.json, &[]);
+    nodes::print_statistics(&queue.json, &[]);
 }
 
-/// `audit` is the query from [`forced`].
+/// `audit` is the query from [`audit_query`].
 pub(crate) fn queue_delete(name: &str, audit: &str, online: &Online) -> CommandResult {
     let path = queue_path(name) + audit;
     change(
@@ -163,8 +168,10 @@ pub(crate) fn queue_purge(name: &str, audit: &str, online: &Online) -> CommandRe
     let path = queue_path(name) + "/messages" + audit;
     let reply = operation::begin(online, Method::DELETE, &path, "")?;
     if reply.json[CLUSTER].is_object() {
-        return nodes::conclude(online, reply.json, true);
+        return nodes::conclude_cluster(online, reply.json, true);
     }
+
+    // A long purge continues as an operation. Its result is shown like that of a short one.
     let node = reply.json.get(NODE).cloned();
     let mut answer: Answer<Removed> = if reply.status == 202 {
         let done = operation::complete(online, &reply.decode::<Operation>()?.id)?;
@@ -183,6 +190,7 @@ pub(crate) fn queue_purge(name: &str, audit: &str, online: &Online) -> CommandRe
     if let Some(node) = node {
         answer.json[NODE] = node;
     }
+
     if online.json {
         outln!("{}", answer.json);
     } else {
@@ -191,13 +199,13 @@ pub(crate) fn queue_purge(name: &str, audit: &str, online: &Online) -> CommandRe
             count(answer.messages),
             escape(&answer.name)
         );
-        nodes::print_reach(&answer.json);
+        nodes::print_affected_nodes(&answer.json);
     }
     Ok(())
 }
 
-/// A query: whether it is forced, why, and by whom.
-pub(crate) fn forced(force: bool, reason: Option<&str>, who: Option<String>) -> String {
+/// Returns the query that says whether a removal is forced, why, and by whom.
+pub(crate) fn audit_query(force: bool, reason: Option<&str>, who: Option<String>) -> String {
     let who = reason.and(who.or_else(operator));
     query(&[
         ("force", force.then_some("true")),
@@ -206,7 +214,7 @@ pub(crate) fn forced(force: bool, reason: Option<&str>, who: Option<String>) -> 
     ])
 }
 
-/// Who runs this, as far as the environment says it.
+/// Returns the operator's name for audit records, from the environment.
 pub(crate) fn operator() -> Option<String> {
     ["PACKHORSE_USER", "USER", "LOGNAME"]
         .iter()

@@ -12,7 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-/// Set by the first signal after its first use. The second signal ends the process.
+/// Whether SIGINT or SIGTERM has arrived. The first use installs the handlers. A second signal ends
+/// the process.
 static INTERRUPTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| {
     let flag = Arc::default();
     for signal in [SIGINT, SIGTERM] {
@@ -43,13 +44,12 @@ pub(crate) struct Target {
 }
 
 fn parse_id(text: &str) -> Result<String, std::num::ParseIntError> {
-    text.split_once('@')
-        .map_or(text, |(number, _)| number)
-        .parse::<u64>()
-        .map(|_| text.into())
+    let number = text.split_once('@').map_or(text, |(number, _)| number);
+    number.parse::<u64>()?;
+    Ok(text.into())
 }
 
-fn path(id: &str) -> String {
+fn operation_path(id: &str) -> String {
     format!("/api/v1/operations/{}", encode(id))
 }
 
@@ -59,11 +59,10 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
             let Some(reply) = fetch(online, &Method::GET, "/api/v1/operations", "")? else {
                 return Ok(());
             };
+            // Only the warnings about missing nodes are needed: each id already names its node.
             crate::nodes::NodeColumn::default().add_page(&reply.json);
-            return reply
-                .widened()
-                .decode()
-                .map(|list: Answer<OperationList>| print(&list.operations));
+            print(&reply.widened().decode::<OperationList>()?.body.operations);
+            return Ok(());
         }
         Verb::Show(target) => (Method::GET, target),
         Verb::Cancel(target) => (Method::DELETE, target),
@@ -71,7 +70,7 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
     request(
         online,
         method,
-        &path(id),
+        &operation_path(id),
         "",
         |operation: Answer<Operation>| print(&[operation.body]),
     )
@@ -110,7 +109,8 @@ pub(crate) fn is_interrupted() -> bool {
     INTERRUPTED.load(Ordering::Relaxed)
 }
 
-/// Sends a request from another thread. The kernel gives signals to this one, so they do not break off the request.
+/// Sends a request from another thread. The kernel gives signals to this one, so they do not break
+/// off the request.
 fn call_shielded(online: &Online, method: Method, path: &str, body: &str) -> Result<Reply, End> {
     LazyLock::force(&INTERRUPTED);
     std::thread::scope(|scope| {
@@ -129,7 +129,7 @@ pub(crate) fn begin(online: &Online, method: Method, path: &str, body: &str) -> 
 
 /// Follows an operation, and fails unless it does all its work.
 pub(crate) fn complete(online: &Online, id: &str) -> Result<Operation, End> {
-    let operation = call_shielded(online, Method::GET, &path(id), "")?.decode()?;
+    let operation = call_shielded(online, Method::GET, &operation_path(id), "")?.decode()?;
     let Answer {
         json,
         body: operation,
@@ -138,6 +138,7 @@ pub(crate) fn complete(online: &Online, id: &str) -> Result<Operation, End> {
     if operation.state == OperationState::Done {
         return Ok(operation);
     }
+
     if online.json {
         outln!("{json}");
     }
@@ -155,38 +156,47 @@ pub(crate) fn follow(
 ) -> Result<Answer<Operation>, End> {
     while operation.state == OperationState::Running {
         let id = escape(&operation.id);
-        let Operation { scanned, total, .. } = &*operation;
+        let Operation { scanned, total, .. } = &operation.body;
         meter.show(|| {
             format!(
                 "operation {id}: {scanned} of {total} scanned, {}",
-                summary(&operation)
+                summary(&operation.body)
             )
         });
+
         let method = if is_interrupted() {
             Method::DELETE
         } else {
             Method::GET
         };
-        operation =
-            call_shielded(online, method, &(path(&operation.id) + "?wait=100"), "")?.decode()?;
+        operation = call_shielded(
+            online,
+            method,
+            &(operation_path(&operation.id) + "?wait=100"),
+            "",
+        )?
+        .decode()?;
     }
     Ok(operation)
 }
 
 /// Prints the result of an operation. One that has failed or was canceled fails the command.
-pub(crate) fn conclude(online: &Online, operation: &Answer<Operation>) -> CommandResult {
+pub(crate) fn conclude(online: &Online, answer: &Answer<Operation>) -> CommandResult {
+    let operation = &answer.body;
     let id = escape(&operation.id);
     let detail = escape(operation.detail.as_deref().unwrap_or_default());
     match operation.state {
-        _ if online.json => outln!("{}", operation.json),
+        _ if online.json => outln!("{}", answer.json),
         OperationState::Running => {
             outln!("operation {id} is running; see `packhorse operation show {id}`")
         }
         _ => outln!("{}", summary(operation)),
     }
+
     if !online.json {
-        crate::nodes::print_reach(&operation.json);
+        crate::nodes::print_affected_nodes(&answer.json);
     }
+
     match operation.state {
         OperationState::Failed => {
             return Err(End::Refused(format!(
@@ -207,16 +217,15 @@ pub(crate) fn conclude(online: &Online, operation: &Answer<Operation>) -> Comman
     Ok(())
 }
 
-fn summary(
-    Operation {
+fn summary(operation: &Operation) -> String {
+    let Operation {
         kind,
         state,
         queue,
         target,
         messages,
         ..
-    }: &Operation,
-) -> String {
+    } = operation;
     let action = match kind {
         OperationKind::Move => "moved from",
         OperationKind::Retry => "retried from",
@@ -228,6 +237,7 @@ fn summary(
         OperationKind::Import => "imported into",
         _ => "deleted from",
     };
+
     let to = target
         .as_ref()
         .map(|target| format!(" to {}", escape(target)))
@@ -235,6 +245,7 @@ fn summary(
     format!("{} {action} {}{to}", count(*messages), escape(queue))
 }
 
+/// Returns "1 message" or "2 messages".
 pub(crate) fn count(messages: u64) -> String {
     format!("{messages} message{}", if messages == 1 { "" } else { "s" })
 }
@@ -250,6 +261,7 @@ pub(crate) fn count_is(messages: u64) -> String {
 
 /// Prints a line of progress to standard error once per second.
 pub(crate) struct Meter {
+    /// When the last line was printed. A silent meter has `None`.
     last: Option<Instant>,
 }
 
@@ -265,10 +277,8 @@ impl Meter {
     }
 
     pub(crate) fn show(&mut self, line: impl FnOnce() -> String) {
-        if let Some(last) = self
-            .last
-            .as_mut()
-            .filter(|last| last.elapsed() >= Duration::from_secs(1))
+        if let Some(last) = &mut self.last
+            && last.elapsed() >= Duration::from_secs(1)
         {
             *last = Instant::now();
             errln!("packhorse: {}", line());

@@ -1,4 +1,5 @@
-//! Standard output and standard error. Unlike `println!`, nothing here panics on a full device or a closed pipe.
+//! Standard output and standard error. Unlike `println!`, nothing here panics on a full device or a
+//! closed pipe.
 
 mod destination;
 
@@ -15,7 +16,8 @@ macro_rules! outln {
     ($($format:tt)+) => { $crate::output::write((format!($($format)+) + "\n").as_bytes()) };
 }
 
-/// Prints a line to standard error. A failed write is ignored, because there is nowhere to report it.
+/// Prints a line to standard error. A failed write is ignored, because there is nowhere to report
+/// it.
 macro_rules! errln {
     ($($format:tt)+) => {{
         let _ = std::io::Write::write_all(&mut std::io::stderr(), (format!($($format)+) + "\n").as_bytes());
@@ -25,18 +27,20 @@ macro_rules! errln {
 /// The first error on standard output.
 static FAILURE: OnceLock<io::Error> = OnceLock::new();
 
-/// Writes to standard output. Output after a failed write is dropped, so that the result has no gap.
+/// Writes to standard output. Output after a failed write is dropped, so that the result has no
+/// gap.
 pub(crate) fn write(bytes: &[u8]) {
-    if FAILURE.get().is_none() {
-        let mut out = io::stdout().lock();
-        let escaped = out
-            .is_terminal()
-            .then(|| escape_document(&String::from_utf8_lossy(bytes)));
-        record(
-            out.write_all(escaped.as_ref().map_or(bytes, String::as_bytes))
-                .and_then(|()| out.flush()),
-        );
+    if !is_open() {
+        return;
     }
+
+    let mut out = io::stdout().lock();
+    let written = if out.is_terminal() {
+        out.write_all(escape_document(&String::from_utf8_lossy(bytes)).as_bytes())
+    } else {
+        out.write_all(bytes)
+    };
+    record(written.and_then(|()| out.flush()));
 }
 
 /// Records the result of a write to standard output.
@@ -51,7 +55,8 @@ pub(crate) fn is_open() -> bool {
     FAILURE.get().is_none()
 }
 
-/// Returns the error that lost output, if any. A closed pipe is not an error: its reader has seen enough.
+/// Returns the error that lost output, if any. A closed pipe is not an error: its reader has seen
+/// enough.
 pub(crate) fn failure() -> Option<&'static io::Error> {
     FAILURE
         .get()

@@ -1,13 +1,13 @@
-//! A build with planted faults, for tests of the harnesses only: which fault this process has, and that it says so.
+//! Selects the planted fault of this process. Such builds exist only to test the harnesses.
 //!
-//! The feature `planted` leaves the choice to `PACKHORSE_PLANTED=NAME[:N]`, `planted-NAME` makes it when building. Must not
-//! know what a fault does; that is `packhorse_model::Planted` and the places that ask.
+//! With the feature `planted`, `PACKHORSE_PLANTED=NAME[:N]` selects the fault at run time. A
+//! feature `planted-NAME` fixes it at build time. `packhorse_model::Planted` describes the faults.
 
 use packhorse_model::{Planted, choose_planted};
 
 const VARIABLE: &str = "PACKHORSE_PLANTED";
 
-/// What was chosen when this was built.
+/// Each fault, and whether its feature is enabled.
 const FIXED: [(bool, Planted); Planted::VARIANTS.len()] = [
     (cfg!(feature = "planted-skip-flush"), Planted::SkipFlush),
     (
@@ -107,38 +107,42 @@ const FIXED: [(bool, Planted); Planted::VARIANTS.len()] = [
     ),
 ];
 
-/// What can be planted.
+/// Returns the names of all faults.
 pub(crate) fn names() -> Vec<&'static str> {
     Vec::from_iter(Planted::VARIANTS.iter().map(|fault| fault.name()))
 }
 
-/// Makes the choice and tells it on standard error.
+/// Activates the selected fault and announces it on standard error.
 ///
 /// # Errors
-/// No such fault, or more than one: a sentence.
+/// The fault is unknown, or more than one is selected.
 pub(crate) fn choose() -> Result<(), String> {
-    let said = std::env::var(VARIABLE).ok().filter(|said| !said.is_empty());
+    let requested = std::env::var(VARIABLE)
+        .ok()
+        .filter(|requested| !requested.is_empty());
     let built: Vec<Planted> = FIXED
         .iter()
         .filter(|(fixed, _)| *fixed)
         .map(|(_, fault)| *fault)
         .collect();
-    let (fault, one_in) = match (built.as_slice(), said.as_deref()) {
+
+    let (fault, one_in) = match (built.as_slice(), requested.as_deref()) {
         ([], None) => {
             errln!("packhorse: A BUILD FOR TESTS: faults can be planted by {VARIABLE}; none is");
             return Ok(());
         }
-        ([], Some(said)) => read(said)?,
+        ([], Some(requested)) => parse_fault(requested)?,
         ([fault], None) => (*fault, fault.usual()),
-        (built, said) => {
+        (built, requested) => {
             let built: Vec<&str> = built.iter().map(|fault| fault.name()).collect();
             return Err(format!(
                 "one fault at a time: this was built with {}, {VARIABLE} is {:?}",
                 built.join(", "),
-                said.unwrap_or("not set")
+                requested.unwrap_or("not set")
             ));
         }
     };
+
     choose_planted(Some(fault), one_in);
     errln!(
         "packhorse: A BUILD FOR TESTS LOSES OR SPOILS MESSAGES: planted {}, one in {one_in}",
@@ -147,14 +151,14 @@ pub(crate) fn choose() -> Result<(), String> {
     Ok(())
 }
 
-/// `NAME` or `NAME:N`.
-fn read(said: &str) -> Result<(Planted, u32), String> {
-    let (name, one_in) = said
+/// Parses `NAME` or `NAME:N`, where the fault occurs once in N opportunities.
+fn parse_fault(requested: &str) -> Result<(Planted, u32), String> {
+    let (name, one_in) = requested
         .split_once(':')
-        .map_or((said, None), |(name, n)| (name, Some(n)));
+        .map_or((requested, None), |(name, n)| (name, Some(n)));
     let fault = Planted::named(name).ok_or_else(|| {
         format!(
-            "{VARIABLE}={said}: there is no such fault; there are {}",
+            "{VARIABLE}={requested}: there is no such fault; there are {}",
             names().join(", ")
         )
     })?;
@@ -164,7 +168,8 @@ fn read(said: &str) -> Result<(Planted, u32), String> {
         .filter(|n| *n > 0);
     Ok((
         fault,
-        one_in
-            .ok_or_else(|| format!("{VARIABLE}={said}: write NAME or NAME:N with N from 1 on"))?,
+        one_in.ok_or_else(|| {
+            format!("{VARIABLE}={requested}: write NAME or NAME:N with N from 1 on")
+        })?,
     ))
 }

@@ -4,11 +4,12 @@ use crate::cli::Online;
 use crate::http::{Method, Reply, call, get_node_pages, query};
 use crate::nodes::NodeColumn;
 use crate::online::blocked_producers;
+use crate::table::Row;
 use crate::{CommandResult, End, output};
 use clap::{Args, ValueEnum};
 use packhorse_api::filter::NameFilter;
 use packhorse_api::nodes::CLUSTER;
-use packhorse_api::queues::{Counts, Queue, QueuePage};
+use packhorse_api::queues::{Queue, QueuePage};
 use packhorse_model::sort_by_key;
 use packhorse_runtime::parse_millis;
 use serde_json::Value;
@@ -104,7 +105,11 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 #[expect(clippy::disallowed_methods, reason = "the interval of --watch")]
 pub(crate) fn run(args: &QueueList) -> CommandResult {
     print(args)?;
-    while let Some(interval) = args.watch.filter(|_| output::is_open()) {
+    let Some(interval) = args.watch else {
+        return Ok(());
+    };
+
+    while output::is_open() {
         outln!("");
         std::thread::sleep(interval);
         match print(args) {
@@ -137,45 +142,39 @@ fn print(args: &QueueList) -> CommandResult {
         let add = |page: QueuePage| queues.extend(page.queues);
         nodes = get_node_pages(online, PATH, &[], args.limit, args.after.as_deref(), add)?;
     }
+
     if args.watch.is_some() && !online.json && io::stdout().is_terminal() {
         output::record(io::stdout().write_all(CLEAR_SCREEN));
     }
-    // A table puts the rows with a state first, so in a chosen order all rows have one.
-    let pads = is_sorted
-        && queues
-            .iter()
-            .any(|queue| queue.counts.blocked_producers > 0);
-    let row = |Queue { name, counts, .. }| {
-        let Counts {
-            ready,
-            acquired,
-            depth,
-            bytes,
-            consumers,
-            enqueued_total,
-            acknowledged_total,
-            ..
-        } = counts;
-        let blocked =
-            (counts.blocked_producers > 0).then(|| blocked_producers(counts.blocked_producers));
-        let state = blocked.or(pads.then(String::new));
-        (
-            cells![
-                name,
-                ready,
-                acquired,
-                depth,
-                bytes,
-                consumers,
-                enqueued_total,
-                acknowledged_total
-            ],
-            state,
-        )
-    };
-    nodes
-        .table(&HEADER, queues.into_iter().map(row).collect())
-        .print_unless_json(online)
+
+    let mut rows: Vec<Row> = queues.iter().map(row).collect();
+    // A table puts blocked rows first. To keep the chosen order, the others get an empty cause.
+    if is_sorted && rows.iter().any(|row| row.blocked.is_some()) {
+        for row in &mut rows {
+            row.blocked.get_or_insert_default();
+        }
+    }
+
+    nodes.table(&HEADER, rows).print_unless_json(online.json);
+    Ok(())
+}
+
+fn row(queue: &Queue) -> Row {
+    let counts = &queue.counts;
+    let mut row = Row::new(cells![
+        queue.name,
+        counts.ready,
+        counts.acquired,
+        counts.depth,
+        counts.bytes,
+        counts.consumers,
+        counts.enqueued_total,
+        counts.acknowledged_total
+    ]);
+    if counts.blocked_producers > 0 {
+        row.blocked = Some(blocked_producers(counts.blocked_producers));
+    }
+    row
 }
 
 /// Reads all pages, and returns the chosen queues as one page.
@@ -194,11 +193,13 @@ fn select(args: &QueueList) -> Result<Reply, End> {
                 .drain(..)
                 .filter(|queue| filter.matches(queue["name"].as_str().unwrap_or_default())),
         );
+
         after = page.json["next"].as_str().map(Into::into);
         if after.is_none() {
             break page;
         }
     };
+
     sort_by_key(&mut queues, |queue| {
         Reverse(args.sort.map(|column| column.of(queue)))
     });
@@ -206,6 +207,7 @@ fn select(args: &QueueList) -> Result<Reply, End> {
         queues.reverse();
     }
     queues.truncate(args.limit.map_or(usize::MAX, |limit| limit as usize));
+
     last.json["queues"] = queues.into();
     Ok(last)
 }

@@ -44,6 +44,7 @@ async fn receive(connection: &Connection, args: &Receive) -> Result<(), End> {
         amqp::close(connection).await?;
         return too_few(args, 0).or_else(Stop::report);
     };
+
     let mut receiver = attached?;
     let result = receiver.print_all().await;
     // An orderly close returns the remaining messages without counting a delivery attempt.
@@ -114,6 +115,7 @@ impl<'a> Receiver<'a> {
                 output::escape(&args.address)
             );
         }
+
         let sink = Sink::new();
         Ok(Receiver {
             args,
@@ -140,16 +142,20 @@ impl<'a> Receiver<'a> {
         Ok(())
     }
 
-    /// Returns the next message, or `None` after the timeout. Without a timeout, `None` means that the queue is empty.
+    /// Returns the next message, or `None` after the timeout. Without a timeout, `None` means that
+    /// the queue is empty.
     async fn next(&self, credit: u32) -> Result<Option<Delivery>, Stop> {
         self.check_reader()?;
         if let Some(delivery) = self.consumer.try_receive()? {
             return Ok(Some(delivery));
         }
+
+        // Renew the credit when half of it is used, but not in the middle of a message.
         let status = self.consumer.status();
         if !status.is_receiving && status.credit < credit.div_ceil(2) {
             self.consumer.set_credit(credit)?;
         }
+
         match timeout_ms(self.args) {
             Some(ms) => Ok(self
                 .wait(Duration::from_millis(ms), self.consumer.receive())
@@ -164,7 +170,8 @@ impl<'a> Receiver<'a> {
         }
     }
 
-    /// Awaits `future` while watching the reader. Returns `None` if no message has been arriving for `limit`.
+    /// Awaits `future` while watching the reader. Returns `None` if no message has been arriving
+    /// for `limit`.
     async fn wait<T>(
         &self,
         limit: Duration,
@@ -201,11 +208,13 @@ impl<'a> Receiver<'a> {
             self.held.push(delivery);
             return result;
         }
+
         match delivery.settle_confirmed(Outcome::Accept) {
             // Some other brokers never confirm an acknowledgement.
             Err(error) if error.kind() == ErrorKind::Unsupported => delivery.ack()?,
             confirm => self.unconfirmed.push_back(confirm?),
         }
+
         while let Some(confirm) = self.unconfirmed.pop_front_if(|confirm| confirm.is_done()) {
             confirm.await?;
         }
@@ -215,25 +224,35 @@ impl<'a> Receiver<'a> {
     async fn print(&mut self, mut bytes: &[u8]) -> Result<(), Stop> {
         while !bytes.is_empty() {
             self.keep_alive().await?;
-            bytes = &bytes[self
+            let written = self
                 .sink
                 .write(bytes, POLL_INTERVAL)
-                .map_err(Stop::Output)?..];
+                .map_err(Stop::Output)?;
+            bytes = &bytes[written..];
         }
-        let written = Instant::now();
-        // Pauses grow with the wait, so that a fast reader is not delayed and a slow one costs no CPU time.
-        while self.paced
-            && !self
-                .sink
-                .is_consumed((written.elapsed() / 4).min(POLL_INTERVAL))
-                .map_err(Stop::Output)?
-        {
-            self.keep_alive().await?;
+
+        if self.paced {
+            self.wait_for_reader().await?;
         }
         Ok(())
     }
 
-    /// Exchanges heartbeats and acknowledgements while the reader is slow. Fails if the link has ended.
+    /// Waits until the reader has emptied the pipe.
+    async fn wait_for_reader(&mut self) -> Result<(), Stop> {
+        let started = Instant::now();
+        loop {
+            // Pauses grow with the wait, so that a fast reader is not delayed and a slow one costs
+            // no CPU time.
+            let pause = (started.elapsed() / 4).min(POLL_INTERVAL);
+            if self.sink.is_consumed(pause).map_err(Stop::Output)? {
+                return Ok(());
+            }
+            self.keep_alive().await?;
+        }
+    }
+
+    /// Exchanges heartbeats and acknowledgements while the reader is slow. Fails if the link has
+    /// ended.
     async fn keep_alive(&mut self) -> Result<(), End> {
         if self.last_keep_alive.elapsed() >= POLL_INTERVAL {
             sleep(Duration::from_millis(1)).await;
@@ -243,7 +262,8 @@ impl<'a> Receiver<'a> {
         Ok(())
     }
 
-    /// Waits until all acknowledgements are durable, releases the other messages and closes the connection.
+    /// Waits until all acknowledgements are durable, releases the other messages and closes the
+    /// connection.
     async fn close(mut self) -> Result<(), End> {
         self.consumer.set_credit(0)?;
         while let Some(confirm) = self.unconfirmed.pop_front() {
@@ -254,9 +274,10 @@ impl<'a> Receiver<'a> {
                 ))
             })??;
         }
-        self.held
-            .iter()
-            .try_for_each(|delivery| delivery.settle(Outcome::Release))?;
+
+        for delivery in &self.held {
+            delivery.settle(Outcome::Release)?;
+        }
         amqp::close(self.connection).await
     }
 }

@@ -1,4 +1,5 @@
-//! The generated parts of the manual, as Markdown. `cargo xtask codegen` puts them into their pages.
+//! The generated parts of the manual, as Markdown. `cargo xtask codegen` puts them into their
+//! pages.
 
 use crate::CommandResult;
 use crate::cli::Cli;
@@ -32,6 +33,7 @@ pub(crate) fn print(page: Page) -> CommandResult {
 
 /// Makes help text safe for a table cell. Code spans stay as they are.
 fn cell(text: &str) -> String {
+    // After splitting at backticks, the odd parts are the code spans.
     let escape = |(n, part): (usize, &str)| match n % 2 {
         0 => part.replace('<', "&lt;").replace('*', "\\*"),
         _ => part.into(),
@@ -48,6 +50,8 @@ fn commands() {
         .disable_help_flag(true);
     root.build();
     let commands = leaves(&root);
+
+    // An option is common if its whole row is the same in many commands.
     let mut uses = BTreeMap::new();
     for argument in commands
         .iter()
@@ -57,8 +61,12 @@ fn commands() {
         *uses.entry(row(argument)).or_insert(0) += 1;
     }
     uses.retain(|_, count| *count >= SHARED_FROM);
+
     outln!("\n## Common options\n\n| Option | Meaning |\n|---|---|");
-    uses.keys().for_each(|row| outln!("{row}"));
+    for row in uses.keys() {
+        outln!("{row}");
+    }
+
     for command in commands {
         let about = command
             .get_long_about()
@@ -73,12 +81,14 @@ fn commands() {
             cell(about.replace("\n\n", ". ").trim_end_matches('.')),
             usage.trim_start_matches("Usage: ")
         );
+
         let (shared, own): (Vec<_>, Vec<_>) =
             arguments(command).partition(|argument| uses.contains_key(&row(argument)));
         if !own.is_empty() {
             outln!("\n| Argument | Meaning |\n|---|---|");
-            own.into_iter()
-                .for_each(|argument| outln!("{}", row(argument)));
+            for argument in own {
+                outln!("{}", row(argument));
+            }
         }
         if !shared.is_empty() {
             let names = Vec::from_iter(shared.into_iter().filter_map(Arg::get_long));
@@ -90,6 +100,7 @@ fn commands() {
     }
 }
 
+/// Returns the visible commands that have no subcommands.
 fn leaves(command: &Command) -> Vec<&Command> {
     let visible = command
         .get_subcommands()
@@ -117,6 +128,7 @@ fn row(argument: &Arg) -> String {
             text += &format!(" [{label}: `{}`]", values.join("`, `"));
         }
     };
+
     let choices = argument
         .get_possible_values()
         .into_iter()
@@ -137,6 +149,7 @@ fn row(argument: &Arg) -> String {
         "env",
         Vec::from_iter(argument.get_env().map(|name| name.to_string_lossy().into())),
     );
+
     format!(
         "| {} | {} |",
         cell(&format!("`{argument}`")),
@@ -152,6 +165,7 @@ fn settings() {
             .or_default()
             .push(setting);
     }
+
     for (section, settings) in sections {
         outln!("\n### {section}\n\n| Setting | Default | Range | Meaning |\n|---|---|---|---|");
         for setting in settings {
@@ -170,7 +184,8 @@ fn number(kind: Kind, number: u64) -> String {
     with_unit(kind, number).unwrap_or_else(|| number.to_string())
 }
 
-/// The result does not depend on the machine, although some defaults do.
+/// Describes a setting's default in the same words on every machine, although some defaults depend
+/// on the machine.
 fn default(setting: &Setting) -> String {
     let config = packhorse_broker::Config::default();
     let budget = |bytes| {
@@ -179,6 +194,7 @@ fn default(setting: &Setting) -> String {
             number(setting.kind, bytes)
         )
     };
+
     let text = match (setting.name, (setting.default)()) {
         ("broker.shards", _) => return "half the cores, 1 to 16".into(),
         ("limits.memory_bytes", _) => return budget(config.memory_bytes),
@@ -190,6 +206,7 @@ fn default(setting: &Setting) -> String {
         (_, Value::List(items)) => items.join(","),
         (_, other) => other.to_string(),
     };
+
     if text.is_empty() {
         "none".into()
     } else {
@@ -218,6 +235,7 @@ fn metrics() {
         )
     };
     let types = by_name("# TYPE ");
+
     outln!("\n| Metric | Type | Meaning |\n|---|---|---|");
     for (name, help) in by_name("# HELP ") {
         outln!("| `{name}` | {} | {} |", types[name], cell(help));
@@ -241,6 +259,7 @@ fn routes() {
             let query = Vec::from_iter(
                 query.filter_map(|parameter| Some(format!("`{}`", parameter["name"].as_str()?))),
             );
+
             let method = method.to_uppercase();
             let meaning = format!("{summary}. {details}");
             let row = format!(
@@ -251,6 +270,7 @@ fn routes() {
             sections.entry(section).or_default().push(row);
         }
     }
+
     for (section, rows) in sections {
         outln!(
             "\n## {section}\n\n| Route | Access | Query | Purpose |\n|---|---|---|---|\n{}",

@@ -48,6 +48,7 @@ pub(crate) fn run(args: &Request) -> CommandResult {
     draft.application = &properties;
     draft.properties.content_type = args.content_type.as_deref();
     let message = amqp::encode(&draft)?;
+
     amqp::run(
         &args.amqp,
         Some(amqp::container_id("request")),
@@ -71,6 +72,7 @@ pub(crate) fn run(args: &Request) -> CommandResult {
 async fn exchange(connection: &Connection, args: &Request, message: Message) -> CommandResult {
     let session = connection.session().await?;
     let replies = session.temporary_consumer().await?;
+
     // Responders copy either of the two ids.
     let id = format!("ID:{}", uuid::Uuid::new_v4());
     let message = message
@@ -82,6 +84,8 @@ async fn exchange(connection: &Connection, args: &Request, message: Message) -> 
         .await?
         .send(message)
         .await?;
-    output::write(&Format::choose(args.json, args.raw).render(replies.receive().await?.encoded()));
+
+    let reply = replies.receive().await?;
+    output::write(&Format::choose(args.json, args.raw).render(reply.encoded()));
     Ok(())
 }

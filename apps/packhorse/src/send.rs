@@ -1,4 +1,4 @@
-//! `packhorse send`: messages to an address, ended when the broker has answered for each.
+//! `packhorse send`: sends messages, and waits until the broker has confirmed or refused each one.
 
 mod stall;
 
@@ -31,7 +31,8 @@ struct Progress {
     accepted: u64,
     refused: u64,
     last_refusal: Option<Error>,
-    /// Why the broker rejected a message that will be sent again. All messages are equal, so order does not matter.
+    /// Why the broker rejected a message that will be sent again. All messages are equal, so order
+    /// does not matter.
     deferred: Option<String>,
     /// No new message starts before this time.
     retry_at: Option<Instant>,
@@ -56,6 +57,7 @@ pub(crate) fn run(args: &Send) -> Result<(), End> {
             }
         },
     )?;
+
     let Progress {
         accepted,
         refused,
@@ -70,11 +72,13 @@ pub(crate) fn run(args: &Send) -> Result<(), End> {
     } else {
         outln!("{accepted} sent to {}, confirmed", escape(&args.address));
     }
-    last_refusal.map_or(Ok(()), |why| {
-        Err(End::Refused(format!(
+
+    match last_refusal {
+        Some(why) => Err(End::Refused(format!(
             "{refused} refused, the last one: {why}"
-        )))
-    })
+        ))),
+        None => Ok(()),
+    }
 }
 
 impl Progress {
@@ -99,28 +103,34 @@ impl Progress {
             .await?
             .producer_with(Address::verbatim(&args.address), options)
             .await?;
+
         while self.answered() < args.count {
             let unsent = args.count - self.answered() - self.pending.len() as u64;
-            self.retry_at.take_if(|at| *at <= Instant::now());
+            if self.retry_at.is_some_and(|at| at <= Instant::now()) {
+                self.retry_at = None;
+            }
             for _ in 0..unsent.min(self.capacity(&producer, message) as u64) {
                 self.pending
                     .push_back(producer.send_pipelined(message).await?);
             }
+
             self.await_confirms(&producer).await?;
             watcher.update(self.status(&producer));
         }
         Ok(())
     }
 
-    /// Returns how many more messages to queue. One waits beyond the credit, so that it leaves as soon as there is some.
+    /// Returns how many more messages to queue. One waits beyond the credit, so that it leaves as
+    /// soon as there is some.
     fn capacity(&self, producer: &Producer, message: &Message) -> usize {
-        let status = producer.status();
-        let limit = 1 + (QUEUED_BYTES / message.body().len().max(1024)).min(status.credit as usize);
         if self.retry_at.is_some() {
-            0
-        } else {
-            limit.saturating_sub(status.queued)
+            return 0;
         }
+
+        let status = producer.status();
+        let fitting = QUEUED_BYTES / message.body().len().max(1024);
+        let limit = 1 + fitting.min(status.credit as usize);
+        limit.saturating_sub(status.queued)
     }
 
     async fn await_confirms(&mut self, producer: &Producer) -> Result<(), Error> {
@@ -128,6 +138,7 @@ impl Progress {
             sleep(POLL_INTERVAL).await;
             return Ok(());
         };
+
         if let Ok(result) = timeout(POLL_INTERVAL, oldest).await {
             self.pending.pop_front();
             self.count(result, producer)?;
@@ -142,17 +153,19 @@ impl Progress {
     fn count(&mut self, result: Result<(), Error>, producer: &Producer) -> Result<(), Error> {
         let Err(error) = result else {
             self.accepted += 1;
-            self.deferred.take_if(|_| self.retry_at.is_none());
+            if self.retry_at.is_none() {
+                self.deferred = None;
+            }
             return Ok(());
         };
-        if !producer.status().is_attached
-            || (error.kind(), error.condition()) == (ErrorKind::TooLarge, None)
-        {
+
+        let is_too_large = error.kind() == ErrorKind::TooLarge && error.condition().is_none();
+        if !producer.status().is_attached || is_too_large {
             return Err(error);
         }
-        if let Some(description) = error
-            .broker_description()
-            .filter(|text| text.starts_with(DISK_FULL))
+
+        if let Some(description) = error.broker_description()
+            && description.starts_with(DISK_FULL)
         {
             self.deferred = Some(description.into());
             self.retry_at = Some(Instant::now() + RETRY_DELAY);
@@ -197,12 +210,10 @@ pub(crate) fn read_body(text: Option<&str>, file: Option<&Path>) -> Result<Vec<u
 
 /// Begins a message whose body is text if it can be, unless it is `raw`.
 pub(crate) fn draft(body: &[u8], raw: bool) -> Draft<'_> {
-    Draft::new(
-        str::from_utf8(body)
-            .ok()
-            .filter(|_| !raw)
-            .map_or(Body::Data(body), Body::Text),
-    )
+    match str::from_utf8(body) {
+        Ok(text) if !raw => Draft::new(Body::Text(text)),
+        _ => Draft::new(Body::Data(body)),
+    }
 }
 
 fn message(args: &Send) -> Result<Message, End> {
@@ -211,6 +222,7 @@ fn message(args: &Send) -> Result<Message, End> {
         Some(size) => vec![b'x'; size],
         None => read_body(args.text.as_deref(), args.file.as_deref())?,
     };
+
     let mut draft = draft(&body, args.raw || args.size.is_some());
     draft.properties.reply_to = args.reply_to.as_deref();
     draft.properties.content_type = args.content_type.as_deref();
@@ -224,6 +236,7 @@ fn message(args: &Send) -> Result<Message, End> {
         .map(packhorse_client_core::MessageId::String);
     draft.application = &properties;
     let message = amqp::encode(&draft)?;
+
     // Unlike a delivery time, a delay does not depend on this machine's clock.
     Ok(match args.delay {
         Some(delay_ms) => message.with_annotation(

@@ -125,9 +125,10 @@ pub(crate) fn serve(args: &Serve) -> CommandResult {
     #[cfg(feature = "planted")]
     crate::planted::choose().map_err(Mistake)?;
     packhorse_os::disable_huge_pages();
-    Err(End::Code(
-        packhorse_runtime::serve(ServeConfig::new(effective(args)?)?).code(),
-    ))
+
+    let config = ServeConfig::new(effective(args)?)?;
+    let exit = packhorse_runtime::serve(config);
+    Err(End::Code(exit.code()))
 }
 
 pub(crate) fn config_show(args: &Serve, json: bool) -> CommandResult {
@@ -136,41 +137,49 @@ pub(crate) fn config_show(args: &Serve, json: bool) -> CommandResult {
     if json {
         outln!("{}", effective.to_json());
     } else {
-        let mut table = Table::new(&["SETTING", "VALUE", "ORIGIN"]);
-        for (setting, value, origin) in effective.iter() {
-            table.row([
-                setting.name.to_string(),
-                value.to_string(),
-                origin.to_string(),
-            ]);
-        }
-        for (rule, origin) in effective.addresses() {
-            let summary =
-                crate::address::summary(&packhorse_api::settings::settings_json(&rule.settings));
-            table.row([
-                format!("[[address]] {}", rule.pattern),
-                summary,
-                origin.to_string(),
-            ]);
-        }
-        for (bridge, origin) in effective.bridges() {
-            let summary = format!(
-                "{} {} {}",
-                bridge.mode.as_str(),
-                bridge.direction.as_str(),
-                bridge.peer
-            );
-            table.row([
-                format!("[[bridge]] {}", bridge.name),
-                summary,
-                origin.to_string(),
-            ]);
-        }
-        table.print();
+        print_settings(&effective);
     }
-    // Shown first, so that a person sees what is wrong in its place.
+
+    // Validate last, so that the user sees an invalid value among the other settings.
     ServeConfig::new(effective)?;
     Ok(())
+}
+
+fn print_settings(effective: &Effective) {
+    let mut table = Table::new(&["SETTING", "VALUE", "ORIGIN"]);
+    for (setting, value, origin) in effective.iter() {
+        table.row([
+            setting.name.to_string(),
+            value.to_string(),
+            origin.to_string(),
+        ]);
+    }
+
+    for (rule, origin) in effective.addresses() {
+        let summary =
+            crate::address::summary(&packhorse_api::settings::settings_json(&rule.settings));
+        table.row([
+            format!("[[address]] {}", rule.pattern),
+            summary,
+            origin.to_string(),
+        ]);
+    }
+
+    for (bridge, origin) in effective.bridges() {
+        let summary = format!(
+            "{} {} {}",
+            bridge.mode.as_str(),
+            bridge.direction.as_str(),
+            bridge.peer
+        );
+        table.row([
+            format!("[[bridge]] {}", bridge.name),
+            summary,
+            origin.to_string(),
+        ]);
+    }
+
+    table.print();
 }
 
 pub(crate) fn config_check(file: &Path) -> CommandResult {
@@ -178,18 +187,21 @@ pub(crate) fn config_check(file: &Path) -> CommandResult {
         config: Some(file.into()),
         values: Vec::new(),
     };
-    // The file must be valid by itself, apart from secrets, and also under the environment that `serve` would apply.
+
+    // The file must be valid by itself, apart from secrets, and also under the environment that
+    // `serve` would apply.
     let is_secret = |name: &str| {
         ["__SECRET", "STORE__URL", "__ADMIN_"]
             .iter()
             .any(|part| name.contains(part))
     };
-    ServeConfig::new(Effective::gather(
-        &flags,
-        environment().filter(|(name, _)| is_secret(name)),
-    )?)?;
-    ServeConfig::new(Effective::gather(&flags, environment()).inspect(print_warnings)?)?
-        .check_paths()?;
+    let secrets = environment().filter(|(name, _)| is_secret(name));
+    ServeConfig::new(Effective::gather(&flags, secrets)?)?;
+
+    let effective = Effective::gather(&flags, environment())?;
+    print_warnings(&effective);
+    ServeConfig::new(effective)?.check_paths()?;
+
     outln!("{}: ok", file.display());
     Ok(())
 }
@@ -231,6 +243,7 @@ impl From<Mistake> for End {
     }
 }
 
+/// Combines the flags with the configuration file and the environment.
 pub(crate) fn effective(args: &Serve) -> Result<Effective, Mistake> {
     let mut flags = Flags {
         config: args.config.clone(),
@@ -264,6 +277,7 @@ pub(crate) fn effective(args: &Serve) -> Result<Effective, Mistake> {
             flags.set(name, Value::Text(value.clone()), &format!("{flag} {value}"));
         }
     }
+
     for (name, flag, addresses) in [
         ("amqp.listen", "--listen", &args.listen),
         ("amqp.listen_tls", "--listen-tls", &args.listen_tls),
@@ -289,6 +303,7 @@ pub(crate) fn effective(args: &Serve) -> Result<Effective, Mistake> {
             flags.set(name, Value::List(addresses.clone()), &written);
         }
     }
+
     if let Some(shards) = args.shards {
         flags.set(
             "broker.shards",
@@ -299,5 +314,6 @@ pub(crate) fn effective(args: &Serve) -> Result<Effective, Mistake> {
     for assignment in &args.set {
         flags.set_text(assignment)?;
     }
+
     Effective::gather(&flags, environment())
 }

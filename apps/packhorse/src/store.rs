@@ -111,6 +111,7 @@ fn migrate(args: &Migrate) -> Result<(), Error> {
     if from.to_string() == to.to_string() {
         return Err(ErrorKind::Config.error("--from and --to must be different stores"));
     }
+
     let mut last_step = None;
     let mut last_line = Instant::now();
     let copied = packhorse_migrate::migrate(&from, &to, &mut |progress| {
@@ -121,6 +122,7 @@ fn migrate(args: &Migrate) -> Result<(), Error> {
             errln!("{}", describe(progress));
         }
     })?;
+
     let Tally {
         messages, bytes, ..
     } = copied.unwrap_or_default();
@@ -161,6 +163,7 @@ fn location(flag: &str, text: &str, node: &str) -> Result<Location, Error> {
     if Database::is_url(text) {
         return Ok(Location::Postgres(Database::parse(text)?, node.into()));
     }
+
     let path = text.strip_prefix("file://").unwrap_or(text);
     // A mistyped URL must not become a directory, and may contain a password.
     if path.is_empty()

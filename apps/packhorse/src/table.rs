@@ -1,9 +1,8 @@
 //! Borderless tables. Every cell is escaped, and columns of numbers are right-aligned.
 
-use crate::cli::Online;
 use crate::http::text;
+use crate::nodes;
 use crate::output::{self, escape};
-use crate::{CommandResult, nodes};
 use packhorse_api::nodes::CLUSTER;
 use serde_json::Value;
 use tabled::builder::Builder;
@@ -41,19 +40,36 @@ impl<T: Cell> Cell for Option<T> {
     }
 }
 
-/// Prints every field of an object, also those that this version does not know. The field `key` is the heading's value.
+/// Prints every field of an object, also those that this version does not know. The field `key` is
+/// the heading's value.
 pub(crate) fn print_fields(heading: &str, key: &str, object: &Value) {
     let mut table = Table::new(&[heading, &text(&object[key])]);
     for (field, _) in entries(object).filter(|(field, _)| *field != key && *field != CLUSTER) {
         table.row(cells![field, nodes::field_text(object, field)]);
     }
     table.print();
-    nodes::print_figures(object, &[]);
+    nodes::print_statistics(object, &[]);
 }
 
 /// Returns the fields of an object in alphabetical order, and nothing for any other value.
 pub(crate) fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
     object.as_object().into_iter().flatten()
+}
+
+/// A row of a list whose items can be blocked.
+pub(crate) struct Row {
+    pub(crate) cells: Vec<String>,
+    /// What blocks the item, if anything does.
+    pub(crate) blocked: Option<String>,
+}
+
+impl Row {
+    pub(crate) fn new(cells: Vec<String>) -> Row {
+        Row {
+            cells,
+            blocked: None,
+        }
+    }
 }
 
 pub(crate) struct Table {
@@ -72,19 +88,22 @@ impl Table {
         }
     }
 
-    /// Returns a table with the blocked rows first. If there are any, a last column says what blocks them.
-    pub(crate) fn blocked_first(
-        header: &[&str],
-        mut rows: Vec<(Vec<String>, Option<String>)>,
-    ) -> Table {
-        rows.sort_by_cached_key(|(_, blocked)| blocked.is_none());
-        let column = rows
-            .first()
-            .and_then(|(_, blocked)| blocked.as_ref())
-            .map(|_| "STATE");
-        let mut table = Table::new(&[header, column.as_slice()].concat());
-        for (mut cells, blocked) in rows {
-            cells.extend(column.map(|_| blocked.unwrap_or_default()));
+    /// Returns a table with the blocked rows first. If there are any, a last column says what
+    /// blocks them.
+    pub(crate) fn blocked_first(header: &[&str], mut rows: Vec<Row>) -> Table {
+        rows.sort_by_cached_key(|row| row.blocked.is_none());
+        let any_blocked = rows.iter().any(|row| row.blocked.is_some());
+
+        let mut header = header.to_vec();
+        if any_blocked {
+            header.push("STATE");
+        }
+
+        let mut table = Table::new(&header);
+        for Row { mut cells, blocked } in rows {
+            if any_blocked {
+                cells.push(blocked.unwrap_or_default());
+            }
             table.row(cells);
         }
         table
@@ -107,12 +126,11 @@ impl Table {
         output::write(self.render().as_bytes());
     }
 
-    /// Ends a command whose responses, with `--json`, have been printed instead.
-    pub(crate) fn print_unless_json(self, online: &Online) -> CommandResult {
-        if !online.json {
+    /// Prints the table, unless `--json` has printed the responses instead.
+    pub(crate) fn print_unless_json(self, json: bool) {
+        if !json {
             self.print();
         }
-        Ok(())
     }
 
     fn render(self) -> String {
@@ -121,6 +139,7 @@ impl Table {
         for column in (0..self.numeric.len()).filter(|&column| self.numeric[column]) {
             table.modify(Columns::one(column), Alignment::right());
         }
+
         table
             .to_string()
             .lines()

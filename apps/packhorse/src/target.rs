@@ -1,7 +1,8 @@
 //! Makes a command act on the broker that was named, or refuses it.
 //!
-//! A broker has one address for AMQP and one for HTTP, and a user may have given only the one that the command does not
-//! use. The default for the other would then be a different broker. A flag outranks a variable.
+//! A broker has one address for AMQP and one for HTTP, and a user may have given only the one that
+//! the command does not use. The default for the other would then be a different broker. A flag
+//! outranks a variable.
 
 use crate::cli::{Amqp, Online, Tx, Verb};
 use crate::endpoint::{AMQP_PORT, Endpoint};
@@ -39,7 +40,8 @@ pub(crate) fn resolve(verb: &mut Verb, mut matches: &ArgMatches) -> CommandResul
     Ok(())
 }
 
-/// Returns where the value of an argument comes from, if the command has it. Sources are ordered by precedence.
+/// Returns where the value of an argument comes from, if the command has it. Sources are ordered by
+/// precedence.
 fn source(matches: &ArgMatches, id: &str) -> Option<ValueSource> {
     if matches.ids().any(|known| known == id) {
         matches.value_source(id)
@@ -75,7 +77,8 @@ fn names_other_amqp() -> bool {
 
 /// Returns the AMQP address of the broker whose management API is at `url`.
 ///
-/// Behind a port mapping, the port that it reports can belong to another broker, so each candidate must show the same id.
+/// Behind a port mapping, the port that it reports can belong to another broker, so each candidate
+/// must show the same id.
 fn find_amqp(given: &Amqp, url: &str, has_variable: bool) -> Result<String, End> {
     let http = Endpoint::http(url)?;
     let online = Online {
@@ -116,7 +119,8 @@ fn find_amqp(given: &Amqp, url: &str, has_variable: bool) -> Result<String, End>
     }))
 }
 
-/// Returns an address for each listener, on the host and with the credentials of the management API.
+/// Returns an address for each listener, on the host and with the credentials of the management
+/// API.
 fn candidates(http: &Endpoint, listeners: &Listeners) -> Vec<String> {
     let credentials = match (&http.user, &http.password) {
         (Some(user), Some(password)) => format!("{}:{}@", encode(user), encode(password)),

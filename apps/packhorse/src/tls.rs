@@ -40,14 +40,10 @@ pub(crate) struct TlsFiles {
 impl TlsFiles {
     /// Returns whether a file comes from a flag. A variable may be meant for other commands.
     fn has_flag(&self) -> bool {
-        [
-            (&self.ca_file, "PACKHORSE_CA_FILE"),
-            (&self.cert, "PACKHORSE_CERT"),
-        ]
-        .into_iter()
-        .any(|(file, variable)| {
+        let is_flag = |file: &Option<PathBuf>, variable: &str| {
             file.is_some() && *file != std::env::var_os(variable).map(PathBuf::from)
-        })
+        };
+        is_flag(&self.ca_file, "PACKHORSE_CA_FILE") || is_flag(&self.cert, "PACKHORSE_CERT")
     }
 
     /// Reads the files if the endpoint uses TLS.
@@ -56,23 +52,21 @@ impl TlsFiles {
             let advice = "--ca-file and --cert need an amqps:// or https:// URL";
             errln!("packhorse: warning: the connection to {endpoint} is not encrypted; {advice}");
         }
+
+        if !endpoint.tls {
+            return Ok(None);
+        }
+
         let mut options = ClientOptions::default();
-        TlsFiles {
-            ca_file: options.ca_file,
-            cert: options.cert_file,
-            key: options.key_file,
-        } = self.clone();
-        let load = || {
-            Ok(Tls {
-                config: options.load()?,
-                name: server_name(&endpoint.host)?,
-            })
-        };
-        endpoint
-            .tls
-            .then(load)
-            .transpose()
-            .map_err(|error: packhorse_tls::Error| End::Usage(error.to_string()))
+        options.ca_file = self.ca_file.clone();
+        options.cert_file = self.cert.clone();
+        options.key_file = self.key.clone();
+
+        let invalid = |error: packhorse_tls::Error| End::Usage(error.to_string());
+        Ok(Some(Tls {
+            config: options.load().map_err(invalid)?,
+            name: server_name(&endpoint.host).map_err(invalid)?,
+        }))
     }
 }
 

@@ -136,24 +136,7 @@ impl Subscription {
 pub(crate) fn topic(verb: &TopicVerb) -> CommandResult {
     match verb {
         TopicVerb::List(list) => {
-            list.print::<TopicPage>("/api/v1/topics", &[], &TOPIC_HEADINGS, |topic| {
-                let api::Topic {
-                    name,
-                    subscriptions,
-                    published_total,
-                    unrouted_total,
-                    pending,
-                    forwarding,
-                } = topic;
-                cells![
-                    name,
-                    subscriptions,
-                    published_total,
-                    unrouted_total,
-                    pending,
-                    forwarding
-                ]
-            })
+            list.print::<TopicPage>("/api/v1/topics", &[], &TOPIC_HEADINGS, topic_row)
         }
         TopicVerb::Show(topic) => get(&topic.online, &topic.path(), |topic: Answer<api::Topic>| {
             print_fields("TOPIC", field!(api::Topic.name), &topic.json)
@@ -179,35 +162,18 @@ pub(crate) fn subscription(verb: &SubscriptionVerb) -> CommandResult {
                 "/api/v1/subscriptions",
                 &filters,
                 &SUBSCRIPTION_HEADINGS,
-                |one| {
-                    let api::Subscription {
-                        queue,
-                        name,
-                        client_id,
-                        durable,
-                        shared,
-                        consumers,
-                        messages,
-                        ..
-                    } = one;
-                    cells![
-                        queue,
-                        name,
-                        client_id,
-                        durable,
-                        shared,
-                        consumers,
-                        messages,
-                        one.selector
-                    ]
-                },
+                subscription_row,
             )
         }
         SubscriptionVerb::Show(named) => get(
             &named.online,
             &named.path(),
-            |one: Answer<api::Subscription>| {
-                print_fields("SUBSCRIPTION", field!(api::Subscription.queue), &one.json)
+            |answer: Answer<api::Subscription>| {
+                print_fields(
+                    "SUBSCRIPTION",
+                    field!(api::Subscription.queue),
+                    &answer.json,
+                )
             },
         ),
         SubscriptionVerb::Create {
@@ -226,11 +192,11 @@ pub(crate) fn subscription(verb: &SubscriptionVerb) -> CommandResult {
                 no_local: Some(*no_local),
                 ..SubscriptionArguments::default()
             });
-            let show = |one: Answer<api::Subscription>| {
+            let show = |answer: Answer<api::Subscription>| {
                 outln!(
                     "subscription {} {}",
-                    escape(&one.queue),
-                    creation(one.status)
+                    escape(&answer.queue),
+                    creation(answer.status)
                 );
             };
             request(
@@ -251,6 +217,30 @@ pub(crate) fn subscription(verb: &SubscriptionVerb) -> CommandResult {
             *force,
         ),
     }
+}
+
+fn topic_row(topic: &api::Topic) -> Vec<String> {
+    cells![
+        topic.name,
+        topic.subscriptions,
+        topic.published_total,
+        topic.unrouted_total,
+        topic.pending,
+        topic.forwarding
+    ]
+}
+
+fn subscription_row(subscription: &api::Subscription) -> Vec<String> {
+    cells![
+        subscription.queue,
+        subscription.name,
+        subscription.client_id,
+        subscription.durable,
+        subscription.shared,
+        subscription.consumers,
+        subscription.messages,
+        subscription.selector
+    ]
 }
 
 fn creation(status: u16) -> &'static str {

@@ -1,4 +1,4 @@
-//! Verbs about transactions: what they ask over HTTP, and the screens they show. No rule about branches is here.
+//! `packhorse tx`: lists and shows transactions, and resolves in-doubt XA branches.
 
 mod prepare;
 
@@ -6,7 +6,7 @@ use crate::cli::{Decision, Online, Tx};
 use crate::http::{Answer, Method, body, encode, get, get_node_pages, query, request};
 use crate::online::operator;
 use crate::output::escape;
-use crate::table::{Cell, Table};
+use crate::table::{Cell, Row, Table};
 use crate::{CommandResult, End};
 use chrono::{DateTime, SecondsFormat};
 use packhorse_api::transactions::{
@@ -81,6 +81,7 @@ fn list(
         ("kind", local.then_some("local")),
         ("state", state.as_deref()),
     ];
+
     let mut next = None;
     let mut more = false;
     let nodes = get_node_pages(
@@ -93,27 +94,22 @@ fn list(
             for tx in page.transactions {
                 let name = if local { Some(tx.id) } else { tx.xid };
                 let who = tx.decision.map(|decision| decision.who);
-                rows.push((
-                    cells![
-                        name,
-                        tx.state,
-                        age(tx.age_ms),
-                        tx.client,
-                        tx.adds,
-                        tx.removes,
-                        who
-                    ],
-                    None,
-                ));
+                rows.push(Row::new(cells![
+                    name,
+                    tx.state,
+                    age(tx.age_ms),
+                    tx.client,
+                    tx.adds,
+                    tx.removes,
+                    who
+                ]));
             }
             next = page.next;
             more = page.more;
-            for node in page
-                .unavailable_nodes
-                .into_iter()
-                .flatten()
-                .map(Value::String)
-            {
+
+            for node in page.unavailable_nodes.into_iter().flatten() {
+                // As a JSON string, the name is quoted and escaped.
+                let node = Value::String(node);
                 errln!(
                     "packhorse: warning: node {node} does not answer, so its branches are not listed"
                 );
@@ -126,6 +122,7 @@ fn list(
             }
         },
     )?;
+
     if !online.json {
         nodes.table(&header, rows).print();
         match next {
@@ -147,13 +144,15 @@ fn show(
     after: Option<&str>,
     online: &Online,
 ) -> CommandResult {
-    let given = query(&[
+    let parameters = query(&[
         ("queue", queue),
         ("limit", limit.map(|n| n.to_string()).as_deref()),
         ("after", after),
     ]);
-    get(online, &path(xid, &given), |shown: Answer<Shown>| {
-        facts(&shown.transaction).print();
+    get(online, &path(xid, &parameters), |answer: Answer<Shown>| {
+        let shown = answer.body;
+        branch_table(&shown.transaction).print();
+
         let mut table = Table::new(&[
             "QUEUE",
             "DOES",
@@ -164,7 +163,7 @@ fn show(
         ]);
         for contents in &shown.contents {
             for message in &contents.messages {
-                let queue = place(contents.queue.as_deref(), &contents.queue_id);
+                let queue = queue_label(contents.queue.as_deref(), &contents.queue_id);
                 let does = message.does.as_str();
                 let persistent = if message.persistent { "yes" } else { "no" };
                 table.row(cells![
@@ -177,10 +176,12 @@ fn show(
                 ]);
             }
         }
+
         if !table.is_empty() {
             outln!("");
             table.print();
         }
+
         if let Some(next) = &shown.next {
             let queue = queue.map_or(String::new(), |name| format!(" --queue {}", quoted(name)));
             outln!(
@@ -191,7 +192,7 @@ fn show(
     })
 }
 
-fn facts(tx: &Transaction) -> Table {
+fn branch_table(tx: &Transaction) -> Table {
     let mut table = Table::new(&["BRANCH", &tx.xid.cell()]);
     let mut row = |name: &str, value: String| table.row([name.to_string(), value]);
     row("xid (JDBC format)", tx.xid_base64.cell());
@@ -199,6 +200,7 @@ fn facts(tx: &Transaction) -> Table {
     row("state", tx.state.clone());
     row("age", age(tx.age_ms));
     row("client", tx.client.clone());
+
     if let Some(node) = &tx.node {
         row("node", node.clone());
     }
@@ -208,13 +210,17 @@ fn facts(tx: &Transaction) -> Table {
     if let Some(cause) = &tx.cause {
         row("rollback-only", cause.clone());
     }
+
     for part in &tx.queues {
         let what = format!(
             "adds {} ({} bytes), removes {}",
             part.adds, part.bytes, part.removes
         );
         row(
-            &format!("queue {}", place(part.queue.as_deref(), &part.queue_id)),
+            &format!(
+                "queue {}",
+                queue_label(part.queue.as_deref(), &part.queue_id)
+            ),
             what,
         );
     }
@@ -227,13 +233,18 @@ fn facts(tx: &Transaction) -> Table {
             ),
         );
     }
+
     for lost in &tx.lost {
         let what = format!("rolled back separately by {}: {}", lost.who, lost.reason);
         row(
-            &format!("queue {}", place(lost.queue.as_deref(), &lost.queue_id)),
+            &format!(
+                "queue {}",
+                queue_label(lost.queue.as_deref(), &lost.queue_id)
+            ),
             what,
         );
     }
+
     if let Some(decision) = &tx.decision {
         row(
             "decided",
@@ -244,13 +255,14 @@ fn facts(tx: &Transaction) -> Table {
     table
 }
 
-fn decide(what: &str, decision: &Decision) -> CommandResult {
+fn decide(action: &str, decision: &Decision) -> CommandResult {
     let who = decision.who.clone().or_else(operator);
     let body = body(&DecisionArguments {
         reason: Some(decision.reason.clone()),
         who,
     });
-    let path = path(&decision.xid, &format!("/{what}"));
+    let path = path(&decision.xid, &format!("/{action}"));
+
     request(
         &decision.online,
         Method::POST,
@@ -269,11 +281,11 @@ fn decide(what: &str, decision: &Decision) -> CommandResult {
 }
 
 /// Returns the name of a queue, or the id of one that was deleted.
-fn place(name: Option<&str>, id: &str) -> String {
+fn queue_label(name: Option<&str>, id: &str) -> String {
     name.map_or_else(|| format!("id {id} (deleted)"), Into::into)
 }
 
-/// As a shell takes it.
+/// Quotes a word for a shell, if it needs that.
 fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-._:/=+".contains(c);
     if word.chars().all(plain) {

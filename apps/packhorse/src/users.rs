@@ -119,6 +119,7 @@ fn parse_permission(
     let (pattern, rights) = text
         .rsplit_once('=')
         .ok_or("must be PATTERN=RIGHTS, such as 'orders.#=send,create'")?;
+    // A pattern may contain commas and `=`, so `a=send,b=receive` would otherwise pass as one.
     if pattern
         .split(',')
         .filter_map(|item| item.rsplit_once('='))
@@ -126,6 +127,7 @@ fn parse_permission(
     {
         return Err("must have one PATTERN=RIGHTS; repeat --allow for each".into());
     }
+
     Ok(api::Permission {
         pattern: check_patterns(pattern)?,
         rights: rights.parse::<Rights>()?.names(),
@@ -147,6 +149,7 @@ fn parse_limit(text: &str) -> Result<Limit, &'static str> {
 }
 
 impl UserSettings {
+    /// Returns the request body. `None` keeps the password, and `Some(None)` means no password.
     fn body(&self, password: Option<Option<String>>) -> String {
         let UserSettings {
             role,
@@ -171,11 +174,13 @@ impl UserSettings {
 
 impl Target {
     fn run(&self, command: impl FnOnce(&Online) -> CommandResult) -> CommandResult {
-        match command(&Online {
+        let online = Online {
             data: self.data.clone(),
             store: self.store.clone(),
             ..self.online.clone()
-        }) {
+        };
+
+        match command(&online) {
             Err(End::Unreachable(why)) => Err(End::Unreachable(format!(
                 "{why}; to work without a broker, add --data DIR"
             ))),
@@ -191,7 +196,8 @@ impl Target {
     ) -> CommandResult {
         let mut table = Table::new(header);
         self.run(|online| fill(online, &mut table))?;
-        table.print_unless_json(&self.online)
+        table.print_unless_json(self.online.json);
+        Ok(())
     }
 }
 
@@ -209,7 +215,7 @@ impl Subject {
     ) -> CommandResult {
         self.target.run(|online| {
             request(online, method, path, body, |answer: Answer<T>| {
-                show(&answer)
+                show(&answer.body)
             })
         })
     }
@@ -272,46 +278,30 @@ pub(crate) fn run(verb: &User) -> CommandResult {
 }
 
 fn list(limit: Option<u32>, after: Option<&str>, target: &Target) -> CommandResult {
-    target.list(
-        &[
-            "USER",
-            "ROLE",
-            "HAS_PASSWORD",
-            "MAX_CONNECTIONS",
-            "MAX_LINKS",
-            "MAX_QUEUES",
-        ],
-        |online, table| {
-            get_pages(
-                online,
-                "/api/v1/users",
-                &[],
-                limit,
-                after,
-                |page: UserPage| {
-                    for api::User {
-                        name,
-                        role,
-                        has_password,
-                        max_connections,
-                        max_links,
-                        max_queues,
-                        ..
-                    } in page.users
-                    {
-                        table.row(cells![
-                            name,
-                            role,
-                            has_password,
-                            max_connections,
-                            max_links,
-                            max_queues
-                        ]);
-                    }
-                },
-            )
-        },
-    )
+    let header = [
+        "USER",
+        "ROLE",
+        "HAS_PASSWORD",
+        "MAX_CONNECTIONS",
+        "MAX_LINKS",
+        "MAX_QUEUES",
+    ];
+
+    target.list(&header, |online, table| {
+        let add_rows = |page: UserPage| {
+            for user in page.users {
+                table.row(cells![
+                    user.name,
+                    user.role,
+                    user.has_password,
+                    user.max_connections,
+                    user.max_links,
+                    user.max_queues
+                ]);
+            }
+        };
+        get_pages(online, "/api/v1/users", &[], limit, after, add_rows)
+    })
 }
 
 /// Prints everything that a user may do after a change.
@@ -321,27 +311,36 @@ fn describe(done: &str, user: &api::User) {
     if role != "user" {
         return outln!("user {name} {done} with the role {role}");
     }
+
     let grant = format!(
         "`packhorse permission grant {} PATTERN RIGHTS`",
         shell_word(&name)
     );
-    let all: Vec<_> = user
+    let permissions: Vec<_> = user
         .permissions
         .iter()
-        .map(|one| escape(&format!("{} on {}", one.rights.join(","), one.pattern)).into_owned())
+        .map(|permission| {
+            escape(&format!(
+                "{} on {}",
+                permission.rights.join(","),
+                permission.pattern
+            ))
+            .into_owned()
+        })
         .collect();
-    if all.is_empty() {
+
+    if permissions.is_empty() {
         outln!("user {name} {done} with no permissions; add some with {grant}");
     } else if user.default_permissions {
         outln!(
             "user {name} {done} with the default permissions: {} (every address)",
-            all.join("; ")
+            permissions.join("; ")
         );
         outln!("the first {grant} replaces them; managing the broker needs --role admin");
     } else {
         outln!(
             "user {name} {done} with only these permissions: {}",
-            all.join("; ")
+            permissions.join("; ")
         );
     }
 }

@@ -46,7 +46,14 @@ pub(crate) fn run(verb: VhostVerb) -> CommandResult {
             PATH,
             &[],
             &["VHOST", "PREFIX", "MAX CONNECTIONS", "MAX QUEUES"],
-            |it| cells![it.name, it.prefix, it.max_connections, it.max_queues],
+            |vhost| {
+                cells![
+                    vhost.name,
+                    vhost.prefix,
+                    vhost.max_connections,
+                    vhost.max_queues
+                ]
+            },
         ),
         VhostVerb::Create {
             name,
@@ -63,11 +70,11 @@ pub(crate) fn run(verb: VhostVerb) -> CommandResult {
                 Method::PUT,
                 &format!("{PATH}/{}", encode(&name)),
                 &limits,
-                |it: Answer<Vhost>| {
+                |vhost: Answer<Vhost>| {
                     outln!(
                         "virtual host {} {}",
                         escape(&name),
-                        if it.status == 201 {
+                        if vhost.status == 201 {
                             "created"
                         } else {
                             "updated"
@@ -75,7 +82,7 @@ pub(crate) fn run(verb: VhostVerb) -> CommandResult {
                     );
                     outln!(
                         "commands and permissions name its queues and exchanges as {}NAME",
-                        escape(&it.prefix)
+                        escape(&vhost.prefix)
                     );
                 },
             )

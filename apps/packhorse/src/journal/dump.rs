@@ -18,6 +18,7 @@ pub(super) fn run(
     json: bool,
 ) -> Result<CommandResult, OpenError> {
     let mut out = BufWriter::new(io::stdout().lock());
+    // The header is printed with the first message, so that an empty dump prints nothing.
     let mut header =
         (!json).then(|| row(["QUEUE", "SEQUENCE", "STATE", "DELIVERIES", "BYTES", "BODY"]));
     let mut written = Ok(());
@@ -31,15 +32,17 @@ pub(super) fn run(
         written.is_ok()
     })?;
     output::record(written.and_then(|()| out.flush()));
+
     let Some(findings) = findings else {
         let queue = queue.unwrap_or_default();
         return Ok(Err(End::Refused(format!(
             "there is no queue {queue:?}; omit --queue to list all"
         ))));
     };
-    report::lines(&findings)
-        .iter()
-        .for_each(|line| errln!("packhorse: {}", escape(line)));
+
+    for line in report::lines(&findings) {
+        errln!("packhorse: {}", escape(&line));
+    }
     let advice = "the directory is damaged; see `packhorse journal salvage --help`";
     Ok(if findings.is_damaged() {
         Err(fail(DAMAGED, advice))
@@ -67,10 +70,10 @@ fn state(message: &Message<'_>) -> &'static str {
 
 /// The content, unless it is damaged or large.
 fn content<'a>(message: &Message<'a>) -> Option<&'a [u8]> {
-    message
-        .body
-        .filter(|_| matches!(message.entry.content, Content::Body(_)))
-        .map(|body| &body[..])
+    match (&message.entry.content, message.body) {
+        (Content::Body(_), Some(body)) => Some(&body[..]),
+        _ => None,
+    }
 }
 
 fn line(message: &Message<'_>) -> String {
@@ -82,14 +85,16 @@ fn line(message: &Message<'_>) -> String {
         .chars()
         .take(PREVIEW)
         .collect();
+
     // A message of an in-doubt branch has no position in its queue yet.
     let sequence = if message.branch.is_some() {
         "-".into()
     } else {
         entry.key.sequence.to_string()
     };
-    let [deliveries, bytes] =
-        [entry.deliveries.into(), entry.content.length()].map(|n| n.to_string());
+    let deliveries = entry.deliveries.to_string();
+    let bytes = entry.content.length().to_string();
+
     row([
         message.queue.as_str(),
         &sequence,

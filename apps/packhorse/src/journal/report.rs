@@ -18,9 +18,11 @@ pub(crate) fn print(findings: &Findings, label: &str, json: bool) {
         outln!("{}", document(findings));
         return;
     }
-    lines(findings)
-        .iter()
-        .for_each(|line| outln!("{}", escape(line)));
+
+    for line in lines(findings) {
+        outln!("{}", escape(&line));
+    }
+
     let Findings {
         queues,
         branches,
@@ -38,28 +40,22 @@ pub(crate) fn print(findings: &Findings, label: &str, json: bool) {
 pub(super) fn lines(findings: &Findings) -> Vec<String> {
     let mut lines = Vec::new();
     let mut add = |label: &str, all: Vec<String>| {
-        lines.extend(
-            all.iter()
-                .take(MAX_LINES)
-                .map(|line| format!("{label}: {line}")),
-        );
-        lines.extend(
-            (all.len() > MAX_LINES)
-                .then(|| format!("{label}: {} more; use --json", all.len() - MAX_LINES)),
-        );
+        for line in all.iter().take(MAX_LINES) {
+            lines.push(format!("{label}: {line}"));
+        }
+        if all.len() > MAX_LINES {
+            let omitted = all.len() - MAX_LINES;
+            lines.push(format!("{label}: {omitted} more; use --json"));
+        }
     };
+
     add("warning", findings.warnings.clone());
     add("damage", findings.problems.clone());
     add("missing", findings.gaps.iter().map(gap).collect());
-    add(
-        "note",
-        findings
-            .gaps
-            .first()
-            .map(|_| GAP_EFFECTS.into())
-            .into_iter()
-            .collect(),
-    );
+    if !findings.gaps.is_empty() {
+        add("note", vec![GAP_EFFECTS.into()]);
+    }
+
     let possibly_lost = findings.possibly_lost.iter().map(|range| match range.last {
         Some(last) => format!(
             "queue {:?}, sequences {} to {last}",
@@ -73,6 +69,7 @@ pub(super) fn lines(findings: &Findings) -> Vec<String> {
         ),
     });
     add("possibly lost", possibly_lost.collect());
+
     let outdated = |range| {
         format!(
             "{}; their delivery counts and annotations may be out of date",
@@ -104,53 +101,42 @@ fn gap(gap: &Gap) -> String {
     )
 }
 
-fn messages(
-    Messages {
-        queue,
-        branch,
-        first,
-        last,
-        count: n,
-        ..
-    }: &Messages,
-) -> String {
-    let queue = queue.as_str();
-    match branch {
-        Some(xid) => format!(
-            "queue {queue:?}, {} of the in-doubt branch {xid}",
-            count(*n)
-        ),
-        None if *n == 1 => format!("queue {queue:?}, sequence {first}"),
-        None => format!(
-            "queue {queue:?}, sequences {first} to {last} ({})",
-            count(*n)
-        ),
+fn messages(range: &Messages) -> String {
+    let Messages { first, last, .. } = range;
+    let queue = range.queue.as_str();
+    let messages = count(range.count);
+
+    match &range.branch {
+        Some(xid) => format!("queue {queue:?}, {messages} of the in-doubt branch {xid}"),
+        None if range.count == 1 => format!("queue {queue:?}, sequence {first}"),
+        None => format!("queue {queue:?}, sequences {first} to {last} ({messages})"),
     }
 }
 
+fn range_json(range: &Messages) -> Value {
+    json!({
+        "queue": range.queue.as_str(),
+        "xid": range.branch.as_ref().map(ToString::to_string),
+        "first": range.first,
+        "last": range.last,
+        "count": range.count,
+    })
+}
+
 pub(crate) fn document(findings: &Findings) -> Value {
-    let ranges = |all: &[Messages]| -> Value {
-        let range = |Messages {
-                         queue,
-                         branch,
-                         first,
-                         last,
-                         count,
-                         ..
-                     }: &Messages| {
-            let xid = branch.as_ref().map(ToString::to_string);
-            json!({ "queue": queue.as_str(), "xid": xid, "first": first, "last": last, "count": count })
-        };
-        all.iter().map(range).collect()
-    };
+    let ranges = |all: &[Messages]| all.iter().map(range_json).collect::<Value>();
     let gaps = findings.gaps.iter().map(|gap| {
-        let from = gap.from_ms.map(utc);
-        let until = gap.until_ms.map(utc);
-        json!({ "first_block": gap.first_block, "last_block": gap.last_block, "from": from, "until": until })
+        json!({
+            "first_block": gap.first_block,
+            "last_block": gap.last_block,
+            "from": gap.from_ms.map(utc),
+            "until": gap.until_ms.map(utc),
+        })
     });
-    let possibly_lost = findings.possibly_lost.iter();
-    let possibly_lost = possibly_lost
-        .map(|r| json!({ "queue": r.queue.as_str(), "first": r.first, "last": r.last }));
+    let possibly_lost = findings.possibly_lost.iter().map(
+        |range| json!({ "queue": range.queue.as_str(), "first": range.first, "last": range.last }),
+    );
+
     json!({
         "damaged": findings.is_damaged(),
         "queues": findings.queues,

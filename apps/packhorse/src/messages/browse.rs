@@ -6,7 +6,7 @@ use crate::http::{Answer, Method, call, fetch, query, text};
 use crate::nodes::NodeColumn;
 use crate::operation::Meter;
 use crate::output::{escape, escape_lines};
-use crate::table::{Table, entries};
+use crate::table::{Cell, Table, entries};
 use crate::tx::age;
 use clap::Args;
 use packhorse_api::field;
@@ -62,15 +62,14 @@ fn shorten(text: String) -> String {
     }
 }
 
-fn holder(
-    Holder {
+fn holder(holder: &Holder) -> String {
+    let Holder {
         link,
         container,
         user,
         peer,
         ..
-    }: &Holder,
-) -> String {
+    } = holder;
     match (container, user, peer) {
         (Some(container), Some(user), Some(peer)) => {
             format!("{container} ({user}, {peer}, link {link})")
@@ -98,6 +97,7 @@ impl Browse {
         if self.queue.online.json {
             return fetch(&self.queue.online, &Method::GET, &self.path(self.limit), "").map(drop);
         }
+
         let mut rows = Vec::new();
         let mut meter = Meter::new();
         let mut nodes = NodeColumn::default();
@@ -114,6 +114,7 @@ impl Browse {
                 let content = message.content();
                 rows.push(COLUMNS.map(|(_, cell)| cell(message, &content)));
             }
+
             self.after = next.map(|next| escape(&next).into());
             match &self.after {
                 Some(after) if rows.len() < self.limit => {
@@ -122,27 +123,8 @@ impl Browse {
                 _ => break,
             }
         }
-        let used: Vec<_> = (0..COLUMNS.len())
-            .filter(|column| rows.iter().any(|row| row[*column].is_some()))
-            .collect();
-        let mut table = Table::new(
-            &used
-                .iter()
-                .map(|column| COLUMNS[*column].0)
-                .collect::<Vec<_>>(),
-        );
-        for row in &mut rows {
-            table.row(
-                used.iter()
-                    .map(|column| row[*column].take().unwrap_or("-".into()))
-                    .collect::<Vec<_>>(),
-            );
-        }
-        if rows.is_empty() {
-            outln!("no messages")
-        } else {
-            table.print()
-        }
+
+        print_rows(rows);
         if let Some(after) = self.after {
             errln!("packhorse: there may be more; continue with --after {after}");
         }
@@ -156,10 +138,46 @@ impl Browse {
     }
 }
 
+/// Prints the table of messages, without the columns that are empty in every row.
+fn print_rows(rows: Vec<[Option<String>; COLUMNS.len()]>) {
+    if rows.is_empty() {
+        outln!("no messages");
+        return;
+    }
+
+    let used: Vec<_> = (0..COLUMNS.len())
+        .filter(|&column| rows.iter().any(|row| row[column].is_some()))
+        .collect();
+    let header: Vec<_> = used.iter().map(|&column| COLUMNS[column].0).collect();
+
+    let mut table = Table::new(&header);
+    for row in rows {
+        let cells: Vec<_> = used.iter().map(|&column| row[column].cell()).collect();
+        table.row(cells);
+    }
+    table.print();
+}
+
+/// What a group of dead letters has in common. The table is sorted by these fields.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct GroupKey {
+    reason: String,
+    origin: String,
+    node: Option<String>,
+}
+
+/// The sum of a group over all pages.
+struct GroupTotal {
+    messages: u64,
+    oldest_ms: u64,
+    first_error: String,
+}
+
 pub(super) fn dead_letters(queue: &Queue) -> CommandResult {
     if queue.online.json {
         return fetch(&queue.online, &Method::GET, &queue.path("dead-letters"), "").map(drop);
     }
+
     let mut groups = BTreeMap::new();
     let mut next = Some(String::new());
     let mut nodes = NodeColumn::default();
@@ -175,46 +193,47 @@ pub(super) fn dead_letters(queue: &Queue) -> CommandResult {
             body: page, json, ..
         } = page.widened().decode()?;
         nodes.add_page(&json);
+
         for (index, group) in page.groups.into_iter().enumerate() {
-            let node = json["groups"][index].get("node").map(text);
-            let [reason, origin, detail] =
-                [&group.reason, &group.origin, &group.detail].map(|text| escape(text).into_owned());
-            let (messages, oldest_ms, _) = groups
-                .entry((reason, origin, node))
-                .or_insert((0, 0, detail));
-            *messages += group.messages;
-            *oldest_ms = group.oldest_age_ms.max(*oldest_ms);
+            let key = GroupKey {
+                reason: escape(&group.reason).into(),
+                origin: escape(&group.origin).into(),
+                node: json["groups"][index].get("node").map(text),
+            };
+            let total = groups.entry(key).or_insert(GroupTotal {
+                messages: 0,
+                oldest_ms: 0,
+                first_error: escape(&group.detail).into(),
+            });
+            total.messages += group.messages;
+            total.oldest_ms = total.oldest_ms.max(group.oldest_age_ms);
         }
         next = page.next;
     }
-    let heading = groups
-        .keys()
-        .any(|(.., node)| node.is_some())
-        .then_some("NODE");
-    let mut table = Table::new(
-        &[
-            &["REASON", "ORIGIN", "MESSAGES", "OLDEST", "FIRST ERROR"],
-            heading.as_slice(),
-        ]
-        .concat(),
-    );
-    for ((reason, origin, node), (messages, oldest_ms, detail)) in groups {
-        table.row(
-            [
-                &[
-                    reason,
-                    origin,
-                    messages.to_string(),
-                    age(oldest_ms),
-                    shorten(detail),
-                ],
-                node.as_slice(),
-            ]
-            .concat(),
-        );
+
+    print_groups(groups);
+    Ok(())
+}
+
+fn print_groups(groups: BTreeMap<GroupKey, GroupTotal>) {
+    let mut header = vec!["REASON", "ORIGIN", "MESSAGES", "OLDEST", "FIRST ERROR"];
+    if groups.keys().any(|key| key.node.is_some()) {
+        header.push("NODE");
+    }
+
+    let mut table = Table::new(&header);
+    for (key, total) in groups {
+        let mut row = cells![
+            key.reason,
+            key.origin,
+            total.messages,
+            age(total.oldest_ms),
+            shorten(total.first_error)
+        ];
+        row.extend(key.node);
+        table.row(row);
     }
     table.print();
-    Ok(())
 }
 
 pub(super) fn print_explanation(answer: Answer<Explanation>) {
@@ -222,6 +241,7 @@ pub(super) fn print_explanation(answer: Answer<Explanation>) {
     for other in &answer.also {
         outln!("Also: {}", escape(&other.explanation));
     }
+
     let Some(message) = &answer.message else {
         return;
     };
@@ -248,6 +268,7 @@ pub(super) fn print_explanation(answer: Answer<Explanation>) {
             )
         }
     };
+
     outln!(
         "History: {} in queue {}, {history}, age {}",
         escape(&message.state),
@@ -265,32 +286,41 @@ pub(super) fn print_message(message: Answer<Message>) {
         field!(Message.preview),
         field!(Message.truncated),
     ];
+
     let mut table = Table::new(&["MESSAGE", &message.sequence]);
     let shown = |field: &str, value| message_date(field, value).unwrap_or_else(|| text(value));
     for (name, value) in entries(&message.json) {
         match value {
             _ if value.is_null() || SHOWN_ELSEWHERE.contains(&name.as_str()) => {}
-            Value::Object(fields) => fields
-                .iter()
-                .for_each(|(key, value)| table.row([format!("{name}.{key}"), shown(key, value)])),
+            Value::Object(fields) => {
+                for (key, value) in fields {
+                    table.row([format!("{name}.{key}"), shown(key, value)]);
+                }
+            }
             _ => table.row([name.clone(), shown(name, value)]),
         }
     }
     table.print();
-    let body = (!message.truncated).then(|| match message.content().body.unwrap_or_default() {
-        Value::String(text) => text,
-        other => other.to_string(),
-    });
-    match (body, binary(&message)) {
-        (None, Some(binary)) => outln!("\n{binary}"),
-        (body, binary) => {
-            let body = escape_lines(body.as_ref().unwrap_or(&message.preview));
-            outln!(
-                "\n{}{body}",
-                binary.map(|binary| binary + "\n").unwrap_or_default()
-            );
-        }
+
+    print_body(&message.body);
+}
+
+fn print_body(message: &Message) {
+    outln!("");
+    if let Some(size) = binary(message) {
+        outln!("{size}");
     }
+
+    if !message.truncated {
+        let body = match message.content().body.unwrap_or_default() {
+            Value::String(text) => text,
+            other => other.to_string(),
+        };
+        outln!("{}", escape_lines(&body));
+    } else if message.binary_bytes.is_none() {
+        outln!("{}", escape_lines(&message.preview));
+    }
+
     if message.bytes > MAX_EXPORT_BYTES {
         errln!(
             "packhorse: the body is too large to show or export; `packhorse receive --raw` consumes and prints it"

@@ -42,27 +42,29 @@ impl Retry {
     pub(super) fn run(self) -> CommandResult {
         let online = &self.message.queue.online;
         let path = self.message.path();
-        let fields = self.set.iter().map(|(field, value)| {
-            (
-                field.replace('-', "_"),
-                Value::from((!value.is_empty()).then_some(value.as_str())),
-            )
-        });
-        let mut changes: Map<_, _> = fields.collect();
-        if let Some(file) = &self.body_file {
-            let binary = |error: std::string::FromUtf8Error| {
-                to_json(&Binary {
-                    base64: BASE64_STANDARD.encode(error.as_bytes()),
-                })
+
+        let mut changes = Map::new();
+        for (field, value) in &self.set {
+            let value = if value.is_empty() {
+                Value::Null
+            } else {
+                value.as_str().into()
             };
-            changes.insert(
-                field!(MessageFields.body).into(),
-                String::from_utf8(input::read(file, input::Limit::EDITED_BODY)?)
-                    .map_or_else(binary, Value::from),
-            );
+            changes.insert(field.replace('-', "_"), value);
+        }
+
+        if let Some(file) = &self.body_file {
+            let body = match String::from_utf8(input::read(file, input::Limit::EDITED_BODY)?) {
+                Ok(text) => Value::from(text),
+                Err(error) => to_json(&Binary {
+                    base64: BASE64_STANDARD.encode(error.as_bytes()),
+                }),
+            };
+            changes.insert(field!(MessageFields.body).into(), body);
         } else if let Some(body) = &self.body {
             changes.insert(field!(MessageFields.body).into(), body.as_str().into());
         }
+
         if !self.property.is_empty() || !self.remove_property.is_empty() {
             let current = call(online, Method::GET, &path, "")?
                 .decode::<messages::Message>()?
@@ -72,6 +74,7 @@ impl Retry {
                 self.properties(current)?.into(),
             );
         }
+
         let action = if changes.is_empty() {
             "returned"
         } else {

@@ -71,6 +71,7 @@ impl Export {
             + &query(&[&self.filter.parameters()[..], &paging].concat());
         let lines = BufReader::new(download(&self.queue.online, &Method::GET, &path)?).lines();
         let mut sink = self.destination.open()?;
+
         let mut exported = 0;
         let mut meter = Meter::new();
         for line in lines {
@@ -80,10 +81,12 @@ impl Export {
             if let Some(ExportError { export_error }) = ExportError::parse(&line) {
                 return Err(End::Refused(incomplete(escape(&export_error).into())));
             }
+
             sink.write(&(line + "\n"))?;
             exported += 1;
             meter.show(|| format!("{} exported", count(exported)));
         }
+
         sink.finish()?;
         errln!("packhorse: {} exported", count(exported));
         Ok(())
@@ -94,17 +97,20 @@ impl Import {
     fn run(&self) -> CommandResult {
         let file =
             input::open_text(&self.file).map_err(|error| input::unreadable(&self.file, &error))?;
+
+        // A first pass checks every line, so that a bad file imports nothing.
         let mut total = 0_u64;
         let mut meter = Meter::new();
         self.for_each_line(&file, |number, line| {
-            total += u64::from(
-                parse_message_line(number, line)
-                    .map_err(|problem| self.invalid(&problem))?
-                    .is_some(),
-            );
+            let message =
+                parse_message_line(number, line).map_err(|problem| self.invalid(&problem))?;
+            if message.is_some() {
+                total += 1;
+            }
             meter.show(|| format!("{} checked", count(total)));
             Ok(())
         })?;
+
         let total = total.saturating_sub(self.skip);
         let mut upload = Upload {
             import: self,
@@ -134,14 +140,11 @@ impl Import {
         let mut line = Vec::new();
         let unreadable = |error| input::unreadable(&self.file, &error);
         reader.rewind().map_err(unreadable)?;
+
         for number in 1.. {
             line.clear();
-            match reader
-                .by_ref()
-                .take(MAX_IMPORT_BYTES as u64)
-                .read_until(b'\n', &mut line)
-                .map_err(unreadable)?
-            {
+            let mut limited = reader.by_ref().take(MAX_IMPORT_BYTES as u64);
+            match limited.read_until(b'\n', &mut line).map_err(unreadable)? {
                 0 => break,
                 MAX_IMPORT_BYTES => {
                     return Err(self.invalid(&format!(
@@ -159,6 +162,7 @@ impl Import {
 struct Upload<'a> {
     import: &'a Import,
     request: String,
+    /// Messages read from the file, including those that `--skip` leaves out.
     seen: u64,
     imported: u64,
     total: u64,
@@ -170,8 +174,11 @@ impl Upload<'_> {
         if !self.request.is_empty() && self.request.len() + line.len() > REQUEST_BYTES {
             self.send()?;
         }
+
         // A checked line without an object is blank.
-        self.seen += u64::from(line.contains('{'));
+        if line.contains('{') {
+            self.seen += 1;
+        }
         if self.seen > self.import.skip {
             self.request += line;
         }
@@ -186,16 +193,19 @@ impl Upload<'_> {
             }
             other => other,
         })?;
+
+        // Report the totals of all requests so far.
         self.imported += operation.messages;
         operation.body.messages = self.imported;
         operation.json[field!(Operation.messages)] = self.imported.into();
         operation.json[field!(Operation.scanned)] = self.imported.into();
         operation.json[field!(Operation.total)] = self.total.into();
-        if operation.state != OperationState::Done
-            || operation::is_interrupted() && self.imported < self.total
-        {
+
+        let is_cut_short = operation::is_interrupted() && self.imported < self.total;
+        if operation.state != OperationState::Done || is_cut_short {
             return Err(self.stopped(operation.detail.as_deref().unwrap_or("canceled")));
         }
+
         self.meter
             .show(|| format!("{} of {} imported", self.imported, count(self.total)));
         Ok(operation)

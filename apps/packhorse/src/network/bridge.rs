@@ -120,7 +120,7 @@ fn bridge_name(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// The broker opens the file, from a working directory of its own.
+/// Makes a path absolute, because the broker opens it from another working directory.
 fn absolute(path: &str) -> std::io::Result<String> {
     Ok(std::path::absolute(path)?.to_string_lossy().into())
 }
@@ -208,6 +208,7 @@ impl Target {
                 progress = current.body.progress
             });
         }
+
         if progress.state != "up" {
             let reason = escape(progress.reason.as_deref().unwrap_or("no answer yet"));
             errln!("packhorse: warning: the bridge is not up and keeps trying: {reason}");
@@ -228,6 +229,7 @@ impl Add {
         let password = file.map(packhorse_runtime::read_secret).transpose();
         let password =
             password.map_err(|why| End::Usage(format!("--peer-password-file: {why}")))?;
+
         Ok(BridgeArguments {
             name: None,
             peer: Some(self.peer.clone()),

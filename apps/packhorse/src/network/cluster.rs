@@ -142,6 +142,7 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
 }
 
 fn print_catalog(catalog: Answer<Catalog>) {
+    let catalog = catalog.body;
     outln!(
         "definitions: {}, conflicts: {}, digest: {}",
         catalog.definitions,
@@ -160,28 +161,22 @@ fn print_catalog(catalog: Answer<Catalog>) {
 }
 
 fn print_node(cluster: Answer<Cluster>) {
-    outln!("{}", describe_node(&cluster));
+    outln!("{}", describe_node(&cluster.body));
 }
 
-fn describe_node(
-    Cluster {
-        node,
-        name,
-        advertise,
-        drained,
-        draining,
-        messages,
-        ..
-    }: &Cluster,
-) -> String {
-    let state = match (drained, draining) {
-        (true, _) => "drained",
-        (_, true) => "draining",
-        _ => "active",
+fn describe_node(cluster: &Cluster) -> String {
+    let state = if cluster.drained {
+        "drained"
+    } else if cluster.draining {
+        "draining"
+    } else {
+        "active"
     };
-    let name = name.cell();
-    let address = advertise.cell();
-    let messages = count(*messages);
+    let node = &cluster.node;
+    let name = cluster.name.cell();
+    let address = cluster.advertise.cell();
+    let messages = count(cluster.messages);
+
     escape(&format!(
         "node {node} of cluster {name} at {address} is {state} and holds {messages}"
     ))
@@ -189,12 +184,14 @@ fn describe_node(
 }
 
 fn print_status(cluster: Answer<Cluster>) {
+    let cluster = cluster.body;
     if cluster.name.is_none() {
         return outln!(
             "node {} is in no cluster; see `packhorse serve --help`",
             escape(&cluster.node)
         );
     }
+
     outln!("{}", describe_node(&cluster));
     let mut table = Table::new(&progress_headings(&["PEER", "ADDRESS"]));
     for peer in &cluster.peers {
@@ -214,6 +211,7 @@ fn drain(timeout: Duration, online: &Online) -> CommandResult {
     };
     let started = Instant::now();
     let mut next_report = PROGRESS_INTERVAL;
+
     let mut cluster: Cluster = match call(&silent, Method::POST, DRAIN, "{}") {
         // The request is idempotent, and repeating it prints the problem document.
         Err(End::Refused(_)) if online.json => {
@@ -221,6 +219,7 @@ fn drain(timeout: Duration, online: &Online) -> CommandResult {
         }
         reply => reply?.decode()?.body,
     };
+
     while !cluster.drained {
         if !cluster.draining {
             return Err(End::Refused("draining was canceled".into()));
@@ -233,6 +232,7 @@ fn drain(timeout: Duration, online: &Online) -> CommandResult {
             next_report += PROGRESS_INTERVAL;
             errln!("packhorse: draining: {}", remaining(&cluster));
         }
+
         pause();
         cluster = call(&silent, Method::GET, STATUS, "")?.decode()?.body;
     }

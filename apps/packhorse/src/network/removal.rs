@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 const REMOVE: &str = "/api/v1/cluster/remove";
 
-/// Repeats the request, which is idempotent and waits for a moment, until the node is gone.
+/// Repeats the request until the node is gone. It is idempotent, and the broker delays each
+/// response, so the loop needs no pause.
 pub(super) fn run(node: &str, timeout: Duration, online: &Online) -> CommandResult {
     // With --json, only the final response is printed.
     let silent = Online {
@@ -19,6 +20,7 @@ pub(super) fn run(node: &str, timeout: Duration, online: &Online) -> CommandResu
     let body = body(&RemoveArguments {
         node: Some(node.into()),
     });
+
     let started = Instant::now();
     let mut reported = String::new();
     loop {
@@ -29,6 +31,7 @@ pub(super) fn run(node: &str, timeout: Duration, online: &Online) -> CommandResu
         let Some(obstacle) = removal.obstacle else {
             break;
         };
+
         if started.elapsed() >= timeout {
             return Err(End::Refused(format!(
                 "still removing after {timeout:?}: {}",
@@ -39,6 +42,7 @@ pub(super) fn run(node: &str, timeout: Duration, online: &Online) -> CommandResu
             reported = obstacle;
         }
     }
+
     request(
         online,
         Method::POST,

@@ -24,14 +24,9 @@ pub(crate) struct Sink {
 
 impl Destination {
     pub(crate) fn open(&self) -> Result<Sink, End> {
-        let (name, file) = match self
-            .file
-            .as_deref()
-            .or(self.output.as_deref())
-            .filter(|path| *path != "-")
-        {
-            Some(path) => (path.display().to_string(), File::create(path)),
-            None => (
+        let (name, file) = match self.file.as_deref().or(self.output.as_deref()) {
+            Some(path) if path != "-" => (path.display().to_string(), File::create(path)),
+            _ => (
                 "standard output".into(),
                 io::stdout().as_fd().try_clone_to_owned().map(File::from),
             ),

@@ -34,6 +34,7 @@ impl Format {
             Format::Raw => body_raw(message),
             Format::Json => escape_document(&Value::from(document(message)).to_string()).into(),
         };
+
         if self == Format::Terminal {
             out = match str::from_utf8(&out) {
                 Ok(text) => escape_lines(text).into(),

@@ -1,4 +1,5 @@
-//! Standard output for `receive`, which must know whether a message arrived before it acknowledges the message.
+//! Standard output for `receive`, which must know whether a message arrived before it acknowledges
+//! the message.
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FileType, fstat};
@@ -9,7 +10,8 @@ use std::time::Duration;
 /// A pipe that is ready for writing takes this many bytes without blocking.
 const PIPE_BUF: usize = 4096;
 
-/// Unbuffered standard output. Every wait is bounded, so that the caller can keep its connection alive.
+/// Unbuffered standard output. Every wait is bounded, so that the caller can keep its connection
+/// alive.
 pub(super) struct Sink {
     out: Stdout,
     kind: FileType,
@@ -33,7 +35,8 @@ impl Sink {
         self.poll(PollFlags::empty(), Duration::ZERO)
     }
 
-    /// Writes a prefix of `bytes` and returns its length, which is 0 if no capacity became free within `timeout`.
+    /// Writes a prefix of `bytes` and returns its length, which is 0 if no capacity became free
+    /// within `timeout`.
     pub(super) fn write(&self, bytes: &[u8], timeout: Duration) -> io::Result<usize> {
         let length = match self.kind {
             FileType::RegularFile => bytes.len(),
@@ -46,8 +49,9 @@ impl Sink {
         }
     }
 
-    /// Returns whether the reader of the pipe has read every byte, after waiting for at most `pause`. Fails with
-    /// `BrokenPipe` if the reader left bytes behind. No event signals an empty pipe, so the caller must repeat this.
+    /// Returns whether the reader of the pipe has read every byte, after waiting for at most
+    /// `pause`. Fails with `BrokenPipe` if the reader left bytes behind. No event signals an empty
+    /// pipe, so the caller must repeat this.
     pub(super) fn is_consumed(&self, pause: Duration) -> io::Result<bool> {
         // The order matters: a reader may take the last byte and exit between the two calls.
         let closed = self.poll(PollFlags::empty(), pause);
@@ -60,9 +64,7 @@ impl Sink {
 
     /// Returns whether one of `events`, an error or a hangup occurred within `timeout`.
     fn poll(&self, events: PollFlags, timeout: Duration) -> bool {
-        poll(
-            &mut [PollFd::new(&self.out, events)],
-            Timespec::try_from(timeout).ok().as_ref(),
-        ) == Ok(1)
+        let timeout = Timespec::try_from(timeout).ok();
+        poll(&mut [PollFd::new(&self.out, events)], timeout.as_ref()) == Ok(1)
     }
 }

@@ -51,6 +51,7 @@ impl Watcher {
             scope: Default::default(),
             json: false,
         });
+
         let (updates, changes) = mpsc::channel();
         // Sending works without explanations if no thread is available.
         let _ = std::thread::Builder::new()
@@ -69,7 +70,8 @@ impl Watcher {
     }
 }
 
-/// The default HTTP port is assumed only for the default AMQP port. Otherwise it could belong to another broker.
+/// The default HTTP port is assumed only for the default AMQP port. Otherwise it could belong to
+/// another broker.
 fn management_url(args: &Send) -> Option<String> {
     let is_default = Endpoint::amqp(&args.amqp.amqp)
         .is_ok_and(|amqp| amqp.is_loopback() && amqp.port == AMQP_PORT);
@@ -83,16 +85,26 @@ fn watch(changes: &mpsc::Receiver<Status>, api: Option<&Online>, address: &str, 
     let mut status = Status::default();
     let mut timeout = FIRST_CHECK;
     let mut printed = String::new();
+
     loop {
         match changes.recv_timeout(timeout) {
-            Ok(change) => (status, timeout) = (change, FIRST_CHECK),
+            Ok(change) => {
+                status = change;
+                timeout = FIRST_CHECK;
+            }
             Err(RecvTimeoutError::Disconnected) => return,
             Err(RecvTimeoutError::Timeout) => {
-                let slow =
-                    || "the broker has not confirmed yet; its disk may be slow or full".to_string();
-                let reason =
-                    diagnose(&status, api, address).or_else(|| (timeout == NEXT_CHECK).then(slow));
-                if let Some(reason) = reason.filter(|reason| *reason != printed) {
+                let mut reason = diagnose(&status, api, address);
+                // Without a known cause, only a long stall is worth a line.
+                if reason.is_none() && timeout == NEXT_CHECK {
+                    reason = Some(
+                        "the broker has not confirmed yet; its disk may be slow or full".into(),
+                    );
+                }
+
+                if let Some(reason) = reason
+                    && reason != printed
+                {
                     errln!(
                         "packhorse: waiting, {} of {count} confirmed: {}",
                         status.accepted,
@@ -106,7 +118,8 @@ fn watch(changes: &mpsc::Receiver<Status>, api: Option<&Online>, address: &str, 
     }
 }
 
-/// AMQP gives no reason for withholding credit, so this asks the management API if its address is known.
+/// AMQP gives no reason for withholding credit, so this asks the management API if its address is
+/// known.
 fn diagnose(status: &Status, api: Option<&Online>, address: &str) -> Option<String> {
     if status.deferred.is_some() {
         return status.deferred.clone();
@@ -117,15 +130,18 @@ fn diagnose(status: &Status, api: Option<&Online>, address: &str) -> Option<Stri
             .and_then(|(_, body)| serde_json::from_slice(&body).ok())
             .unwrap_or_default()
     };
+
     let alarms = status::Status::from_json(&get("/api/v1/status"))
         .map(|broker| broker.alarms)
         .unwrap_or_default();
     if let Some(alarm) = alarms.into_iter().find(|alarm| alarm.code == "disk-full") {
         return Some(alarm.text);
     }
+
     if !status.lacks_credit {
         return None;
     }
+
     Some(match Queue::from_json(&get(&queue_path(address))) {
         Ok(Queue {
             full_limit: Some(unit),

@@ -1,5 +1,5 @@
-//! `packhorse tx prepare`: does some work in a branch and prepares it, as a transaction manager would that then is heard of no more.
-//! For rehearsals: what an operator does about a branch in doubt is better learned before there is one.
+//! `packhorse tx prepare`: prepares a branch and disconnects, like a transaction manager that
+//! crashes. Operators use it to practice resolving in-doubt branches.
 
 use crate::cli::{Prepare, pairs};
 use crate::{CommandResult, End, amqp};
@@ -14,14 +14,17 @@ const XAER_RMFAIL: i32 = -7;
 const XAER_DUPID: i32 = -8;
 
 pub(super) fn run(args: &Prepare) -> CommandResult {
-    let xid = Xid::parse(&args.xid).map_err(|e| End::Usage(format!("{}: {e}", args.xid)))?;
+    let xid =
+        Xid::parse(&args.xid).map_err(|error| End::Usage(format!("{}: {error}", args.xid)))?;
     if args.send.is_empty() && args.receive.is_empty() {
         return Err(End::Usage(
             "the branch needs work; use --send ADDRESS=TEXT, --receive ADDRESS, or both".into(),
         ));
     }
+
     let sends = pairs("send", "ADDRESS=TEXT", &args.send)?;
     let branch = packhorse_client::Xid::new(xid.format_id(), xid.global(), xid.qualifier())?;
+
     amqp::run(
         &args.amqp,
         Some(amqp::container_id("prepare")),
@@ -39,11 +42,13 @@ pub(super) fn run(args: &Prepare) -> CommandResult {
                 })
                 .await?;
             }
+
             step("response", session.end(&branch)).await?;
             step("response", session.prepare(&branch)).await?;
             amqp::close(connection).await
         },
     )?;
+
     outln!(
         "branch {xid} is prepared, and now in doubt: packhorse tx show {}",
         super::quoted(&xid.to_string())
@@ -78,6 +83,7 @@ async fn step<T>(what: &str, call: impl Future<Output = Result<T, Error>>) -> Re
             "received no {what} within {seconds} s; the branch was not prepared and is rolled back"
         )));
     };
+
     result.map_err(|error| match error.xa_code() {
         None | Some(XAER_RMFAIL) => error.into(),
         Some(code) => {

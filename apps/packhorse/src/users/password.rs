@@ -32,6 +32,7 @@ impl NewPassword {
             _ => packhorse_auth::read_password(stdin())
                 .map_err(|error| End::Usage(format!("--password-stdin: {error}")))?,
         };
+
         if !password.is_ascii() {
             errln!(
                 "packhorse: note: for a password that is not ASCII, Qpid JMS needs amqp.saslMechanisms=PLAIN"
@@ -48,6 +49,7 @@ fn ask_twice() -> Result<String, End> {
             "cannot prompt for the new password without a terminal; {advice}"
         )));
     }
+
     let prompt = |text| {
         rpassword::prompt_password(text)
             .map_err(|error| End::Usage(format!("cannot read the password: {error}")))

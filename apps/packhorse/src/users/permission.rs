@@ -56,6 +56,7 @@ pub(crate) fn run(verb: &Permission) -> CommandResult {
         subject.path("permissions", &format!("/{}", encode(pattern)))
     };
     let show = |user: &User| describe("updated", user);
+
     match verb {
         Permission::Grant {
             subject,
@@ -81,9 +82,13 @@ pub(crate) fn run(verb: &Permission) -> CommandResult {
         Permission::List { name, target } => {
             target.list(&["USER", "PATTERN", "RIGHTS"], |online, table| {
                 let mut add = |page: PermissionPage| {
-                    page.permissions.iter().for_each(|one| {
-                        table.row(cells![one.user, one.pattern, one.rights.join(",")])
-                    });
+                    for permission in &page.permissions {
+                        table.row(cells![
+                            permission.user,
+                            permission.pattern,
+                            permission.rights.join(",")
+                        ]);
+                    }
                 };
                 match name {
                     Some(name) => get(
