@@ -113,7 +113,7 @@ pub(crate) fn queue_create(name: &str, settings: &QueueSettings, online: &Online
         &queue_path(name),
         &body,
         |queue: Answer<Queue>| {
-            let name = escape(&queue.name);
+            let name = escape(&queue.body.name);
             outln!(
                 "queue {name} {}",
                 if queue.status == 201 {
@@ -152,7 +152,7 @@ pub(crate) fn queue_update(update: &Update) -> CommandResult {
         &queue_path(name),
         &body(&Settings(changes)),
         |queue: Answer<Queue>| {
-            outln!("queue {} updated", escape(&queue.name));
+            outln!("queue {} updated", escape(&queue.body.name));
         },
     )
 }
@@ -185,7 +185,7 @@ fn setting_text(value: &Value) -> String {
 
 fn list(answer: Answer<AddressPatterns>) {
     let mut table = Table::new(&["MATCH", "SETTINGS"]);
-    for rule in &answer.addresses {
+    for rule in &answer.body.addresses {
         let scope = if rule.topics_only {
             " (topics only)"
         } else {
@@ -201,12 +201,13 @@ fn list(answer: Answer<AddressPatterns>) {
 
 fn show(address: Answer<AddressSettings>) {
     let mut table = Table::new(&["SETTING", "VALUE", "FROM"]);
-    for (name, value) in &address.settings.0 {
+    for (name, value) in &address.body.settings.0 {
         let rule = address
+            .body
             .matches
             .iter()
             .rfind(|rule| rule.settings.0.get(name) == Some(value));
-        let origin = match (address.own.0.get(name), rule) {
+        let origin = match (address.body.own.0.get(name), rule) {
             (Some(own), _) if own == value => "queue".into(),
             (Some(own), _) => format!(
                 "default, because the user who chose {} may not send there",
@@ -218,7 +219,7 @@ fn show(address: Answer<AddressSettings>) {
         table.row([name.clone(), setting_text(value), origin]);
     }
 
-    if let Some(node) = &address.home_node {
+    if let Some(node) = &address.body.home_node {
         table.row(["home_node".into(), node.clone(), "cluster".into()]);
     }
     table.print();

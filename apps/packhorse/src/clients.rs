@@ -237,7 +237,7 @@ pub(crate) fn run<P: Page<Item: Resource>, F: Args>(
                 &path,
                 "",
                 |closed: Answer<P::Item>| {
-                    let (id, client) = closed.identity();
+                    let (id, client) = closed.body.identity();
                     outln!(
                         "{noun} {} of {} closed",
                         escape(id),

@@ -94,7 +94,7 @@ impl Named {
             |exchange: Answer<Exchange>| {
                 outln!(
                     "exchange {} {}",
-                    escape(&exchange.name),
+                    escape(&exchange.body.name),
                     if exchange.status == 201 {
                         "created"
                     } else {
@@ -133,7 +133,11 @@ impl Bound {
             &format!("{PATH}/{}/{action}", encode(&name)),
             &body(&binding),
             |binding: Answer<Binding>| {
-                outln!("{} {done} {}", escape(&binding.destination), escape(&name));
+                outln!(
+                    "{} {done} {}",
+                    escape(&binding.body.destination),
+                    escape(&name)
+                );
             },
         )
     }

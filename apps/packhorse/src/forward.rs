@@ -55,7 +55,7 @@ impl Rule {
             |rule: Answer<Forward>| {
                 outln!(
                     "forwarding rule {} {}",
-                    escape(&rule.name),
+                    escape(&rule.body.name),
                     if rule.status == 201 { "created" } else { done }
                 );
             },

@@ -15,7 +15,6 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_e
 use serde::Serialize;
 use serde_json::Value;
 use std::io::Read;
-use std::ops::Deref;
 use std::path::Path;
 use std::time::Duration;
 pub(crate) use ureq::http::Method;
@@ -58,20 +57,12 @@ pub(crate) fn text(value: &Value) -> String {
         .map_or_else(|| value.to_string(), |text| output::escape(text).into())
 }
 
-/// A successful response. It dereferences to the decoded body.
+/// A successful response.
 pub(crate) struct Answer<T> {
     pub(crate) status: u16,
     /// The body as it came, with any fields that this version does not know.
     pub(crate) json: Value,
     pub(crate) body: T,
-}
-
-impl<T> Deref for Answer<T> {
-    type Target = T;
-
-    fn deref(&self) -> &T {
-        &self.body
-    }
 }
 
 /// A successful response that is not yet decoded.

@@ -215,8 +215,8 @@ pub(crate) fn run(verb: Verb) -> CommandResult {
                 |removed: Answer<Removed>| {
                     outln!(
                         "{} deleted from {}",
-                        operation::count(removed.messages),
-                        escape(&removed.name)
+                        operation::count(removed.body.messages),
+                        escape(&removed.body.name)
                     );
                 },
             )
@@ -246,7 +246,7 @@ impl Queue {
             Method::POST,
             &self.path(action),
             "{}",
-            |queue: Answer<Paused>| outln!("queue {} {done}", escape(&queue.name)),
+            |queue: Answer<Paused>| outln!("queue {} {done}", escape(&queue.body.name)),
         )
     }
 }

@@ -317,7 +317,7 @@ pub(crate) fn conclude_cluster(online: &Online, mut json: Value, waits: bool) ->
             }
             .decode()?;
             let (outcome, result) = match operation::follow(&silent, started, &mut Meter::new()) {
-                Ok(ended) if ended.state == OperationState::Done => ("ok", ended.json),
+                Ok(ended) if ended.body.state == OperationState::Done => ("ok", ended.json),
                 Ok(ended) => ("failed", ended.json),
                 Err(_) => ("unknown", Value::Null),
             };

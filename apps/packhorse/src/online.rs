@@ -95,8 +95,8 @@ fn verdict(status: &Answer<Status>) -> String {
     all.extend(nodes.iter().skip(1).map(|node| node.json));
     let listed = |list: &'static str| all.iter().flat_map(move |node| items(&node[list]));
 
-    if !matches!(status.state, BrokerState::Ready | BrokerState::Standby) {
-        concerns.push(status.state.to_string());
+    if !matches!(status.body.state, BrokerState::Ready | BrokerState::Standby) {
+        concerns.push(status.body.state.to_string());
     }
     let blocked = listed("blocked")
         .filter_map(|cause| cause["producers"].as_u64())
@@ -111,7 +111,10 @@ fn verdict(status: &Answer<Status>) -> String {
     concerns.extend(codes.iter().map(|code| format!("alarm {code}")));
 
     if concerns.is_empty() {
-        format!("healthy: {}, no alarm, no blocked producer", status.state)
+        format!(
+            "healthy: {}, no alarm, no blocked producer",
+            status.body.state
+        )
     } else {
         format!("needs attention: {}", concerns.join(", "))
     }
@@ -129,7 +132,7 @@ pub(crate) fn queue_show(name: &str, online: &Online) -> CommandResult {
 }
 
 fn show(queue: Answer<Queue>) {
-    let mut table = Table::new(&["QUEUE", &queue.name]);
+    let mut table = Table::new(&["QUEUE", &queue.body.name]);
     for (name, value) in entries(&queue.json) {
         match value {
             _ if name == CLUSTER => {}
@@ -158,8 +161,8 @@ pub(crate) fn queue_delete(name: &str, audit: &str, online: &Online) -> CommandR
         &path,
         "",
         |answer: Answer<Removed>| {
-            let name = escape(&answer.name);
-            outln!("queue {name} deleted with {}", count(answer.messages));
+            let name = escape(&answer.body.name);
+            outln!("queue {name} deleted with {}", count(answer.body.messages));
         },
     )
 }
@@ -174,7 +177,7 @@ pub(crate) fn queue_purge(name: &str, audit: &str, online: &Online) -> CommandRe
     // A long purge continues as an operation. Its result is shown like that of a short one.
     let node = reply.json.get(NODE).cloned();
     let mut answer: Answer<Removed> = if reply.status == 202 {
-        let done = operation::complete(online, &reply.decode::<Operation>()?.id)?;
+        let done = operation::complete(online, &reply.decode::<Operation>()?.body.id)?;
         let body = Removed {
             name: done.queue,
             messages: done.messages,
@@ -196,8 +199,8 @@ pub(crate) fn queue_purge(name: &str, audit: &str, online: &Online) -> CommandRe
     } else {
         outln!(
             "{} of queue {} removed",
-            count(answer.messages),
-            escape(&answer.name)
+            count(answer.body.messages),
+            escape(&answer.body.name)
         );
         nodes::print_affected_nodes(&answer.json);
     }

@@ -154,8 +154,8 @@ pub(crate) fn follow(
     mut operation: Answer<Operation>,
     meter: &mut Meter,
 ) -> Result<Answer<Operation>, End> {
-    while operation.state == OperationState::Running {
-        let id = escape(&operation.id);
+    while operation.body.state == OperationState::Running {
+        let id = escape(&operation.body.id);
         let Operation { scanned, total, .. } = &operation.body;
         meter.show(|| {
             format!(
@@ -172,7 +172,7 @@ pub(crate) fn follow(
         operation = call_shielded(
             online,
             method,
-            &(operation_path(&operation.id) + "?wait=100"),
+            &(operation_path(&operation.body.id) + "?wait=100"),
             "",
         )?
         .decode()?;

@@ -214,7 +214,7 @@ pub(crate) fn config_reload(online: &Online) -> CommandResult {
         "",
         |answer: Answer<Reloaded>| {
             outln!("reloaded");
-            for setting in &answer.restart_required {
+            for setting in &answer.body.restart_required {
                 outln!("restart the broker to apply {}", escape(setting));
             }
         },

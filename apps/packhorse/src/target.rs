@@ -99,7 +99,7 @@ fn find_amqp(given: &Amqp, url: &str, has_variable: bool) -> Result<String, End>
         end => end,
     })?;
 
-    let mut candidates = candidates(&http, &listeners);
+    let mut candidates = candidates(&http, &listeners.body);
     if has_variable {
         candidates.push(given.amqp.clone());
     }
@@ -107,7 +107,7 @@ fn find_amqp(given: &Amqp, url: &str, has_variable: bool) -> Result<String, End>
     let mut refusal = None;
     for candidate in candidates {
         match broker_id_at(given, &candidate) {
-            Ok(Some(id)) if Some(&id) == listeners.broker_id.as_ref() => return Ok(candidate),
+            Ok(Some(id)) if Some(&id) == listeners.body.broker_id.as_ref() => return Ok(candidate),
             Err(end @ End::Refused(_)) => refusal = Some(end),
             _ => {}
         }

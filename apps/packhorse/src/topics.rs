@@ -147,7 +147,11 @@ pub(crate) fn topic(verb: &TopicVerb) -> CommandResult {
             &topic.path(),
             "",
             |topic: Answer<api::Topic>| {
-                outln!("topic {} {}", escape(&topic.name), creation(topic.status));
+                outln!(
+                    "topic {} {}",
+                    escape(&topic.body.name),
+                    creation(topic.status)
+                );
             },
         ),
         TopicVerb::Delete { topic, force } => delete(&topic.online, "topic", topic.path(), *force),
@@ -195,7 +199,7 @@ pub(crate) fn subscription(verb: &SubscriptionVerb) -> CommandResult {
             let show = |answer: Answer<api::Subscription>| {
                 outln!(
                     "subscription {} {}",
-                    escape(&answer.queue),
+                    escape(&answer.body.queue),
                     creation(answer.status)
                 );
             };
@@ -261,8 +265,8 @@ fn delete(online: &Online, noun: &str, path: String, force: bool) -> CommandResu
         |answer: Answer<Removed>| {
             outln!(
                 "{noun} {} deleted with {}",
-                escape(&answer.name),
-                count(answer.messages)
+                escape(&answer.body.name),
+                count(answer.body.messages)
             );
         },
     )

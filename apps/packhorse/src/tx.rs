@@ -44,7 +44,7 @@ pub(crate) fn run(verb: &Tx) -> CommandResult {
                 &path(xid, "/forget"),
                 &body,
                 |answer: Answer<Decided>| {
-                    outln!("branch {} forgotten", escape(&answer.xid));
+                    outln!("branch {} forgotten", escape(&answer.body.xid));
                 },
             )
         }
@@ -269,8 +269,14 @@ fn decide(action: &str, decision: &Decision) -> CommandResult {
         &path,
         &body,
         |answer: Answer<Decided>| {
-            let xid = escape(&answer.xid);
-            let state = escape(answer.transaction.as_ref().map_or("null", |tx| &tx.state));
+            let xid = escape(&answer.body.xid);
+            let state = escape(
+                answer
+                    .body
+                    .transaction
+                    .as_ref()
+                    .map_or("null", |tx| &tx.state),
+            );
             outln!(
                 "branch {xid} is {state}, and the decision is durable; it stays listed until its transaction manager \
              forgets it or you run: packhorse tx forget {}",

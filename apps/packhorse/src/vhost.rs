@@ -82,7 +82,7 @@ pub(crate) fn run(verb: VhostVerb) -> CommandResult {
                     );
                     outln!(
                         "commands and permissions name its queues and exchanges as {}NAME",
-                        escape(&vhost.prefix)
+                        escape(&vhost.body.prefix)
                     );
                 },
             )

@@ -237,12 +237,12 @@ fn print_groups(groups: BTreeMap<GroupKey, GroupTotal>) {
 }
 
 pub(super) fn print_explanation(answer: Answer<Explanation>) {
-    outln!("{}", escape(&answer.main.explanation));
-    for other in &answer.also {
+    outln!("{}", escape(&answer.body.main.explanation));
+    for other in &answer.body.also {
         outln!("Also: {}", escape(&other.explanation));
     }
 
-    let Some(message) = &answer.message else {
+    let Some(message) = &answer.body.message else {
         return;
     };
     let MessageFields {
@@ -272,7 +272,7 @@ pub(super) fn print_explanation(answer: Answer<Explanation>) {
     outln!(
         "History: {} in queue {}, {history}, age {}",
         escape(&message.state),
-        escape(&answer.queue),
+        escape(&answer.body.queue),
         age(message.age_ms)
     );
 }
@@ -287,7 +287,7 @@ pub(super) fn print_message(message: Answer<Message>) {
         field!(Message.truncated),
     ];
 
-    let mut table = Table::new(&["MESSAGE", &message.sequence]);
+    let mut table = Table::new(&["MESSAGE", &message.body.sequence]);
     let shown = |field: &str, value| message_date(field, value).unwrap_or_else(|| text(value));
     for (name, value) in entries(&message.json) {
         match value {

@@ -68,6 +68,7 @@ impl Retry {
         if !self.property.is_empty() || !self.remove_property.is_empty() {
             let current = call(online, Method::GET, &path, "")?
                 .decode::<messages::Message>()?
+                .body
                 .content();
             changes.insert(
                 field!(MessageFields.properties).into(),
@@ -86,7 +87,7 @@ impl Retry {
             &(path + "/retry"),
             &body(&changes),
             |target: Answer<Enqueued>| {
-                outln!("1 message {action} to {}", escape(&target.name));
+                outln!("1 message {action} to {}", escape(&target.body.name));
             },
         )
     }

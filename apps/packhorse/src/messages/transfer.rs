@@ -195,15 +195,15 @@ impl Upload<'_> {
         })?;
 
         // Report the totals of all requests so far.
-        self.imported += operation.messages;
+        self.imported += operation.body.messages;
         operation.body.messages = self.imported;
         operation.json[field!(Operation.messages)] = self.imported.into();
         operation.json[field!(Operation.scanned)] = self.imported.into();
         operation.json[field!(Operation.total)] = self.total.into();
 
         let is_cut_short = operation::is_interrupted() && self.imported < self.total;
-        if operation.state != OperationState::Done || is_cut_short {
-            return Err(self.stopped(operation.detail.as_deref().unwrap_or("canceled")));
+        if operation.body.state != OperationState::Done || is_cut_short {
+            return Err(self.stopped(operation.body.detail.as_deref().unwrap_or("canceled")));
         }
 
         self.meter

@@ -162,10 +162,10 @@ impl Target {
             |bridge: Answer<Bridge>| {
                 outln!(
                     "bridge {} {}",
-                    escape(&bridge.name),
+                    escape(&bridge.body.name),
                     if bridge.status == 201 { "added" } else { done }
                 );
-                if bridge.enabled {
+                if bridge.body.enabled {
                     self.warn_if_down(bridge.body.progress);
                 }
             },
@@ -180,15 +180,15 @@ impl Target {
             &path,
             "",
             |removed: Answer<RemovedBridge>| {
-                outln!("bridge {} removed", escape(&removed.name));
-                if removed.discarded > 0 {
-                    outln!("{} discarded", count_is(removed.discarded));
+                outln!("bridge {} removed", escape(&removed.body.name));
+                if removed.body.discarded > 0 {
+                    outln!("{} discarded", count_is(removed.body.discarded));
                 }
-                if removed.held > 0 {
+                if removed.body.held > 0 {
                     let advice = "add the bridge again until the peer answers, or run `packhorse cluster abandon-peer`";
                     errln!(
                         "packhorse: warning: {} held because the peer may have a copy; {advice}",
-                        count_is(removed.held)
+                        count_is(removed.body.held)
                     );
                 }
             },

@@ -103,7 +103,7 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
             DISCARD,
             "{}",
             |answer: Answer<Discarded>| {
-                outln!("{} discarded", count_is(answer.discarded));
+                outln!("{} discarded", count_is(answer.body.discarded));
             },
         ),
         Verb::Catalog(online) => get(online, "/api/v1/cluster/catalog", print_catalog),
@@ -130,10 +130,10 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
                 "/api/v1/cluster/abandon-peer",
                 &body,
                 |answer: Answer<Abandoned>| {
-                    let messages = count_is(answer.messages);
+                    let messages = count_is(answer.body.messages);
                     outln!(
                         "peer {} abandoned; {messages} available again",
-                        escape(&answer.peer)
+                        escape(&answer.body.peer)
                     );
                 },
             )

@@ -51,7 +51,7 @@ pub(super) fn run(node: &str, timeout: Duration, online: &Online) -> CommandResu
         |removal: Answer<NodeRemoval>| {
             outln!(
                 "node {} is removed and can be stopped",
-                escape(&removal.node)
+                escape(&removal.body.node)
             );
         },
     )

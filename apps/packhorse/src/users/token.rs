@@ -71,7 +71,7 @@ pub(crate) fn run(verb: &Token) -> CommandResult {
                 online,
                 &subject.path("users", "/tokens"),
                 |list: Answer<TokenList>| {
-                    for token in &list.tokens {
+                    for token in &list.body.tokens {
                         table.row([
                             token.name.clone(),
                             expiry(token.expires_ms).unwrap_or("never".into()),
