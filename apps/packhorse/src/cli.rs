@@ -1,12 +1,16 @@
 //! The command line as it is typed: verbs and flags, nothing of what they do.
 
+pub(crate) mod caution;
+pub(crate) mod target;
+
 use crate::End;
-use crate::address::QueueSettings;
-use crate::credentials::UserLogin;
-use crate::endpoint::queue_address;
-use crate::server::{Config, Serve};
-use crate::tls::TlsFiles;
-use crate::{clients, nodes};
+use crate::client::credentials::UserLogin;
+use crate::client::endpoint::queue_address;
+use crate::client::tls::TlsFiles;
+use crate::commands::address::QueueSettings;
+use crate::commands::clients;
+use crate::commands::serve::{Config, Serve};
+use crate::output::nodes;
 use clap::builder::BoolishValueParser;
 use clap::{Args, Parser, Subcommand};
 use packhorse_runtime::{parse_millis, parse_size};
@@ -35,15 +39,15 @@ pub(crate) enum Verb {
     Queue(Queue),
     /// Explain, show, delete, edit and retry single messages
     #[command(subcommand)]
-    Message(crate::messages::Verb),
+    Message(crate::commands::messages::Verb),
     /// Follow and cancel long moves, retries, deletions and imports
     #[command(subcommand)]
-    Operation(crate::operation::Verb),
+    Operation(crate::commands::operation::Verb),
     /// Export and import the definitions of queues, topics, subscriptions and bridges
     #[command(subcommand)]
-    Definitions(crate::definitions::Verb),
+    Definitions(crate::commands::definitions::Verb),
     /// Translate the configuration of ActiveMQ Classic or Artemis, and list what has no counterpart
-    Import(crate::import::Import),
+    Import(crate::commands::import::Import),
     /// List and close connections
     #[command(subcommand)]
     Connection(clients::Verb<clients::NoFilters>),
@@ -55,19 +59,19 @@ pub(crate) enum Verb {
     Link(clients::Verb<clients::LinkFilters>),
     /// List, create and delete topics
     #[command(subcommand)]
-    Topic(crate::topics::TopicVerb),
+    Topic(crate::commands::topics::TopicVerb),
     /// List, create and delete the subscriptions of topics
     #[command(subcommand)]
-    Subscription(crate::topics::SubscriptionVerb),
+    Subscription(crate::commands::topics::SubscriptionVerb),
     /// Manage the exchanges of AMQP 0-9-1 and their bindings
     #[command(subcommand)]
-    Exchange(crate::exchange::ExchangeVerb),
+    Exchange(crate::commands::exchange::ExchangeVerb),
     /// Manage the virtual hosts of AMQP 0-9-1
     #[command(subcommand)]
-    Vhost(crate::vhost::VhostVerb),
+    Vhost(crate::commands::vhost::VhostVerb),
     /// List, create and delete rules that copy or redirect messages
     #[command(subcommand)]
-    Forward(crate::forward::ForwardVerb),
+    Forward(crate::commands::forward::ForwardVerb),
     /// Inspect transactions and resolve in-doubt XA branches
     ///
     /// An XID can be written as format:hex:hex, in the JDBC notation format_base64_base64, or in the SQL notation
@@ -76,16 +80,16 @@ pub(crate) enum Verb {
     Tx(Tx),
     /// Show the settings that apply to addresses
     #[command(subcommand)]
-    Address(crate::address::Verb),
+    Address(crate::commands::address::Verb),
     /// Add, change, list and remove users
     #[command(subcommand)]
-    User(crate::users::User),
+    User(crate::commands::users::User),
     /// Grant, revoke and list rights on queues
     #[command(subcommand)]
-    Permission(crate::users::permission::Permission),
+    Permission(crate::commands::users::permission::Permission),
     /// Manage bearer tokens for the management API; commands use the one in PACKHORSE_TOKEN
     #[command(subcommand)]
-    Token(crate::users::token::Token),
+    Token(crate::commands::users::token::Token),
     /// Send messages and wait until the broker confirms them
     ///
     /// If the broker blocks the sender because the queue or the disk is full, the command prints the reason on
@@ -102,32 +106,32 @@ pub(crate) enum Verb {
     /// Send a request and print its reply
     ///
     /// The reply comes through a temporary queue. The request expires when the command stops waiting
-    Request(crate::request::Request),
+    Request(crate::commands::request::Request),
     /// Forward queues to and from other brokers
     #[command(subcommand)]
-    Bridge(crate::network::bridge::Verb),
+    Bridge(crate::commands::network::bridge::Verb),
     /// Inspect the transfers of single queues between brokers
     #[command(subcommand)]
-    Lane(crate::network::lane::Verb),
+    Lane(crate::commands::network::lane::Verb),
     /// Show the cluster, drain this node or abandon a lost peer
     #[command(subcommand)]
-    Cluster(crate::network::cluster::Verb),
+    Cluster(crate::commands::network::cluster::Verb),
     /// Move a broker to or from PostgreSQL, and maintain the database
     #[command(subcommand)]
-    Store(crate::store::Verb),
+    Store(crate::commands::store::Verb),
     /// Copy a running broker's messages, definitions and users to a new data directory
     ///
     /// The copy holds everything that was confirmed before the command began, and is verified. The exit code is 65 if it
     /// is damaged.
-    Backup(crate::backup::Backup),
+    Backup(crate::commands::backup::Backup),
     /// Verify, dump or salvage the data directory of a stopped broker
     ///
     /// These commands never change the directory. They exit with 65 if it is damaged, 66 if it is in use, and 70 if a file
     /// cannot be opened or written.
     #[command(subcommand)]
-    Journal(crate::journal::Verb),
+    Journal(crate::commands::journal::Verb),
     /// Measure throughput and latency, and verify every message
-    Bench(Box<crate::bench::Bench>),
+    Bench(Box<crate::commands::bench::Bench>),
     /// Check recorded client histories for violations; exit with 1 if there are any
     Checker {
         /// History files, one per client process, as JSON lines or binary
@@ -153,7 +157,9 @@ pub(crate) enum Verb {
     },
     /// Print a reference page of the manual
     #[command(hide = true)]
-    Reference { page: crate::reference::Page },
+    Reference {
+        page: crate::commands::reference::Page,
+    },
     /// Print the version
     Version {
         /// Print as JSON
@@ -170,7 +176,7 @@ pub(crate) enum Verb {
 pub(crate) enum Queue {
     /// List queues
     #[command(arg = nodes::node_flag())]
-    List(crate::queue_list::QueueList),
+    List(crate::commands::queue::list::QueueList),
     /// Show the statistics and settings of a queue
     #[command(arg = nodes::node_flag())]
     Show {
@@ -190,7 +196,7 @@ pub(crate) enum Queue {
     },
     /// Change the settings of a queue
     #[command(alias = "set")]
-    Update(crate::address::Update),
+    Update(crate::commands::address::Update),
     /// Delete a queue
     #[command(args = nodes::flags())]
     Delete {
@@ -226,7 +232,7 @@ pub(crate) enum Queue {
         online: Online,
     },
     #[command(flatten)]
-    Messages(crate::messages::QueueVerb),
+    Messages(crate::commands::messages::QueueVerb),
     /// An unknown command.
     #[command(external_subcommand)]
     Unknown(Vec<String>),

@@ -2,50 +2,22 @@
 
 #[macro_use]
 mod output;
-#[macro_use]
-mod table;
 
-mod address;
-mod amqp;
-mod backup;
-mod bench;
-mod caution;
-mod checker;
 mod cli;
-mod clients;
-mod credentials;
-mod definitions;
-mod endpoint;
-mod exchange;
-mod forward;
-mod generate;
-mod http;
-mod import;
+mod client;
+mod commands;
 mod input;
-mod journal;
-mod messages;
-mod network;
-mod nodes;
-mod online;
-mod operation;
 #[cfg(feature = "planted")]
 mod planted;
-mod queue_list;
-mod receive;
-mod reference;
-mod request;
-mod send;
-mod server;
-mod store;
-mod target;
-mod tls;
-mod topics;
-mod tx;
-mod users;
-mod vhost;
 
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
-use cli::{Cli, Queue, Tx, Verb};
+use cli::{Cli, Queue, Tx, Verb, caution, target};
+use client::endpoint;
+use commands::{
+    address, backup, bench, checker, clients, definitions, exchange, forward, generate, import,
+    journal, messages, network, operation, queue, receive, reference, request, send, serve, store,
+    topics, tx, users, vhost,
+};
 use packhorse_api::clients::{ConnectionPage, LinkPage, SessionPage};
 use std::process::ExitCode;
 
@@ -101,7 +73,7 @@ fn main() -> ExitCode {
         Err(End::Unreachable(why)) => exit_with(3, &why),
         Err(End::Misconfigured(mistake)) => {
             errln!("packhorse: {mistake}");
-            ExitCode::from(server::CONFIGURATION)
+            ExitCode::from(serve::CONFIGURATION)
         }
         Err(End::Code(code)) => ExitCode::from(code),
     }
@@ -148,13 +120,13 @@ fn exit_with(code: u8, why: &str) -> ExitCode {
 
 fn run(verb: Verb) -> CommandResult {
     match verb {
-        Verb::Serve(args) => server::serve(&args),
-        Verb::Config(server::Config::Show { serve, json }) => server::config_show(&serve, json),
-        Verb::Config(server::Config::Check { file }) => server::config_check(&file),
-        Verb::Config(server::Config::Reload(online)) => server::config_reload(&online),
-        Verb::Status(online) => online::status(&online),
-        Verb::Queue(Queue::List(args)) => queue_list::run(&args),
-        Verb::Queue(Queue::Show { name, online }) => online::queue_show(&name, &online),
+        Verb::Serve(args) => serve::serve(&args),
+        Verb::Config(serve::Config::Show { serve, json }) => serve::config_show(&serve, json),
+        Verb::Config(serve::Config::Check { file }) => serve::config_check(&file),
+        Verb::Config(serve::Config::Reload(online)) => serve::config_reload(&online),
+        Verb::Status(online) => queue::status(&online),
+        Verb::Queue(Queue::List(args)) => queue::list::run(&args),
+        Verb::Queue(Queue::Show { name, online }) => queue::queue_show(&name, &online),
         Verb::Queue(Queue::Create {
             name,
             settings,
@@ -168,9 +140,9 @@ fn run(verb: Verb) -> CommandResult {
             reason,
             who,
             online,
-        }) => online::queue_delete(
+        }) => queue::queue_delete(
             &name,
-            &online::audit_query(force, reason.as_deref(), who),
+            &queue::audit_query(force, reason.as_deref(), who),
             &online,
         ),
         Verb::Queue(Queue::Purge {
@@ -179,9 +151,9 @@ fn run(verb: Verb) -> CommandResult {
             reason,
             who,
             online,
-        }) => online::queue_purge(
+        }) => queue::queue_purge(
             &name,
-            &online::audit_query(force, reason.as_deref(), who),
+            &queue::audit_query(force, reason.as_deref(), who),
             &online,
         ),
         Verb::Queue(Queue::Messages(verb)) => messages::run_queue(verb),
@@ -216,7 +188,7 @@ fn run(verb: Verb) -> CommandResult {
         Verb::Completions { shell } => generate::completions(shell),
         Verb::Reference { page } => reference::print(page),
         Verb::Manpages { dir } => generate::man_pages(&dir),
-        Verb::Config(server::Config::Template) => generate::config_template(),
+        Verb::Config(serve::Config::Template) => generate::config_template(),
         Verb::Version { json } => version(json),
         Verb::Queue(Queue::Unknown(words)) => unknown("queue", &words),
         Verb::Unknown(words) => unknown("", &words),

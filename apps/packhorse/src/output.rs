@@ -1,9 +1,6 @@
 //! Standard output and standard error. Unlike `println!`, nothing here panics on a full device or a
 //! closed pipe.
 
-mod destination;
-
-pub(crate) use destination::Destination;
 pub(crate) use packhorse_api::escape::escape_document;
 
 use packhorse_api::escape::{escape_where, is_unsafe};
@@ -23,6 +20,14 @@ macro_rules! errln {
         let _ = std::io::Write::write_all(&mut std::io::stderr(), (format!($($format)+) + "\n").as_bytes());
     }};
 }
+
+// The modules follow the macros, because they use them.
+#[macro_use]
+pub(crate) mod table;
+
+pub(crate) mod destination;
+pub(crate) mod message;
+pub(crate) mod nodes;
 
 /// The first error on standard output.
 static FAILURE: OnceLock<io::Error> = OnceLock::new();

@@ -1,7 +1,7 @@
 //! Fuzzes the parsers of `--store`, `--amqp` and `--url`. The binary has no library, so its module is compiled in.
 #![no_main]
 
-#[path = "../../../apps/packhorse/src/endpoint.rs"]
+#[path = "../../../apps/packhorse/src/client/endpoint.rs"]
 #[expect(dead_code, reason = "only the parsers are fuzzed")]
 mod endpoint;
 

@@ -1,0 +1,8 @@
+//! How commands reach a broker: through its management API or AMQP, with the flags for its address,
+//! TLS and login.
+
+pub(crate) mod amqp;
+pub(crate) mod credentials;
+pub(crate) mod endpoint;
+pub(crate) mod http;
+pub(crate) mod tls;

@@ -1,0 +1,445 @@
+//! The client of the management API.
+
+use crate::cli::Online;
+use crate::client::credentials::ADVICE;
+use crate::client::endpoint::Endpoint;
+use crate::client::tls;
+use crate::output::nodes::{self, NodeColumn};
+use crate::output::{self};
+use crate::{CommandResult, End, fail};
+use packhorse_access::Policy;
+use packhorse_api::problem::Problem;
+use packhorse_api::{Page, Response, to_json};
+use packhorse_auth::{Accounts, UserStore};
+use packhorse_runtime::{UsersDatabase, UsersFile};
+use packhorse_sql::{Database, ErrorKind};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
+use serde::Serialize;
+use serde_json::Value;
+use std::io::Read;
+use std::path::Path;
+use std::time::Duration;
+pub(crate) use ureq::http::Method;
+use ureq::http::{self, Request, header};
+use ureq::{Agent, Body};
+
+/// Time limit of a request. The broker's own limit is shorter.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The largest page that the API serves.
+const MAX_PAGE: u32 = 1000;
+const UNUSED_ADVICE: &str = "its users apply only to a broker that is later started on it. To change an existing broker, check";
+
+/// Percent-encodes a path segment or a query value.
+pub(crate) fn encode(text: &str) -> PercentEncode<'_> {
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~');
+    utf8_percent_encode(text, RESERVED)
+}
+
+/// Builds a query string from the parameters that have a value.
+pub(crate) fn query(parameters: &[(&str, Option<&str>)]) -> String {
+    let mut query = String::new();
+    for (key, value) in parameters {
+        if let Some(value) = value {
+            let separator = if query.is_empty() { '?' } else { '&' };
+            query += &format!("{separator}{key}={}", encode(value));
+        }
+    }
+    query
+}
+
+/// Returns a JSON value for display: a string without its quotes, anything else as JSON.
+pub(crate) fn text(value: &Value) -> String {
+    value
+        .as_str()
+        .map_or_else(|| value.to_string(), |text| output::escape(text).into())
+}
+
+/// A successful response.
+pub(crate) struct Answer<T> {
+    pub(crate) status: u16,
+    /// The body as it came, with any fields that this version does not know.
+    pub(crate) json: Value,
+    pub(crate) body: T,
+}
+
+/// A successful response that is not yet decoded.
+pub(crate) type Reply = Answer<()>;
+
+impl Reply {
+    /// Puts the cluster's statistics and lists in place of the node's.
+    pub(crate) fn widened(mut self) -> Reply {
+        packhorse_api::nodes::widen(&mut self.json);
+        self
+    }
+
+    pub(crate) fn decode<T: Response>(self) -> Result<Answer<T>, End> {
+        let body = T::from_json(&self.json).map_err(unexpected)?;
+        Ok(Answer {
+            status: self.status,
+            json: self.json,
+            body,
+        })
+    }
+}
+
+fn unexpected(error: serde_json::Error) -> End {
+    End::Unreachable(format!(
+        "the response cannot be read: {error}; --url must name the HTTP port of a broker"
+    ))
+}
+
+pub(crate) fn body(arguments: &impl Serialize) -> String {
+    to_json(arguments).to_string()
+}
+
+pub(crate) fn get<T: Response>(
+    online: &Online,
+    path: &str,
+    show: impl FnOnce(Answer<T>),
+) -> CommandResult {
+    request(online, Method::GET, path, "", show)
+}
+
+/// Calls `show` for each page of a list. With `--limit` or `--json` there is only one page.
+pub(crate) fn get_pages<P: Page>(
+    online: &Online,
+    path: &str,
+    filters: &[(&str, Option<&str>)],
+    limit: Option<u32>,
+    after: Option<&str>,
+    show: impl FnMut(P),
+) -> CommandResult {
+    get_node_pages(online, path, filters, limit, after, show).map(drop)
+}
+
+/// Like [`get_pages`], and returns what the pages say about the nodes of a cluster.
+pub(crate) fn get_node_pages<P: Page>(
+    online: &Online,
+    path: &str,
+    filters: &[(&str, Option<&str>)],
+    limit: Option<u32>,
+    after: Option<&str>,
+    mut show: impl FnMut(P),
+) -> Result<NodeColumn, End> {
+    let mut visit = |reply: Reply| {
+        let page = reply.decode::<P>()?.body;
+        let next = page.next().map(Into::into);
+        show(page);
+        Ok(next)
+    };
+    visit_pages(online, path, filters, limit, after, &mut visit)
+}
+
+/// `visit` returns the `after` value of the next page.
+fn visit_pages(
+    online: &Online,
+    path: &str,
+    filters: &[(&str, Option<&str>)],
+    limit: Option<u32>,
+    after: Option<&str>,
+    visit: &mut dyn FnMut(Reply) -> Result<Option<String>, End>,
+) -> Result<NodeColumn, End> {
+    let mut column = NodeColumn::default();
+    let size = match limit {
+        Some(limit) => Some(limit.to_string()),
+        None if online.json => None,
+        None => Some(MAX_PAGE.to_string()),
+    };
+    let mut after = after.map(str::to_string);
+
+    loop {
+        let paging = [("limit", size.as_deref()), ("after", after.as_deref())];
+        let query = query(&[filters, &paging].concat());
+        let Some(reply) = fetch(online, &Method::GET, &format!("{path}{query}"), "")? else {
+            return Ok(column);
+        };
+
+        let reply = reply.widened();
+        column.add_page(&reply.json);
+        after = visit(reply)?;
+        if limit.is_some() || after.is_none() {
+            return Ok(column);
+        }
+    }
+}
+
+/// Sends a request. With `--json` it prints the response body; otherwise it passes a successful
+/// response to `show`.
+pub(crate) fn request<T: Response>(
+    online: &Online,
+    method: Method,
+    path: &str,
+    body: &str,
+    show: impl FnOnce(Answer<T>),
+) -> CommandResult {
+    if let Some(reply) = fetch(online, &method, path, body)? {
+        show(reply.decode()?);
+    }
+    Ok(())
+}
+
+/// Like [`request`], for a change that says on which nodes it was made.
+pub(crate) fn change<T: Response>(
+    online: &Online,
+    method: Method,
+    path: &str,
+    body: &str,
+    show: impl FnOnce(Answer<T>),
+) -> CommandResult {
+    let Some(reply) = fetch(online, &method, path, body)? else {
+        return Ok(());
+    };
+
+    let json = reply.json.clone();
+    show(reply.widened().decode()?);
+    nodes::print_affected_nodes(&json);
+    Ok(())
+}
+
+/// Sends a request. With `--json` it prints the response body and returns none.
+pub(crate) fn fetch(
+    online: &Online,
+    method: &Method,
+    path: &str,
+    body: &str,
+) -> Result<Option<Reply>, End> {
+    let (status, bytes) = match (&online.data, &online.store) {
+        (Some(dir), _) => {
+            let is_new = !UsersFile::new(dir).dir().exists();
+            let response = offline_request(users_file(dir, path)?, method, path, body)?;
+            warn_if_unused(&UsersFile::new(dir), is_new);
+            response
+        }
+        (_, Some(url)) => offline_request(users_database(url)?, method, path, body)?,
+        _ => exchange(online, method, path, body, TIMEOUT)?,
+    };
+
+    if online.json {
+        output::write(&bytes);
+    }
+    let reply = parse(status, &bytes)?;
+    Ok(if online.json { None } else { Some(reply) })
+}
+
+/// Sends a request that is one step of a command. With `--json` it prints only a failure.
+pub(crate) fn call(online: &Online, method: Method, path: &str, body: &str) -> Result<Reply, End> {
+    let (status, bytes) = exchange(online, &method, path, body, TIMEOUT)?;
+    let reply = parse(status, &bytes);
+    if reply.is_err() && online.json {
+        output::write(&bytes);
+    }
+    reply
+}
+
+/// Returns the body of a response that may have any size and take any time.
+pub(crate) fn download(
+    online: &Online,
+    method: &Method,
+    path: &str,
+) -> Result<impl Read + use<>, End> {
+    let (head, mut body) = send(online, method, path, "", None, Ok)?.into_parts();
+    if !head.status.is_success() {
+        // For this status, parsing returns the broker's error.
+        parse(
+            head.status.as_u16(),
+            &body.read_to_vec().unwrap_or_default(),
+        )?;
+    }
+    Ok(body.into_reader())
+}
+
+fn parse(status: u16, bytes: &[u8]) -> Result<Reply, End> {
+    let json: Value = serde_json::from_slice(bytes).unwrap_or_default();
+    if !(200..300).contains(&status) {
+        return Err(End::Refused(match Problem::from_json(&json) {
+            Ok(problem) if problem.code == "login-required" => {
+                format!("the broker requires a login; {ADVICE}, or set PACKHORSE_TOKEN")
+            }
+            Ok(problem) => problem.detail,
+            Err(_) => format!("HTTP status {status}"),
+        }));
+    }
+
+    if !json.is_object() {
+        return Err(End::Unreachable(
+            "the response is not JSON; --url must name the HTTP port of a broker".into(),
+        ));
+    }
+
+    Ok(Reply {
+        status,
+        json,
+        body: (),
+    })
+}
+
+fn users_database(url: &str) -> Result<UsersDatabase, End> {
+    let users = UsersDatabase::connect(url).map_err(|error| match error.kind {
+        ErrorKind::Data => fail(error.exit_code(), &error.text),
+        _ => End::Refused(error.text),
+    })?;
+    if matches!(users.is_used(), Ok(false)) {
+        errln!("packhorse: warning: no broker has used this database; {UNUSED_ADVICE} --store");
+    }
+    Ok(users)
+}
+
+/// Points out a mistyped path or a wrong working directory, which would leave the intended broker
+/// unchanged.
+fn warn_if_unused(users: &UsersFile, is_new: bool) {
+    if let Ok(dir) = users.dir().canonicalize()
+        && !users.is_used()
+    {
+        let subject = if is_new {
+            "created the new directory"
+        } else {
+            "this is the directory"
+        };
+        let dir = dir.to_string_lossy();
+        errln!(
+            "packhorse: warning: {subject} {}, which no broker has used; {UNUSED_ADVICE} --data",
+            output::escape(&dir)
+        );
+    }
+}
+
+fn users_file(dir: &Path, path: &str) -> Result<UsersFile, End> {
+    if Database::resembles_url(&dir.to_string_lossy()) {
+        errln!(
+            "packhorse: --data must be a directory, not a URL; give a PostgreSQL URL with --store"
+        );
+        return Err(End::Code(crate::commands::serve::CONFIGURATION));
+    }
+
+    // Only adding a user may create the directory. For anything else, a missing one is a mistyped
+    // path.
+    if !path.ends_with("?exists=false") && !UsersFile::new(dir).dir().is_dir() {
+        return Err(End::Refused(format!(
+            "--data {}: there is no such directory",
+            dir.display()
+        )));
+    }
+    Ok(UsersFile::new(dir))
+}
+
+/// Runs the management API's own handler in this process. Returns the status and the body.
+fn offline_request(
+    users: impl UserStore + 'static,
+    method: &Method,
+    path: &str,
+    body: &str,
+) -> Result<(u16, Vec<u8>), End> {
+    let accounts =
+        Accounts::open(users, Policy::default(), drop).map_err(|error| End::Refused(error.text))?;
+    packhorse_http::offline_request(accounts, method.as_str(), path, body)
+        .map_err(|error| End::Refused(error.to_string()))
+}
+
+/// Returns the status and the body of the response to one request.
+pub(crate) fn exchange(
+    online: &Online,
+    method: &Method,
+    path: &str,
+    body: &str,
+    timeout: Duration,
+) -> Result<(u16, Vec<u8>), End> {
+    let read = |response: http::Response<Body>| {
+        let status = response.status().as_u16();
+        let bytes = response.into_body().into_with_config().read_to_vec()?;
+        Ok((status, bytes))
+    };
+    let path = online.scope.apply(path);
+    let (status, bytes) = send(online, method, &path, body, Some(timeout), read)?;
+
+    // A change that has missed a node has still been made on the others.
+    if status >= 400
+        && !online.json
+        && let Ok(json) = serde_json::from_slice::<Value>(&bytes)
+        && json["code"] == "cluster-incomplete"
+    {
+        nodes::print_affected_nodes(&json);
+    }
+    Ok((status, bytes))
+}
+
+fn agent(online: &Online, endpoint: &Endpoint, timeout: Option<Duration>) -> Result<Agent, End> {
+    // The API is on loopback or an internal network, which a proxy from the environment cannot
+    // reach.
+    let config = Agent::config_builder()
+        .proxy(None)
+        .max_redirects(0)
+        .http_status_as_error(false)
+        .timeout_global(timeout)
+        .timeout_connect(Some(TIMEOUT))
+        .build();
+
+    Ok(match online.tls.load(endpoint)? {
+        Some(tls) => tls.agent(config),
+        None => config.new_agent(),
+    })
+}
+
+/// Sends a request with the login, and passes the response to `read`.
+fn send<T>(
+    online: &Online,
+    method: &Method,
+    path: &str,
+    body: &str,
+    timeout: Option<Duration>,
+    read: impl FnOnce(http::Response<Body>) -> Result<T, ureq::Error>,
+) -> Result<T, End> {
+    let endpoint = Endpoint::http(&online.url)?;
+    let scheme = if endpoint.tls { "https" } else { "http" };
+    let base = format!("{scheme}://{endpoint}");
+    let agent = agent(online, &endpoint, timeout)?;
+
+    let unreachable = |error: ureq::Error| match error {
+        ureq::Error::Protocol(_) if base.starts_with("http:") => End::Unreachable(format!(
+            "no broker at {base}: the response is not HTTP; check the port in --url, or use https://"
+        )),
+        error if endpoint.port == 443 => tls::unreachable(
+            &base,
+            "--url (the broker's usual HTTPS port is 8671)",
+            &error.into_io(),
+        ),
+        error => tls::unreachable(&base, "--url", &error.into_io()),
+    };
+
+    let send = |authorization: Option<&str>, method: &Method, path: &str, body: &str| {
+        let mut request = Request::builder()
+            .method(method)
+            .uri(format!("{base}{path}"))
+            .header(header::CONTENT_TYPE, "application/json");
+        if let Some(value) = authorization {
+            request = request.header(header::AUTHORIZATION, value);
+        }
+        let request = request
+            .body(body)
+            .map_err(|error| End::Usage(format!("cannot build the request: {error}")))?;
+
+        if body.is_empty() {
+            agent.run(request.map(|_| ()))
+        } else {
+            agent.run(request)
+        }
+        .map_err(unreachable)
+    };
+
+    // Secrets cross a network unencrypted only if the broker asks for them, which takes
+    // auth.allow_plaintext.
+    if !endpoint.tls && !endpoint.is_loopback() {
+        let probe = send(None, &Method::GET, "/api/v1/status", "")?;
+        if probe.status() == 401 && !probe.headers().contains_key(header::WWW_AUTHENTICATE) {
+            return read(probe).map_err(unreachable);
+        }
+    }
+
+    let authorization = online.login.authorization(&endpoint);
+    let response = send(authorization.as_deref(), method, path, body)?;
+    read(response).map_err(unreachable)
+}

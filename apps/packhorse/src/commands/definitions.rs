@@ -1,0 +1,136 @@
+//! `packhorse definitions`.
+
+use crate::cli::Online;
+use crate::client::http::{Answer, Method, download, text};
+use crate::commands::operation;
+use crate::output::destination::Destination;
+use crate::output::escape;
+use crate::{CommandResult, End, input};
+use clap::Subcommand;
+use packhorse_api::definitions::Imported;
+use packhorse_api::field;
+use serde_json::Value;
+use std::io::read_to_string;
+use std::path::{Path, PathBuf};
+
+const PATH: &str = "/api/v1/definitions";
+
+#[derive(Subcommand)]
+pub(crate) enum Verb {
+    /// Write the definitions as TOML, without messages, users or passwords
+    Export {
+        #[command(flatten)]
+        destination: Destination,
+        #[command(flatten)]
+        online: Online,
+    },
+    /// Create what is missing and update what differs; a bad line is reported before anything is changed
+    Import {
+        /// TOML file, RabbitMQ's definitions.json, or - for standard input
+        #[arg(default_value = "-")]
+        file: PathBuf,
+        /// Only show what would change
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        online: Online,
+    },
+}
+
+pub(crate) fn run(verb: &Verb) -> CommandResult {
+    match verb {
+        Verb::Export {
+            destination,
+            online,
+        } => export(destination, online),
+        Verb::Import {
+            file,
+            dry_run,
+            online,
+        } => import(file, *dry_run, online),
+    }
+}
+
+fn export(destination: &Destination, online: &Online) -> CommandResult {
+    let document = read_to_string(download(online, &Method::GET, PATH)?)
+        .map_err(|error| End::Unreachable(format!("the export was interrupted: {error}")))?;
+
+    let mut sink = destination.open()?;
+    sink.write(&document)?;
+    sink.finish()
+}
+
+/// Reads a file of definitions as TOML. RabbitMQ's JSON is translated first.
+fn read_document(file: &Path) -> Result<String, End> {
+    let document = input::read_text(file, input::Limit::DEFINITIONS)?;
+    if !packhorse_import::rabbitmq::is_json(document.as_bytes()) {
+        return Ok(document);
+    }
+
+    let translation = crate::commands::import::from_rabbitmq(file, document.as_bytes())?;
+    for omission in &translation.omissions {
+        errln!("packhorse: warning: {}", escape(omission));
+    }
+    Ok(translation.definitions)
+}
+
+fn import(file: &Path, dry_run: bool, online: &Online) -> CommandResult {
+    let document = read_document(file)?;
+    let reply = operation::begin(
+        online,
+        Method::POST,
+        &format!("{PATH}?dry_run={dry_run}"),
+        &document,
+    )?;
+    let Answer::<Imported> {
+        mut json,
+        body: summary,
+        ..
+    } = reply.decode()?;
+
+    if let Some(id) = &summary.operation {
+        operation::complete(online, id)?;
+        if let Some(fields) = json.as_object_mut() {
+            fields.remove(field!(Imported.operation));
+        }
+    }
+
+    for warning in &summary.warnings {
+        errln!("packhorse: warning: {}", escape(warning));
+    }
+    if online.json {
+        outln!("{json}");
+    } else {
+        print_summary(&summary, dry_run);
+    }
+    Ok(())
+}
+
+fn print_summary(summary: &Imported, dry_run: bool) {
+    let prefix = if dry_run { "would be " } else { "" };
+
+    // The changed settings come in the same order as the names of their definitions.
+    let mut changes = summary.changes.iter().peekable();
+    for (action, names) in [("created", &summary.created), ("updated", &summary.updated)] {
+        for name in names {
+            outln!("{} {prefix}{action}", escape(name));
+            while let Some(change) = changes.next_if(|change| change.definition == *name) {
+                outln!(
+                    "  {}: {} -> {}",
+                    escape(&change.setting),
+                    setting_text(&change.old),
+                    setting_text(&change.new)
+                );
+            }
+        }
+    }
+    outln!("{} unchanged", summary.unchanged);
+}
+
+fn setting_text(value: &Value) -> String {
+    match value {
+        Value::Null => "(not set)".into(),
+        _ if value == "" => "none".into(),
+        _ => text(value),
+    }
+}

@@ -1,0 +1,333 @@
+//! Prints messages, groups of dead letters and explanations.
+
+use super::{Filter, Queue};
+use crate::CommandResult;
+use crate::client::http::{Answer, Method, call, fetch, query, text};
+use crate::commands::operation::Meter;
+use crate::commands::tx::age;
+use crate::output::nodes::NodeColumn;
+use crate::output::table::{Cell, Table, entries};
+use crate::output::{escape, escape_lines};
+use clap::Args;
+use packhorse_api::field;
+use packhorse_api::messages::{
+    DeadLetterGroups, Explanation, Holder, Message, MessageFields, MessagePage,
+};
+use packhorse_http::{MAX_EXPORT_BYTES, message_date};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// A heading, and the cell for a message. A column without any cell is left out.
+type Column = (&'static str, fn(&Message, &MessageFields) -> Option<String>);
+
+const COLUMNS: [Column; 13] = [
+    ("SEQUENCE", |message, _| Some(message.sequence.clone())),
+    ("NODE", |message, _| message.fields.get("node").map(text)),
+    ("STATE", |message, _| Some(message.state.clone())),
+    ("AGE", |message, _| Some(age(message.age_ms))),
+    ("BYTES", |message, _| Some(message.bytes.to_string())),
+    ("DELIVERIES", |_, content| {
+        Some(content.delivery_count?.to_string())
+    }),
+    ("DUE IN", |message, _| message.due_in_ms.map(age)),
+    ("HELD FOR", |message, _| {
+        Some(age(message.holder.as_ref()?.held_ms))
+    }),
+    ("HOLDER", |message, _| message.holder.as_ref().map(holder)),
+    ("REASON", |_, content| {
+        Some(content.dead_letter.as_ref()?.reason.clone())
+    }),
+    ("ORIGIN", |_, content| {
+        Some(content.dead_letter.as_ref()?.origin.clone())
+    }),
+    ("MESSAGE ID", |_, content| {
+        content.message_id.as_ref().map(text).map(shorten)
+    }),
+    ("BODY", |message, _| {
+        binary(message).or_else(|| Some(shorten(escape(&message.preview).into())))
+    }),
+];
+
+fn binary(message: &Message) -> Option<String> {
+    message
+        .binary_bytes
+        .map(|bytes| format!("binary, {bytes} B"))
+}
+
+fn shorten(text: String) -> String {
+    if text.chars().count() > 80 {
+        format!("{text:.79}…")
+    } else {
+        text
+    }
+}
+
+fn holder(holder: &Holder) -> String {
+    let Holder {
+        link,
+        container,
+        user,
+        peer,
+        ..
+    } = holder;
+    match (container, user, peer) {
+        (Some(container), Some(user), Some(peer)) => {
+            format!("{container} ({user}, {peer}, link {link})")
+        }
+        _ => format!("link {link}"),
+    }
+}
+
+#[derive(Args)]
+pub(crate) struct Browse {
+    #[command(flatten)]
+    queue: Queue,
+    #[command(flatten)]
+    pub(super) filter: Filter,
+    /// List at most N messages; with --json, from 1 to 1000
+    #[arg(long, value_name = "N", default_value_t = 100)]
+    limit: usize,
+    /// Start after this sequence number
+    #[arg(long, value_name = "SEQUENCE")]
+    after: Option<String>,
+}
+
+impl Browse {
+    pub(super) fn run(mut self) -> CommandResult {
+        if self.queue.online.json {
+            return fetch(&self.queue.online, &Method::GET, &self.path(self.limit), "").map(drop);
+        }
+
+        let mut rows = Vec::new();
+        let mut meter = Meter::new();
+        let mut nodes = NodeColumn::default();
+        loop {
+            let page = call(
+                &self.queue.online,
+                Method::GET,
+                &self.path((self.limit - rows.len()).min(1000)),
+                "",
+            )?;
+            nodes.add_page(&page.json);
+            let MessagePage { messages, next } = page.widened().decode()?.body;
+            for message in &messages {
+                let content = message.content();
+                rows.push(COLUMNS.map(|(_, cell)| cell(message, &content)));
+            }
+
+            self.after = next.map(|next| escape(&next).into());
+            match &self.after {
+                Some(after) if rows.len() < self.limit => {
+                    meter.show(|| format!("{} found up to sequence {after}", rows.len()))
+                }
+                _ => break,
+            }
+        }
+
+        print_rows(rows);
+        if let Some(after) = self.after {
+            errln!("packhorse: there may be more; continue with --after {after}");
+        }
+        Ok(())
+    }
+
+    fn path(&self, limit: usize) -> String {
+        let limit = limit.to_string();
+        let paging = [("limit", Some(&*limit)), ("after", self.after.as_deref())];
+        self.queue.path("messages") + &query(&[&self.filter.parameters()[..], &paging].concat())
+    }
+}
+
+/// Prints the table of messages, without the columns that are empty in every row.
+fn print_rows(rows: Vec<[Option<String>; COLUMNS.len()]>) {
+    if rows.is_empty() {
+        outln!("no messages");
+        return;
+    }
+
+    let used: Vec<_> = (0..COLUMNS.len())
+        .filter(|&column| rows.iter().any(|row| row[column].is_some()))
+        .collect();
+    let header: Vec<_> = used.iter().map(|&column| COLUMNS[column].0).collect();
+
+    let mut table = Table::new(&header);
+    for row in rows {
+        let cells: Vec<_> = used.iter().map(|&column| row[column].cell()).collect();
+        table.row(cells);
+    }
+    table.print();
+}
+
+/// What a group of dead letters has in common. The table is sorted by these fields.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct GroupKey {
+    reason: String,
+    origin: String,
+    node: Option<String>,
+}
+
+/// The sum of a group over all pages.
+struct GroupTotal {
+    messages: u64,
+    oldest_ms: u64,
+    first_error: String,
+}
+
+pub(super) fn dead_letters(queue: &Queue) -> CommandResult {
+    if queue.online.json {
+        return fetch(&queue.online, &Method::GET, &queue.path("dead-letters"), "").map(drop);
+    }
+
+    let mut groups = BTreeMap::new();
+    let mut next = Some(String::new());
+    let mut nodes = NodeColumn::default();
+    while let Some(after) = next {
+        let after = crate::client::http::encode(&after);
+        let page = call(
+            &queue.online,
+            Method::GET,
+            &queue.path(&format!("dead-letters?after={after}")),
+            "",
+        )?;
+        let Answer::<DeadLetterGroups> {
+            body: page, json, ..
+        } = page.widened().decode()?;
+        nodes.add_page(&json);
+
+        for (index, group) in page.groups.into_iter().enumerate() {
+            let key = GroupKey {
+                reason: escape(&group.reason).into(),
+                origin: escape(&group.origin).into(),
+                node: json["groups"][index].get("node").map(text),
+            };
+            let total = groups.entry(key).or_insert(GroupTotal {
+                messages: 0,
+                oldest_ms: 0,
+                first_error: escape(&group.detail).into(),
+            });
+            total.messages += group.messages;
+            total.oldest_ms = total.oldest_ms.max(group.oldest_age_ms);
+        }
+        next = page.next;
+    }
+
+    print_groups(groups);
+    Ok(())
+}
+
+fn print_groups(groups: BTreeMap<GroupKey, GroupTotal>) {
+    let mut header = vec!["REASON", "ORIGIN", "MESSAGES", "OLDEST", "FIRST ERROR"];
+    if groups.keys().any(|key| key.node.is_some()) {
+        header.push("NODE");
+    }
+
+    let mut table = Table::new(&header);
+    for (key, total) in groups {
+        let mut row = cells![
+            key.reason,
+            key.origin,
+            total.messages,
+            age(total.oldest_ms),
+            shorten(total.first_error)
+        ];
+        row.extend(key.node);
+        table.row(row);
+    }
+    table.print();
+}
+
+pub(super) fn print_explanation(answer: Answer<Explanation>) {
+    outln!("{}", escape(&answer.body.main.explanation));
+    for other in &answer.body.also {
+        outln!("Also: {}", escape(&other.explanation));
+    }
+
+    let Some(message) = &answer.body.message else {
+        return;
+    };
+    let MessageFields {
+        dead_letter,
+        delivery_count,
+        ..
+    } = message.content();
+    let history = match dead_letter {
+        None => format!(
+            "earlier deliveries {}, failed attempts {}",
+            delivery_count.unwrap_or(0),
+            message.attempts
+        ),
+        Some(letter) => {
+            let error = if letter.detail.is_empty() {
+                String::new()
+            } else {
+                format!(", error \"{}\"", escape(&letter.detail))
+            };
+            format!(
+                "deliveries before it was dead-lettered {}{error}",
+                letter.deliveries
+            )
+        }
+    };
+
+    outln!(
+        "History: {} in queue {}, {history}, age {}",
+        escape(&message.state),
+        escape(&answer.body.queue),
+        age(message.age_ms)
+    );
+}
+
+pub(super) fn print_message(message: Answer<Message>) {
+    const SHOWN_ELSEWHERE: [&str; 6] = [
+        field!(Message.sequence),
+        field!(MessageFields.body),
+        field!(Message.body_base64),
+        field!(Message.binary_bytes),
+        field!(Message.preview),
+        field!(Message.truncated),
+    ];
+
+    let mut table = Table::new(&["MESSAGE", &message.body.sequence]);
+    let shown = |field: &str, value| message_date(field, value).unwrap_or_else(|| text(value));
+    for (name, value) in entries(&message.json) {
+        match value {
+            _ if value.is_null() || SHOWN_ELSEWHERE.contains(&name.as_str()) => {}
+            Value::Object(fields) => {
+                for (key, value) in fields {
+                    table.row([format!("{name}.{key}"), shown(key, value)]);
+                }
+            }
+            _ => table.row([name.clone(), shown(name, value)]),
+        }
+    }
+    table.print();
+
+    print_body(&message.body);
+}
+
+fn print_body(message: &Message) {
+    outln!("");
+    if let Some(size) = binary(message) {
+        outln!("{size}");
+    }
+
+    if !message.truncated {
+        let body = match message.content().body.unwrap_or_default() {
+            Value::String(text) => text,
+            other => other.to_string(),
+        };
+        outln!("{}", escape_lines(&body));
+    } else if message.binary_bytes.is_none() {
+        outln!("{}", escape_lines(&message.preview));
+    }
+
+    if message.bytes > MAX_EXPORT_BYTES {
+        errln!(
+            "packhorse: the body is too large to show or export; `packhorse receive --raw` consumes and prints it"
+        );
+    } else if message.truncated {
+        errln!(
+            "packhorse: the body is too large to show or cannot be read; try `packhorse queue export`"
+        );
+    }
+}

@@ -1,0 +1,320 @@
+//! `serve` and `config`: the command line's flags become settings.
+
+use crate::cli::Online;
+use crate::client::http::{self, Answer, Method};
+use crate::output::escape;
+use crate::output::table::Table;
+use crate::{CommandResult, End};
+use clap::{Args, Subcommand};
+use packhorse_api::config::Reloaded;
+use packhorse_runtime::{Effective, Flags, Mistake, ServeConfig, Value};
+use std::path::{Path, PathBuf};
+
+/// The exit code of a wrong configuration.
+pub(crate) const CONFIGURATION: u8 = 64;
+
+/// Flags of the broker; each is a setting, see `packhorse config show`.
+#[derive(Args, Default)]
+pub(crate) struct Serve {
+    /// Configuration file in TOML format
+    #[arg(long, value_name = "FILE", env = "PACKHORSE_CONFIG")]
+    pub(crate) config: Option<PathBuf>,
+    /// Data directory [data.dir]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data: Option<PathBuf>,
+    /// Use PostgreSQL instead of a data directory; a second process of the same --node is a standby [store.url]
+    #[arg(long, value_name = "URL", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) store: Option<String>,
+    /// AMQP listen address, such as localhost:5672; repeatable; port 0 picks a free port [amqp.listen]
+    #[arg(long, value_name = "ADDR:PORT")]
+    pub(crate) listen: Vec<String>,
+    /// Listen address of the management API, such as localhost:8672 [http.listen]
+    #[arg(long, value_name = "ADDR:PORT")]
+    pub(crate) http: Option<String>,
+    /// Listen address for AMQP over TLS, such as 0.0.0.0:5671; repeatable [amqp.listen_tls]
+    #[arg(long, value_name = "ADDR:PORT")]
+    pub(crate) listen_tls: Vec<String>,
+    /// Listen address for AMQP over WebSocket; repeatable [amqp.listen_ws]
+    #[arg(long, value_name = "ADDR:PORT")]
+    pub(crate) listen_ws: Vec<String>,
+    /// Listen address for AMQP over WebSocket with TLS; repeatable [amqp.listen_wss]
+    #[arg(long, value_name = "ADDR:PORT")]
+    pub(crate) listen_wss: Vec<String>,
+    /// Listen address for OpenWire, such as localhost:61616; repeatable [openwire.listen]
+    #[arg(long, value_name = "ADDR:PORT")]
+    pub(crate) openwire: Vec<String>,
+    /// Listen address for OpenWire over TLS, such as 0.0.0.0:61617; repeatable [openwire.listen_tls]
+    #[arg(long, value_name = "ADDR:PORT")]
+    pub(crate) openwire_tls: Vec<String>,
+    /// Listen address for STOMP, also over WebSocket, such as localhost:61613; repeatable [stomp.listen]
+    #[arg(long, value_name = "ADDR:PORT")]
+    pub(crate) stomp: Vec<String>,
+    /// Listen address for STOMP with TLS, also over WebSocket; repeatable [stomp.listen_tls]
+    #[arg(long, value_name = "ADDR:PORT")]
+    pub(crate) stomp_tls: Vec<String>,
+    /// Listen address for all messaging protocols on one port; repeatable [auto.listen]
+    #[arg(long, value_name = "ADDR:PORT")]
+    pub(crate) listen_auto: Vec<String>,
+    /// Listen address for all messaging protocols with TLS; repeatable [auto.listen_tls]
+    #[arg(long, value_name = "ADDR:PORT")]
+    pub(crate) listen_auto_tls: Vec<String>,
+    /// Listen address of the management API over HTTPS, such as 0.0.0.0:8671 [http.listen_tls]
+    #[arg(long, value_name = "ADDR:PORT")]
+    pub(crate) https: Option<String>,
+    /// PEM file with the broker's certificate and any intermediate certificates [tls.cert]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) tls_cert: Option<String>,
+    /// PEM file with the private key, unless that is in the certificate file [tls.key]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) tls_key: Option<String>,
+    /// PEM file with the issuers of client certificates [tls.client_ca]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) tls_client_ca: Option<String>,
+    /// File to write when the broker is ready [ready.file]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) ready_file: Option<PathBuf>,
+    /// Name of this broker, unique within its cluster [broker.name]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) node: Option<String>,
+    /// Cluster to belong to; needs cluster.secret, for example from PACKHORSE_CLUSTER__SECRET [cluster.name]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) cluster: Option<String>,
+    /// AMQP address of another node of the cluster; repeatable [cluster.join]
+    #[arg(long, value_name = "HOST:PORT", num_args = 1..)]
+    pub(crate) join: Vec<String>,
+    /// Address at which other nodes, and with --store also clients that fail over, reach this one [cluster.advertise]
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) advertise: Option<String>,
+    /// Number of threads that own queues and connections [broker.shards]
+    #[arg(long, value_name = "N")]
+    pub(crate) shards: Option<u64>,
+    /// Log format: human or json [log.format]
+    #[arg(long, value_name = "FORMAT")]
+    pub(crate) log_format: Option<String>,
+    /// Minimum log level: error, warn, info or debug [log.level]
+    #[arg(long, value_name = "LEVEL")]
+    pub(crate) log_level: Option<String>,
+    /// Override any setting, such as limits.memory_bytes=1GiB; repeatable; `packhorse config show` lists them
+    #[arg(long, value_name = "SECTION.KEY=VALUE")]
+    pub(crate) set: Vec<String>,
+}
+
+/// Configuration commands.
+#[derive(Subcommand)]
+pub(crate) enum Config {
+    /// Print the settings that `serve` would use with the same flags, and where each comes from
+    Show {
+        #[command(flatten)]
+        serve: Box<Serve>,
+        /// Print JSON, with a description of each setting
+        #[arg(long)]
+        json: bool,
+    },
+    /// Print a configuration file with every setting described and commented out
+    Template,
+    /// Make a running broker reload its certificates and its configuration file
+    Reload(Box<Online>),
+    /// Check that `serve` can start from a configuration file on this machine
+    Check {
+        /// Configuration file in TOML format
+        file: PathBuf,
+    },
+}
+
+pub(crate) fn serve(args: &Serve) -> CommandResult {
+    #[cfg(feature = "planted")]
+    crate::planted::choose().map_err(Mistake)?;
+    packhorse_os::disable_huge_pages();
+
+    let config = ServeConfig::new(effective(args)?)?;
+    let exit = packhorse_runtime::serve(config);
+    Err(End::Code(exit.code()))
+}
+
+pub(crate) fn config_show(args: &Serve, json: bool) -> CommandResult {
+    let effective = effective(args)?;
+    print_warnings(&effective);
+    if json {
+        outln!("{}", effective.to_json());
+    } else {
+        print_settings(&effective);
+    }
+
+    // Validate last, so that the user sees an invalid value among the other settings.
+    ServeConfig::new(effective)?;
+    Ok(())
+}
+
+fn print_settings(effective: &Effective) {
+    let mut table = Table::new(&["SETTING", "VALUE", "ORIGIN"]);
+    for (setting, value, origin) in effective.iter() {
+        table.row([
+            setting.name.to_string(),
+            value.to_string(),
+            origin.to_string(),
+        ]);
+    }
+
+    for (rule, origin) in effective.addresses() {
+        let summary = crate::commands::address::summary(&packhorse_api::settings::settings_json(
+            &rule.settings,
+        ));
+        table.row([
+            format!("[[address]] {}", rule.pattern),
+            summary,
+            origin.to_string(),
+        ]);
+    }
+
+    for (bridge, origin) in effective.bridges() {
+        let summary = format!(
+            "{} {} {}",
+            bridge.mode.as_str(),
+            bridge.direction.as_str(),
+            bridge.peer
+        );
+        table.row([
+            format!("[[bridge]] {}", bridge.name),
+            summary,
+            origin.to_string(),
+        ]);
+    }
+
+    table.print();
+}
+
+pub(crate) fn config_check(file: &Path) -> CommandResult {
+    let flags = Flags {
+        config: Some(file.into()),
+        values: Vec::new(),
+    };
+
+    // The file must be valid by itself, apart from secrets, and also under the environment that
+    // `serve` would apply.
+    let is_secret = |name: &str| {
+        ["__SECRET", "STORE__URL", "__ADMIN_"]
+            .iter()
+            .any(|part| name.contains(part))
+    };
+    let secrets = environment().filter(|(name, _)| is_secret(name));
+    ServeConfig::new(Effective::gather(&flags, secrets)?)?;
+
+    let effective = Effective::gather(&flags, environment())?;
+    print_warnings(&effective);
+    ServeConfig::new(effective)?.check_paths()?;
+
+    outln!("{}: ok", file.display());
+    Ok(())
+}
+
+pub(crate) fn config_reload(online: &Online) -> CommandResult {
+    http::request(
+        online,
+        Method::POST,
+        "/api/v1/config/reload",
+        "",
+        |answer: Answer<Reloaded>| {
+            outln!("reloaded");
+            for setting in &answer.body.restart_required {
+                outln!("restart the broker to apply {}", escape(setting));
+            }
+        },
+    )
+}
+
+fn print_warnings(effective: &Effective) {
+    for warning in effective.warnings() {
+        errln!("packhorse: warning: {warning}");
+    }
+}
+
+fn environment() -> impl Iterator<Item = (String, String)> {
+    std::env::vars_os().filter_map(|(name, value)| {
+        let name = name.into_string().ok()?;
+        if name.starts_with("PACKHORSE_") && name.contains("__") && value.to_str().is_none() {
+            errln!("packhorse: warning: environment variable {name:?} is ignored; its value must be UTF-8");
+        }
+        Some((name, value.into_string().ok()?))
+    })
+}
+
+impl From<Mistake> for End {
+    fn from(mistake: Mistake) -> Self {
+        End::Misconfigured(mistake)
+    }
+}
+
+/// Combines the flags with the configuration file and the environment.
+pub(crate) fn effective(args: &Serve) -> Result<Effective, Mistake> {
+    let mut flags = Flags {
+        config: args.config.clone(),
+        values: Vec::new(),
+    };
+    let path = |path: &Option<PathBuf>| {
+        path.as_ref()
+            .map(|path| path.to_string_lossy().into_owned())
+    };
+    for (name, flag, value) in [
+        ("data.dir", "--data", &path(&args.data)),
+        ("http.listen", "--http", &args.http),
+        ("ready.file", "--ready-file", &path(&args.ready_file)),
+        ("store.url", "--store", &args.store),
+        ("broker.name", "--node", &args.node),
+        ("cluster.name", "--cluster", &args.cluster),
+        (
+            "cluster.join",
+            "--join",
+            &(!args.join.is_empty()).then(|| args.join.join(" ")),
+        ),
+        ("cluster.advertise", "--advertise", &args.advertise),
+        ("log.format", "--log-format", &args.log_format),
+        ("log.level", "--log-level", &args.log_level),
+        ("http.listen_tls", "--https", &args.https),
+        ("tls.cert", "--tls-cert", &args.tls_cert),
+        ("tls.key", "--tls-key", &args.tls_key),
+        ("tls.client_ca", "--tls-client-ca", &args.tls_client_ca),
+    ] {
+        if let Some(value) = value {
+            flags.set(name, Value::Text(value.clone()), &format!("{flag} {value}"));
+        }
+    }
+
+    for (name, flag, addresses) in [
+        ("amqp.listen", "--listen", &args.listen),
+        ("amqp.listen_tls", "--listen-tls", &args.listen_tls),
+        ("amqp.listen_ws", "--listen-ws", &args.listen_ws),
+        ("amqp.listen_wss", "--listen-wss", &args.listen_wss),
+        ("openwire.listen", "--openwire", &args.openwire),
+        ("openwire.listen_tls", "--openwire-tls", &args.openwire_tls),
+        ("stomp.listen", "--stomp", &args.stomp),
+        ("stomp.listen_tls", "--stomp-tls", &args.stomp_tls),
+        ("auto.listen", "--listen-auto", &args.listen_auto),
+        (
+            "auto.listen_tls",
+            "--listen-auto-tls",
+            &args.listen_auto_tls,
+        ),
+    ] {
+        if !addresses.is_empty() {
+            let written = addresses
+                .iter()
+                .map(|address| format!("{flag} {address}"))
+                .collect::<Vec<_>>()
+                .join(" ");
+            flags.set(name, Value::List(addresses.clone()), &written);
+        }
+    }
+
+    if let Some(shards) = args.shards {
+        flags.set(
+            "broker.shards",
+            Value::Number(shards),
+            &format!("--shards {shards}"),
+        );
+    }
+    for assignment in &args.set {
+        flags.set_text(assignment)?;
+    }
+
+    Effective::gather(&flags, environment())
+}

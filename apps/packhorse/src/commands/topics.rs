@@ -1,0 +1,273 @@
+//! `packhorse topic` and `packhorse subscription`.
+
+use crate::CommandResult;
+use crate::cli::Online;
+use crate::client::http::{Answer, Method, body, change, encode, get, query, request};
+use crate::commands::network::Paging;
+use crate::commands::operation::count;
+use crate::output::table::print_fields;
+use crate::output::{escape, nodes};
+use clap::{Args, Subcommand};
+use packhorse_api::field;
+use packhorse_api::queues::Removed;
+use packhorse_api::topics::{self as api, SubscriptionArguments, SubscriptionPage, TopicPage};
+
+const TOPIC_HEADINGS: [&str; 6] = [
+    "TOPIC",
+    "SUBSCRIPTIONS",
+    "PUBLISHED",
+    "UNROUTED",
+    "PENDING",
+    "FORWARDING",
+];
+const SUBSCRIPTION_HEADINGS: [&str; 8] = [
+    "QUEUE",
+    "NAME",
+    "CLIENT ID",
+    "DURABLE",
+    "SHARED",
+    "CONSUMERS",
+    "MESSAGES",
+    "SELECTOR",
+];
+
+#[derive(Subcommand)]
+pub(crate) enum TopicVerb {
+    /// List topics
+    #[command(arg = nodes::node_flag())]
+    List(Paging),
+    /// Show the statistics of a topic
+    #[command(arg = nodes::node_flag())]
+    Show(Topic),
+    /// Create a topic
+    Create(Topic),
+    /// Delete a topic and the subscriptions that name it
+    #[command(args = nodes::flags())]
+    Delete {
+        #[command(flatten)]
+        topic: Topic,
+        /// Delete it even if it has subscriptions or messages
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+#[derive(Args)]
+pub(crate) struct Topic {
+    /// Name of the topic
+    name: String,
+    #[command(flatten)]
+    online: Online,
+}
+
+impl Topic {
+    fn path(&self) -> String {
+        format!("/api/v1/topics/{}", encode(&self.name))
+    }
+}
+
+#[derive(Subcommand)]
+pub(crate) enum SubscriptionVerb {
+    /// List subscriptions and their backlogs
+    #[command(arg = nodes::node_flag())]
+    List {
+        /// List only those that get the messages of this topic
+        #[arg(long, value_name = "NAME")]
+        topic: Option<String>,
+        #[command(flatten)]
+        list: Paging,
+    },
+    /// Show the definition and backlog of a subscription
+    #[command(arg = nodes::node_flag())]
+    Show(Subscription),
+    /// Create a durable subscription, which keeps messages until its consumer connects
+    Create {
+        #[command(flatten)]
+        subscription: Subscription,
+        /// Topic to subscribe to, or a pattern such as "prices.#"
+        #[arg(long, value_name = "NAME")]
+        topic: String,
+        /// Keep only messages that match this JMS selector
+        #[arg(long)]
+        selector: Option<String>,
+        /// Allow several consumers; implied without --client-id
+        #[arg(long)]
+        shared: bool,
+        /// Leave out the messages that the same client publishes
+        #[arg(long, requires = "client_id")]
+        no_local: bool,
+    },
+    /// Delete a subscription
+    #[command(args = nodes::flags())]
+    Delete {
+        #[command(flatten)]
+        subscription: Subscription,
+        /// Delete it even if it has messages or consumers
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+#[derive(Args)]
+pub(crate) struct Subscription {
+    /// Name of the subscription, or of the queue of an existing one
+    name: String,
+    /// Client id that the name belongs to
+    #[arg(long, value_name = "ID")]
+    client_id: Option<String>,
+    #[command(flatten)]
+    online: Online,
+}
+
+impl Subscription {
+    fn path(&self) -> String {
+        let client = self
+            .client_id
+            .as_ref()
+            .map_or(String::new(), |client_id| format!("{client_id}/"));
+        format!(
+            "/api/v1/subscriptions/{}{}",
+            encode(&client),
+            encode(&self.name)
+        )
+    }
+}
+
+pub(crate) fn topic(verb: &TopicVerb) -> CommandResult {
+    match verb {
+        TopicVerb::List(list) => {
+            list.print::<TopicPage>("/api/v1/topics", &[], &TOPIC_HEADINGS, topic_row)
+        }
+        TopicVerb::Show(topic) => get(&topic.online, &topic.path(), |topic: Answer<api::Topic>| {
+            print_fields("TOPIC", field!(api::Topic.name), &topic.json)
+        }),
+        TopicVerb::Create(topic) => request(
+            &topic.online,
+            Method::PUT,
+            &topic.path(),
+            "",
+            |topic: Answer<api::Topic>| {
+                outln!(
+                    "topic {} {}",
+                    escape(&topic.body.name),
+                    creation(topic.status)
+                );
+            },
+        ),
+        TopicVerb::Delete { topic, force } => delete(&topic.online, "topic", topic.path(), *force),
+    }
+}
+
+pub(crate) fn subscription(verb: &SubscriptionVerb) -> CommandResult {
+    match verb {
+        SubscriptionVerb::List { topic, list } => {
+            let filters = [("topic", topic.as_deref())];
+            list.print::<SubscriptionPage>(
+                "/api/v1/subscriptions",
+                &filters,
+                &SUBSCRIPTION_HEADINGS,
+                subscription_row,
+            )
+        }
+        SubscriptionVerb::Show(named) => get(
+            &named.online,
+            &named.path(),
+            |answer: Answer<api::Subscription>| {
+                print_fields(
+                    "SUBSCRIPTION",
+                    field!(api::Subscription.queue),
+                    &answer.json,
+                )
+            },
+        ),
+        SubscriptionVerb::Create {
+            subscription,
+            topic,
+            selector,
+            shared,
+            no_local,
+        } => {
+            let body = body(&SubscriptionArguments {
+                name: subscription.name.clone(),
+                client_id: subscription.client_id.clone(),
+                topic: topic.clone(),
+                selector: selector.clone(),
+                shared: Some(*shared),
+                no_local: Some(*no_local),
+                ..SubscriptionArguments::default()
+            });
+            let show = |answer: Answer<api::Subscription>| {
+                outln!(
+                    "subscription {} {}",
+                    escape(&answer.body.queue),
+                    creation(answer.status)
+                );
+            };
+            request(
+                &subscription.online,
+                Method::POST,
+                "/api/v1/subscriptions",
+                &body,
+                show,
+            )
+        }
+        SubscriptionVerb::Delete {
+            subscription,
+            force,
+        } => delete(
+            &subscription.online,
+            "subscription",
+            subscription.path(),
+            *force,
+        ),
+    }
+}
+
+fn topic_row(topic: &api::Topic) -> Vec<String> {
+    cells![
+        topic.name,
+        topic.subscriptions,
+        topic.published_total,
+        topic.unrouted_total,
+        topic.pending,
+        topic.forwarding
+    ]
+}
+
+fn subscription_row(subscription: &api::Subscription) -> Vec<String> {
+    cells![
+        subscription.queue,
+        subscription.name,
+        subscription.client_id,
+        subscription.durable,
+        subscription.shared,
+        subscription.consumers,
+        subscription.messages,
+        subscription.selector
+    ]
+}
+
+fn creation(status: u16) -> &'static str {
+    if status == 201 {
+        "created"
+    } else {
+        "already exists"
+    }
+}
+
+fn delete(online: &Online, noun: &str, path: String, force: bool) -> CommandResult {
+    let path = path + &query(&[("force", force.then_some("true"))]);
+    change(
+        online,
+        Method::DELETE,
+        &path,
+        "",
+        |answer: Answer<Removed>| {
+            outln!(
+                "{noun} {} deleted with {}",
+                escape(&answer.body.name),
+                count(answer.body.messages)
+            );
+        },
+    )
+}

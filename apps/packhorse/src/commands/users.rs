@@ -1,0 +1,346 @@
+//! `packhorse user`, and what it shares with `permission` and `token`.
+
+mod password;
+pub(crate) mod permission;
+pub(crate) mod token;
+
+use crate::cli::Online;
+use crate::client::http::{Answer, Method, body, encode, get_pages, request};
+use crate::output::escape;
+use crate::output::table::Table;
+use crate::{CommandResult, End};
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
+use packhorse_access::{Rights, Role, shell_word};
+use packhorse_api::Response;
+use packhorse_api::users::{self as api, PasswordArguments, UserArguments, UserPage};
+use packhorse_model::{Pattern, PatternError};
+use password::NewPassword;
+use std::path::PathBuf;
+
+/// The user commands.
+#[derive(Subcommand)]
+pub(crate) enum User {
+    /// Add a user; once there is one, every client must log in
+    ///
+    /// Without --role, --allow or --no-permissions, the user may send, receive, browse and create on every address.
+    #[command(alias = "create")]
+    Add {
+        #[command(flatten)]
+        subject: Subject,
+        #[command(flatten)]
+        password: NewPassword,
+        #[command(flatten)]
+        settings: UserSettings,
+    },
+    /// Change the role, permissions or limits of a user
+    Set {
+        #[command(flatten)]
+        subject: Subject,
+        #[command(flatten)]
+        settings: UserSettings,
+    },
+    /// Change the password of a user; open connections stay open
+    #[command(alias = "passwd")]
+    Password {
+        #[command(flatten)]
+        subject: Subject,
+        #[command(flatten)]
+        password: NewPassword,
+    },
+    /// Remove a user and close its connections
+    #[command(alias = "delete")]
+    Remove(Subject),
+    /// List users
+    List {
+        /// List at most N entries, from 1 to 1000
+        #[arg(long, value_name = "N")]
+        limit: Option<u32>,
+        /// Start after this user name
+        #[arg(long, value_name = "NAME")]
+        after: Option<String>,
+        #[command(flatten)]
+        target: Target,
+    },
+}
+
+/// Where the users are.
+#[derive(Args)]
+pub(crate) struct Target {
+    /// Work on this data directory, without a login; a running broker applies the change within a second
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// Like --data, for the users in a PostgreSQL store
+    #[arg(long, value_name = "URL", conflicts_with = "data")]
+    store: Option<String>,
+    #[command(flatten)]
+    online: Online,
+}
+
+/// The user whom a command is about.
+#[derive(Args)]
+pub(crate) struct Subject {
+    /// Name of the user
+    #[arg(value_name = "USER", value_parser = NonEmptyStringValueParser::new())]
+    name: String,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// The role, permissions and limits of a user.
+#[derive(Args)]
+pub(crate) struct UserSettings {
+    /// admin may do everything, viewer may only read, and user has its permissions
+    #[arg(long)]
+    role: Option<Role>,
+    /// Allow only this, such as 'orders.#=send,create'; may be repeated
+    #[arg(long, value_name = "PATTERN=RIGHTS", value_parser = parse_permission)]
+    allow: Vec<api::Permission>,
+    /// Allow nothing until `packhorse permission grant`
+    #[arg(long, conflicts_with = "allow")]
+    no_permissions: bool,
+    /// Maximum AMQP, OpenWire and STOMP connections, or none for no limit
+    #[arg(long, value_name = "N", value_parser = parse_limit)]
+    max_connections: Option<Limit>,
+    /// Maximum producers and consumers on all connections, or none
+    #[arg(long, value_name = "N", value_parser = parse_limit)]
+    max_links: Option<Limit>,
+    /// Maximum queues created by the user, or none
+    #[arg(long, value_name = "N", value_parser = parse_limit)]
+    max_queues: Option<Limit>,
+}
+
+/// `None` means no limit. As an alias, this is a single value to clap.
+type Limit = Option<u32>;
+
+fn parse_permission(
+    text: &str,
+) -> Result<api::Permission, Box<dyn std::error::Error + Send + Sync>> {
+    let (pattern, rights) = text
+        .rsplit_once('=')
+        .ok_or("must be PATTERN=RIGHTS, such as 'orders.#=send,create'")?;
+    // A pattern may contain commas and `=`, so `a=send,b=receive` would otherwise pass as one.
+    if pattern
+        .split(',')
+        .filter_map(|item| item.rsplit_once('='))
+        .any(|(_, rights)| rights.parse::<Rights>().is_ok())
+    {
+        return Err("must have one PATTERN=RIGHTS; repeat --allow for each".into());
+    }
+
+    Ok(api::Permission {
+        pattern: check_patterns(pattern)?,
+        rights: rights.parse::<Rights>()?.names(),
+    })
+}
+
+fn check_patterns(text: &str) -> Result<String, PatternError> {
+    Pattern::parse_list(text).map(|_| text.into())
+}
+
+fn parse_limit(text: &str) -> Result<Limit, &'static str> {
+    match text {
+        "none" | "unlimited" => Ok(None),
+        _ => text
+            .parse::<u32>()
+            .map(Some)
+            .map_err(|_| "must be a whole number, or none for no limit"),
+    }
+}
+
+impl UserSettings {
+    /// Returns the request body. `None` keeps the password, and `Some(None)` means no password.
+    fn body(&self, password: Option<Option<String>>) -> String {
+        let UserSettings {
+            role,
+            ref allow,
+            no_permissions,
+            max_connections,
+            max_links,
+            max_queues,
+        } = *self;
+        let role = role.map(|role| role.to_string());
+        let permissions = (no_permissions || !allow.is_empty()).then(|| allow.clone());
+        body(&UserArguments {
+            password,
+            role,
+            permissions,
+            max_connections,
+            max_links,
+            max_queues,
+        })
+    }
+}
+
+impl Target {
+    fn run(&self, command: impl FnOnce(&Online) -> CommandResult) -> CommandResult {
+        let online = Online {
+            data: self.data.clone(),
+            store: self.store.clone(),
+            ..self.online.clone()
+        };
+
+        match command(&online) {
+            Err(End::Unreachable(why)) => Err(End::Unreachable(format!(
+                "{why}; to work without a broker, add --data DIR"
+            ))),
+            end => end,
+        }
+    }
+
+    /// Prints the table that `fill` fills, unless that fails or prints JSON.
+    fn list(
+        &self,
+        header: &[&str],
+        fill: impl FnOnce(&Online, &mut Table) -> CommandResult,
+    ) -> CommandResult {
+        let mut table = Table::new(header);
+        self.run(|online| fill(online, &mut table))?;
+        table.print_unless_json(self.online.json);
+        Ok(())
+    }
+}
+
+impl Subject {
+    fn path(&self, resource: &str, rest: &str) -> String {
+        format!("/api/v1/{resource}/{}{rest}", encode(&self.name))
+    }
+
+    fn request<T: Response>(
+        &self,
+        method: Method,
+        path: &str,
+        body: &str,
+        show: impl FnOnce(&T),
+    ) -> CommandResult {
+        self.target.run(|online| {
+            request(online, method, path, body, |answer: Answer<T>| {
+                show(&answer.body)
+            })
+        })
+    }
+
+    fn put(&self, rest: &str, body: &str, show: &dyn Fn(&api::User)) -> CommandResult {
+        self.request(Method::PUT, &self.path("users", rest), body, show)
+    }
+}
+
+pub(crate) fn run(verb: &User) -> CommandResult {
+    match verb {
+        User::Add {
+            subject,
+            password,
+            settings,
+        } => subject.put(
+            "?exists=false",
+            &settings.body(Some(password.read()?)),
+            &|user| describe("added", user),
+        ),
+        User::Set { subject, settings } => {
+            subject.put("?exists=true", &settings.body(None), &|user| {
+                describe("updated", user)
+            })
+        }
+        User::Password { subject, password } => {
+            let (rest, body, done) = match password.read()? {
+                Some(password) => (
+                    "/password",
+                    body(&PasswordArguments { password }),
+                    "changed",
+                ),
+                None => (
+                    "?exists=true",
+                    body(&UserArguments {
+                        password: Some(None),
+                        ..Default::default()
+                    }),
+                    "removed",
+                ),
+            };
+            subject.put(rest, &body, &|user| {
+                outln!("password of user {} {done}", escape(&user.name))
+            })
+        }
+        User::Remove(subject) => subject.request(
+            Method::DELETE,
+            &subject.path("users", ""),
+            "",
+            |user: &api::User| {
+                outln!("user {} removed", escape(&user.name));
+            },
+        ),
+        User::List {
+            limit,
+            after,
+            target,
+        } => list(*limit, after.as_deref(), target),
+    }
+}
+
+fn list(limit: Option<u32>, after: Option<&str>, target: &Target) -> CommandResult {
+    let header = [
+        "USER",
+        "ROLE",
+        "HAS_PASSWORD",
+        "MAX_CONNECTIONS",
+        "MAX_LINKS",
+        "MAX_QUEUES",
+    ];
+
+    target.list(&header, |online, table| {
+        let add_rows = |page: UserPage| {
+            for user in page.users {
+                table.row(cells![
+                    user.name,
+                    user.role,
+                    user.has_password,
+                    user.max_connections,
+                    user.max_links,
+                    user.max_queues
+                ]);
+            }
+        };
+        get_pages(online, "/api/v1/users", &[], limit, after, add_rows)
+    })
+}
+
+/// Prints everything that a user may do after a change.
+fn describe(done: &str, user: &api::User) {
+    let name = escape(&user.name);
+    let role = escape(&user.role);
+    if role != "user" {
+        return outln!("user {name} {done} with the role {role}");
+    }
+
+    let grant = format!(
+        "`packhorse permission grant {} PATTERN RIGHTS`",
+        shell_word(&name)
+    );
+    let permissions: Vec<_> = user
+        .permissions
+        .iter()
+        .map(|permission| {
+            escape(&format!(
+                "{} on {}",
+                permission.rights.join(","),
+                permission.pattern
+            ))
+            .into_owned()
+        })
+        .collect();
+
+    if permissions.is_empty() {
+        outln!("user {name} {done} with no permissions; add some with {grant}");
+    } else if user.default_permissions {
+        outln!(
+            "user {name} {done} with the default permissions: {} (every address)",
+            permissions.join("; ")
+        );
+        outln!("the first {grant} replaces them; managing the broker needs --role admin");
+    } else {
+        outln!(
+            "user {name} {done} with only these permissions: {}",
+            permissions.join("; ")
+        );
+    }
+}

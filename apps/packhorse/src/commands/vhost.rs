@@ -1,0 +1,104 @@
+//! `packhorse vhost`.
+
+use crate::CommandResult;
+use crate::cli::Online;
+use crate::client::http::{Answer, Method, body, encode, request};
+use crate::commands::network::Paging;
+use crate::output::escape;
+use clap::Subcommand;
+use packhorse_api::routing::{Vhost, VhostArguments, VhostPage};
+
+const PATH: &str = "/api/v1/vhosts";
+
+#[derive(Subcommand)]
+pub(crate) enum VhostVerb {
+    /// List virtual hosts
+    List(Paging),
+    /// Create a virtual host, or replace its limits
+    #[command(aliases = ["add", "set"])]
+    Create {
+        /// Name of the virtual host
+        name: String,
+        /// Maximum connections of AMQP 0-9-1 on each node
+        #[arg(long, value_name = "N")]
+        max_connections: Option<u32>,
+        /// Maximum queues
+        #[arg(long, value_name = "N")]
+        max_queues: Option<u32>,
+        #[command(flatten)]
+        online: Online,
+    },
+    /// Delete a virtual host with its exchanges and permissions, and close its connections
+    Delete {
+        /// Name of the virtual host
+        name: String,
+        /// Delete its queues too, with their messages
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        online: Online,
+    },
+}
+
+pub(crate) fn run(verb: VhostVerb) -> CommandResult {
+    match verb {
+        VhostVerb::List(list) => list.print::<VhostPage>(
+            PATH,
+            &[],
+            &["VHOST", "PREFIX", "MAX CONNECTIONS", "MAX QUEUES"],
+            |vhost| {
+                cells![
+                    vhost.name,
+                    vhost.prefix,
+                    vhost.max_connections,
+                    vhost.max_queues
+                ]
+            },
+        ),
+        VhostVerb::Create {
+            name,
+            max_connections,
+            max_queues,
+            online,
+        } => {
+            let limits = body(&VhostArguments {
+                max_connections,
+                max_queues,
+            });
+            request(
+                &online,
+                Method::PUT,
+                &format!("{PATH}/{}", encode(&name)),
+                &limits,
+                |vhost: Answer<Vhost>| {
+                    outln!(
+                        "virtual host {} {}",
+                        escape(&name),
+                        if vhost.status == 201 {
+                            "created"
+                        } else {
+                            "updated"
+                        }
+                    );
+                    outln!(
+                        "commands and permissions name its queues and exchanges as {}NAME",
+                        escape(&vhost.body.prefix)
+                    );
+                },
+            )
+        }
+        VhostVerb::Delete {
+            name,
+            force,
+            online,
+        } => request(
+            &online,
+            Method::DELETE,
+            &format!("{PATH}/{}?force={force}", encode(&name)),
+            "",
+            |_: Answer<Vhost>| {
+                outln!("virtual host {} deleted", escape(&name));
+            },
+        ),
+    }
+}
