@@ -1,26 +1,33 @@
-//! The command line as it is typed: verbs and flags, nothing of what they do.
+//! The top-level commands, and the dispatch to their modules.
 
 pub(crate) mod caution;
 pub(crate) mod target;
 
-use crate::End;
-use crate::client::credentials::UserLogin;
-use crate::client::endpoint::queue_address;
-use crate::client::tls::TlsFiles;
-use crate::commands::address::QueueSettings;
-use crate::commands::clients;
-use crate::commands::serve::{Config, Serve};
-use crate::output::nodes;
-use clap::builder::BoolishValueParser;
-use clap::{Args, Parser, Subcommand};
-use packhorse_runtime::{parse_millis, parse_size};
+use crate::CommandResult;
+use crate::client::options::Online;
+use crate::client::scope;
+use crate::commands::config::{self, Config};
+use crate::commands::parsers::unknown;
+use crate::commands::queue::{self, Queue};
+use crate::commands::receive::{self, Receive};
+use crate::commands::send::arguments::Send;
+use crate::commands::serve::{self, Serve};
+use crate::commands::tx::{self, Tx};
+use crate::commands::version::{VERSION, version};
+use crate::commands::{
+    address, backup, bench, checker, clients, definitions, exchange, forward, generate, import,
+    journal, messages, network, operation, reference, request, send, status, store, topics, users,
+    vhost,
+};
+use clap::{CommandFactory, Parser, Subcommand};
+use packhorse_api::clients::{ConnectionPage, LinkPage, SessionPage};
 
 const EXIT_CODES: &str = "Client commands exit with 0 on success, 1 if the request is refused or fails, 2 on a usage \
                           error, and 3 if the broker is unreachable.";
 
 /// A durable message broker.
 #[derive(Parser)]
-#[command(name = "packhorse", version = crate::VERSION, about, after_help = EXIT_CODES)]
+#[command(name = "packhorse", version = VERSION, about, after_help = EXIT_CODES)]
 pub(crate) struct Cli {
     #[command(subcommand)]
     pub(crate) verb: Verb,
@@ -32,22 +39,22 @@ pub(crate) enum Verb {
     /// Run the broker
     Serve(Serve),
     /// Show the broker's statistics and alarms
-    #[command(arg = nodes::node_flag())]
+    #[command(arg = scope::node_flag())]
     Status(Online),
     /// Manage queues, and browse, move, retry, export and import their messages
     #[command(subcommand)]
     Queue(Queue),
     /// Explain, show, delete, edit and retry single messages
     #[command(subcommand)]
-    Message(crate::commands::messages::Verb),
+    Message(messages::Verb),
     /// Follow and cancel long moves, retries, deletions and imports
     #[command(subcommand)]
-    Operation(crate::commands::operation::Verb),
+    Operation(operation::Verb),
     /// Export and import the definitions of queues, topics, subscriptions and bridges
     #[command(subcommand)]
-    Definitions(crate::commands::definitions::Verb),
+    Definitions(definitions::Verb),
     /// Translate the configuration of ActiveMQ Classic or Artemis, and list what has no counterpart
-    Import(crate::commands::import::Import),
+    Import(import::Import),
     /// List and close connections
     #[command(subcommand)]
     Connection(clients::Verb<clients::NoFilters>),
@@ -59,19 +66,19 @@ pub(crate) enum Verb {
     Link(clients::Verb<clients::LinkFilters>),
     /// List, create and delete topics
     #[command(subcommand)]
-    Topic(crate::commands::topics::TopicVerb),
+    Topic(topics::TopicVerb),
     /// List, create and delete the subscriptions of topics
     #[command(subcommand)]
-    Subscription(crate::commands::topics::SubscriptionVerb),
+    Subscription(topics::SubscriptionVerb),
     /// Manage the exchanges of AMQP 0-9-1 and their bindings
     #[command(subcommand)]
-    Exchange(crate::commands::exchange::ExchangeVerb),
+    Exchange(exchange::ExchangeVerb),
     /// Manage the virtual hosts of AMQP 0-9-1
     #[command(subcommand)]
-    Vhost(crate::commands::vhost::VhostVerb),
+    Vhost(vhost::VhostVerb),
     /// List, create and delete rules that copy or redirect messages
     #[command(subcommand)]
-    Forward(crate::commands::forward::ForwardVerb),
+    Forward(forward::ForwardVerb),
     /// Inspect transactions and resolve in-doubt XA branches
     ///
     /// An XID can be written as format:hex:hex, in the JDBC notation format_base64_base64, or in the SQL notation
@@ -80,16 +87,16 @@ pub(crate) enum Verb {
     Tx(Tx),
     /// Show the settings that apply to addresses
     #[command(subcommand)]
-    Address(crate::commands::address::Verb),
+    Address(address::Verb),
     /// Add, change, list and remove users
     #[command(subcommand)]
-    User(crate::commands::users::User),
+    User(users::User),
     /// Grant, revoke and list rights on queues
     #[command(subcommand)]
-    Permission(crate::commands::users::permission::Permission),
+    Permission(users::permission::Permission),
     /// Manage bearer tokens for the management API; commands use the one in PACKHORSE_TOKEN
     #[command(subcommand)]
-    Token(crate::commands::users::token::Token),
+    Token(users::token::Token),
     /// Send messages and wait until the broker confirms them
     ///
     /// If the broker blocks the sender because the queue or the disk is full, the command prints the reason on
@@ -106,32 +113,32 @@ pub(crate) enum Verb {
     /// Send a request and print its reply
     ///
     /// The reply comes through a temporary queue. The request expires when the command stops waiting
-    Request(crate::commands::request::Request),
+    Request(request::Request),
     /// Forward queues to and from other brokers
     #[command(subcommand)]
-    Bridge(crate::commands::network::bridge::Verb),
+    Bridge(network::bridge::Verb),
     /// Inspect the transfers of single queues between brokers
     #[command(subcommand)]
-    Lane(crate::commands::network::lane::Verb),
+    Lane(network::lane::Verb),
     /// Show the cluster, drain this node or abandon a lost peer
     #[command(subcommand)]
-    Cluster(crate::commands::network::cluster::Verb),
+    Cluster(network::cluster::Verb),
     /// Move a broker to or from PostgreSQL, and maintain the database
     #[command(subcommand)]
-    Store(crate::commands::store::Verb),
+    Store(store::Verb),
     /// Copy a running broker's messages, definitions and users to a new data directory
     ///
     /// The copy holds everything that was confirmed before the command began, and is verified. The exit code is 65 if it
     /// is damaged.
-    Backup(crate::commands::backup::Backup),
+    Backup(backup::Backup),
     /// Verify, dump or salvage the data directory of a stopped broker
     ///
     /// These commands never change the directory. They exit with 65 if it is damaged, 66 if it is in use, and 70 if a file
     /// cannot be opened or written.
     #[command(subcommand)]
-    Journal(crate::commands::journal::Verb),
+    Journal(journal::Verb),
     /// Measure throughput and latency, and verify every message
-    Bench(Box<crate::commands::bench::Bench>),
+    Bench(Box<bench::Bench>),
     /// Check recorded client histories for violations; exit with 1 if there are any
     Checker {
         /// History files, one per client process, as JSON lines or binary
@@ -157,9 +164,7 @@ pub(crate) enum Verb {
     },
     /// Print a reference page of the manual
     #[command(hide = true)]
-    Reference {
-        page: crate::commands::reference::Page,
-    },
+    Reference { page: reference::Page },
     /// Print the version
     Version {
         /// Print as JSON
@@ -171,332 +176,45 @@ pub(crate) enum Verb {
     Unknown(Vec<String>),
 }
 
-/// The queue commands.
-#[derive(Subcommand)]
-pub(crate) enum Queue {
-    /// List queues
-    #[command(arg = nodes::node_flag())]
-    List(crate::commands::queue::list::QueueList),
-    /// Show the statistics and settings of a queue
-    #[command(arg = nodes::node_flag())]
-    Show {
-        /// Name or address of the queue
-        name: String,
-        #[command(flatten)]
-        online: Online,
-    },
-    /// Create a queue; succeeds if it already exists with the same settings
-    Create {
-        /// Name or address of the queue
-        name: String,
-        #[command(flatten)]
-        settings: QueueSettings,
-        #[command(flatten)]
-        online: Online,
-    },
-    /// Change the settings of a queue
-    #[command(alias = "set")]
-    Update(crate::commands::address::Update),
-    /// Delete a queue
-    #[command(args = nodes::flags())]
-    Delete {
-        /// Name or address of the queue
-        name: String,
-        /// Delete the queue even if it has messages or consumers
-        #[arg(long)]
-        force: bool,
-        /// Reason for the audit record; required to roll back the work of in-doubt branches in the queue
-        #[arg(long, requires = "force")]
-        reason: Option<String>,
-        /// Operator name for the audit record [default: the current user]
-        #[arg(long, value_name = "NAME", requires = "reason")]
-        who: Option<String>,
-        #[command(flatten)]
-        online: Online,
-    },
-    /// Remove all messages that no consumer or transaction holds
-    #[command(args = nodes::flags())]
-    Purge {
-        /// Name or address of the queue
-        name: String,
-        /// Also roll back the work of in-doubt branches in the queue
-        #[arg(long, requires = "reason")]
-        force: bool,
-        /// Reason for the audit record
-        #[arg(long, requires = "force")]
-        reason: Option<String>,
-        /// Operator name for the audit record [default: the current user]
-        #[arg(long, value_name = "NAME", requires = "reason")]
-        who: Option<String>,
-        #[command(flatten)]
-        online: Online,
-    },
-    #[command(flatten)]
-    Messages(crate::commands::messages::QueueVerb),
-    /// An unknown command.
-    #[command(external_subcommand)]
-    Unknown(Vec<String>),
-}
-
-/// The transaction commands.
-#[derive(Subcommand)]
-pub(crate) enum Tx {
-    /// List active, in-doubt and heuristically completed XA branches
-    #[command(arg = nodes::node_flag())]
-    List {
-        /// Comma-separated states to list, such as in-doubt, heuristic, prepared or idle
-        #[arg(long, value_name = "STATES", conflicts_with = "local")]
-        state: Option<String>,
-        /// List open local transactions instead
-        #[arg(long, conflicts_with = "after")]
-        local: bool,
-        /// List at most N entries, from 1 to 1000
-        #[arg(long, value_name = "N")]
-        limit: Option<u32>,
-        /// Start after this XID
-        #[arg(long, value_name = "XID", allow_hyphen_values = true)]
-        after: Option<String>,
-        #[command(flatten)]
-        online: Online,
-    },
-    /// Show a branch and the messages that it adds and removes
-    Show {
-        /// XID of the branch
-        #[arg(allow_hyphen_values = true)]
-        xid: String,
-        /// Show only the messages of this queue
-        #[arg(long, value_name = "NAME")]
-        queue: Option<String>,
-        /// Show at most N messages [default: 100]
-        #[arg(long, value_name = "N")]
-        limit: Option<u32>,
-        /// Continue from the cursor that the previous page printed
-        #[arg(long, value_name = "CURSOR")]
-        after: Option<String>,
-        #[command(flatten)]
-        online: Online,
-    },
-    /// Create an in-doubt branch, to practice recovery
-    Prepare(Prepare),
-    /// Heuristically commit an in-doubt branch
-    Commit(Decision),
-    /// Heuristically roll back an in-doubt branch
-    Rollback(Decision),
-    /// Forget a heuristically completed branch once its transaction manager knows the outcome
-    Forget {
-        /// XID of the branch
-        #[arg(allow_hyphen_values = true)]
-        xid: String,
-        /// Operator name for the audit record [default: the current user]
-        #[arg(long, value_name = "NAME")]
-        who: Option<String>,
-        #[command(flatten)]
-        online: Online,
-    },
-    /// An unknown command.
-    #[command(external_subcommand)]
-    Unknown(Vec<String>),
-}
-
-/// A branch for a rehearsal.
-#[derive(Args)]
-pub(crate) struct Prepare {
-    /// XID of the branch
-    #[arg(allow_hyphen_values = true)]
-    pub(crate) xid: String,
-    /// Send a message in the branch; may be repeated
-    #[arg(long, value_name = "ADDRESS=TEXT")]
-    pub(crate) send: Vec<String>,
-    /// Receive one message in the branch; may be repeated
-    #[arg(long, value_name = "ADDRESS")]
-    pub(crate) receive: Vec<String>,
-    #[command(flatten)]
-    pub(crate) amqp: Amqp,
-}
-
-/// An operator's decision.
-#[derive(Args)]
-pub(crate) struct Decision {
-    /// XID of the branch
-    #[arg(allow_hyphen_values = true)]
-    pub(crate) xid: String,
-    /// Reason for the decision; logged, and stored until the branch is forgotten
-    #[arg(long)]
-    pub(crate) reason: String,
-    /// Operator name for the audit record [default: the current user]
-    #[arg(long, value_name = "NAME")]
-    pub(crate) who: Option<String>,
-    #[command(flatten)]
-    pub(crate) online: Online,
-}
-
-/// How to reach the broker's HTTP, and what to print.
-#[derive(Args, Clone)]
-pub(crate) struct Online {
-    /// Address of the management API: HOST:PORT or an http:// or https:// URL
-    #[arg(
-        long,
-        env = "PACKHORSE_URL",
-        hide_env_values = true,
-        default_value = "http://127.0.0.1:8672"
-    )]
-    pub(crate) url: String,
-    #[command(flatten)]
-    pub(crate) tls: TlsFiles,
-    #[command(flatten)]
-    pub(crate) login: UserLogin,
-    /// A data directory whose users answer the request in place of a broker.
-    #[arg(skip)]
-    pub(crate) data: Option<std::path::PathBuf>,
-    /// The URL of a database whose users do so.
-    #[arg(skip)]
-    pub(crate) store: Option<String>,
-    #[command(flatten)]
-    pub(crate) scope: nodes::Scope,
-    /// Print the JSON response of the API unchanged
-    #[arg(long)]
-    pub(crate) json: bool,
-}
-
-/// How to reach the broker's AMQP.
-#[derive(Args, Clone)]
-pub(crate) struct Amqp {
-    /// Address of the broker: HOST:PORT or amqp://USER:PASSWORD@HOST:PORT; use amqps:// for TLS
-    #[arg(
-        long,
-        value_name = "HOST:PORT",
-        env = "PACKHORSE_AMQP",
-        hide_env_values = true,
-        default_value = "127.0.0.1:5672"
-    )]
-    pub(crate) amqp: String,
-    /// Address of the broker's management API, which is asked for the AMQP address if --amqp does not give it
-    #[arg(long, env = "PACKHORSE_URL", hide_env_values = true)]
-    pub(crate) url: Option<String>,
-    #[command(flatten)]
-    pub(crate) tls: TlsFiles,
-    #[command(flatten)]
-    pub(crate) login: UserLogin,
-}
-
-/// Sends messages.
-#[derive(Args)]
-pub(crate) struct Send {
-    /// Name or address of the queue, such as orders or /queues/orders
-    #[arg(value_parser = queue_address)]
-    pub(crate) address: String,
-    /// Message body, or - to read it from standard input
-    pub(crate) text: Option<String>,
-    /// Read the body from this file
-    #[arg(long, value_name = "PATH", conflicts_with_all = ["text", "size"])]
-    pub(crate) file: Option<std::path::PathBuf>,
-    /// Address for replies
-    #[arg(long, value_name = "ADDRESS")]
-    pub(crate) reply_to: Option<String>,
-    /// Media type of the body, such as application/json
-    #[arg(long, value_name = "TYPE", value_parser = parse_media_type)]
-    pub(crate) content_type: Option<String>,
-    /// Number of copies to send
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    pub(crate) count: u64,
-    /// Generate a body of this size, in bytes or with a unit (10MB, 1KiB)
-    #[arg(long, value_name = "SIZE", value_parser = parse_body_size, conflicts_with = "text")]
-    pub(crate) size: Option<usize>,
-    /// Set an application property; may be repeated
-    #[arg(long, value_name = "KEY=VALUE")]
-    pub(crate) property: Vec<String>,
-    /// Message group, whose messages go to one consumer
-    #[arg(long, visible_alias = "group-id", value_name = "ID")]
-    pub(crate) group: Option<String>,
-    /// Correlation id, which ties a reply to its request
-    #[arg(long, value_name = "ID")]
-    pub(crate) correlation_id: Option<String>,
-    /// Priority, from 0 (lowest) to 9
-    #[arg(long, value_name = "P", value_parser = clap::value_parser!(u8).range(0..=9))]
-    pub(crate) priority: Option<u8>,
-    /// Time to live, in milliseconds or with a unit (30s, 5m)
-    #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
-    pub(crate) ttl: Option<u32>,
-    /// Whether the messages survive a restart of the broker
-    #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
-    #[arg(value_parser = BoolishValueParser::new())]
-    pub(crate) durable: bool,
-    /// Print the result as JSON
-    #[arg(long)]
-    pub(crate) json: bool,
-    /// Send the body as binary data even if it is valid UTF-8
-    #[arg(long)]
-    pub(crate) raw: bool,
-    /// Deliver each message only after this time, in milliseconds or with a unit (30s, 2h)
-    #[arg(long, value_name = "DURATION", value_parser = parse_millis)]
-    pub(crate) delay: Option<u64>,
-    #[command(flatten)]
-    pub(crate) amqp: Amqp,
-}
-
-/// Receives messages.
-#[derive(Args)]
-pub(crate) struct Receive {
-    /// Name or address of the queue, such as orders or /queues/orders
-    #[arg(value_parser = queue_address)]
-    pub(crate) address: String,
-    /// Receive from the topic through this durable subscription, which is created if necessary
-    #[arg(long, value_name = "NAME")]
-    pub(crate) subscription: Option<String>,
-    /// Client id that the subscription belongs to
-    #[arg(long, value_name = "ID", requires = "subscription")]
-    pub(crate) client_id: Option<String>,
-    /// Stop after N messages, and fail if fewer arrive
-    #[arg(long, value_name = "N")]
-    pub(crate) count: Option<u64>,
-    /// Stop after this long without a message, in milliseconds or with a unit (30s) [default: 10s with --count]
-    #[arg(long, value_name = "DURATION", value_parser = parse_millis)]
-    pub(crate) timeout: Option<u64>,
-    /// Leave the messages in the queue
-    #[arg(long)]
-    pub(crate) no_ack: bool,
-    /// Print each message with its properties, as one JSON object per line
-    #[arg(long)]
-    pub(crate) json: bool,
-    /// Write each body byte for byte, without a trailing newline
-    #[arg(long, conflicts_with = "json")]
-    pub(crate) raw: bool,
-    /// Receive only messages that match a JMS selector, such as "color = 'red' AND size > 2"
-    #[arg(long)]
-    pub(crate) selector: Option<String>,
-    #[command(flatten)]
-    pub(crate) amqp: Amqp,
-}
-
-/// Parses the size of a body, which must fit in one AMQP data section.
-pub(crate) fn parse_body_size(text: &str) -> Result<usize, String> {
-    let size = u32::try_from(parse_size(text)?)
-        .map_err(|_| format!("must be at most {} bytes", u32::MAX))?;
-    Ok(size as usize)
-}
-
-pub(crate) fn parse_media_type(text: &str) -> Result<String, &'static str> {
-    if text.is_ascii() {
-        Ok(text.into())
-    } else {
-        Err("must be ASCII")
+pub(crate) fn run(verb: Verb) -> CommandResult {
+    match verb {
+        Verb::Serve(args) => serve::serve(&args),
+        Verb::Config(verb) => config::run(verb),
+        Verb::Status(online) => status::run(&online),
+        Verb::Queue(verb) => queue::run(verb),
+        Verb::Address(verb) => address::run(&verb),
+        Verb::Message(verb) => messages::run(verb),
+        Verb::Definitions(verb) => definitions::run(&verb),
+        Verb::Import(import) => import::run(&import),
+        Verb::Operation(verb) => operation::run(&verb),
+        Verb::Connection(verb) => clients::run::<ConnectionPage, _>(&verb, |_| None),
+        Verb::Session(verb) => clients::run::<SessionPage, _>(&verb, |_| None),
+        Verb::Link(verb) => clients::run::<LinkPage, _>(&verb, |filters| filters.queue.as_deref()),
+        Verb::Tx(Tx::Unknown(words)) => unknown("tx", &words),
+        Verb::Tx(verb) => tx::run(&verb),
+        Verb::Exchange(verb) => exchange::run(verb),
+        Verb::Vhost(verb) => vhost::run(verb),
+        Verb::Forward(verb) => forward::run(verb),
+        Verb::Topic(verb) => topics::topic(&verb),
+        Verb::Subscription(verb) => topics::subscription(&verb),
+        Verb::Bridge(verb) => network::bridge::run(&verb),
+        Verb::Store(verb) => store::run(&verb),
+        Verb::Journal(verb) => journal::run(&verb),
+        Verb::Backup(args) => backup::run(&args),
+        Verb::Lane(verb) => network::lane::run(&verb),
+        Verb::Cluster(verb) => network::cluster::run(&verb),
+        Verb::User(verb) => users::run(&verb),
+        Verb::Permission(verb) => users::permission::run(&verb),
+        Verb::Token(verb) => users::token::run(&verb),
+        Verb::Send(args) => send::run(&args),
+        Verb::Receive(args) => receive::run(&args),
+        Verb::Request(args) => request::run(&args),
+        Verb::Bench(args) => bench::run(&args),
+        Verb::Checker { files, json } => checker::run(&files, json),
+        Verb::Completions { shell } => generate::completions(Cli::command(), shell),
+        Verb::Reference { page } => reference::print(Cli::command(), page),
+        Verb::Manpages { dir } => generate::man_pages(Cli::command(), &dir),
+        Verb::Version { json } => version(json),
+        Verb::Unknown(words) => unknown("", &words),
     }
-}
-
-pub(crate) fn parse_ttl(text: &str) -> Result<u32, String> {
-    u32::try_from(parse_millis(text)?)
-        .map_err(|_| format!("must be at most {} ms (49 days)", u32::MAX))
-}
-
-/// Splits each value of `--flag` at its first `=`. `form` describes a value for the error.
-pub(crate) fn pairs<'a>(
-    flag: &str,
-    form: &str,
-    values: &'a [String],
-) -> Result<Vec<(&'a str, &'a str)>, End> {
-    let invalid = |value| End::Usage(format!("--{flag} {value}: must have the form {form}"));
-    values
-        .iter()
-        .map(|value| value.split_once('=').ok_or_else(|| invalid(value)))
-        .collect()
 }

@@ -3,6 +3,7 @@
 
 pub(crate) use packhorse_api::escape::escape_document;
 
+use crate::End;
 use packhorse_api::escape::{escape_where, is_unsafe};
 use std::borrow::Cow;
 use std::io::{self, IsTerminal, Write};
@@ -26,7 +27,9 @@ macro_rules! errln {
 pub(crate) mod table;
 
 pub(crate) mod destination;
+pub(crate) mod format;
 pub(crate) mod message;
+pub(crate) mod meter;
 pub(crate) mod nodes;
 
 /// The first error on standard output.
@@ -79,4 +82,10 @@ pub(crate) fn escape_lines(text: &str) -> String {
         is_unsafe(c) && !matches!(c, '\n' | '\t')
     })
     .into()
+}
+
+/// Prints an error, and returns the end of the command with `code`.
+pub(crate) fn fail(code: u8, text: &str) -> End {
+    errln!("packhorse: {}", escape(text));
+    End::Code(code)
 }

@@ -4,10 +4,13 @@
 //! the command does not use. The default for the other would then be a different broker. A flag
 //! outranks a variable.
 
-use crate::cli::{Amqp, Online, Tx, Verb};
+use crate::cli::Verb;
 use crate::client::amqp;
 use crate::client::endpoint::{AMQP_PORT, Endpoint};
-use crate::client::http::{Method, call, encode};
+use crate::client::http::{Method, call};
+use crate::client::options::{Amqp, Online};
+use crate::client::url::encode;
+use crate::commands::tx::Tx;
 use crate::{CommandResult, End};
 use clap::ArgMatches;
 use clap::parser::ValueSource;

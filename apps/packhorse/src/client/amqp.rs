@@ -2,9 +2,9 @@
 //! library's errors.
 
 use crate::End;
-use crate::cli::Amqp;
 use crate::client::credentials::ADVICE;
 use crate::client::endpoint::Endpoint;
+use crate::client::options::Amqp;
 use crate::client::tls::{handshake_failed, no_broker};
 use packhorse_client::{ConnectOptions, Connection, ConsumerOptions, Error, ErrorKind, Message};
 use packhorse_client_core::{Credentials, Draft, Misuse};

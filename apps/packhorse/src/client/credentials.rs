@@ -51,3 +51,10 @@ impl UserLogin {
         }
     }
 }
+
+/// Returns the operator's name for audit records, from the environment.
+pub(crate) fn operator() -> Option<String> {
+    ["PACKHORSE_USER", "USER", "LOGNAME"]
+        .iter()
+        .find_map(|name| std::env::var(name).ok().filter(|who| !who.is_empty()))
+}

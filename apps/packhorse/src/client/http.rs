@@ -1,23 +1,19 @@
 //! The client of the management API.
 
-use crate::cli::Online;
 use crate::client::credentials::ADVICE;
 use crate::client::endpoint::Endpoint;
+use crate::client::offline::{offline_request, users_database, users_file, warn_if_unused};
+use crate::client::options::Online;
+use crate::client::scope::Scope;
 use crate::client::tls;
-use crate::output::nodes::{self, NodeColumn};
-use crate::output::{self};
-use crate::{CommandResult, End, fail};
-use packhorse_access::Policy;
+use crate::output::{self, nodes};
+use crate::{CommandResult, End};
 use packhorse_api::problem::Problem;
-use packhorse_api::{Page, Response, to_json};
-use packhorse_auth::{Accounts, UserStore};
-use packhorse_runtime::{UsersDatabase, UsersFile};
-use packhorse_sql::{Database, ErrorKind};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
+use packhorse_api::{Response, to_json};
+use packhorse_runtime::UsersFile;
 use serde::Serialize;
 use serde_json::Value;
 use std::io::Read;
-use std::path::Path;
 use std::time::Duration;
 pub(crate) use ureq::http::Method;
 use ureq::http::{self, Request, header};
@@ -25,39 +21,6 @@ use ureq::{Agent, Body};
 
 /// Time limit of a request. The broker's own limit is shorter.
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The largest page that the API serves.
-const MAX_PAGE: u32 = 1000;
-const UNUSED_ADVICE: &str = "its users apply only to a broker that is later started on it. To change an existing broker, check";
-
-/// Percent-encodes a path segment or a query value.
-pub(crate) fn encode(text: &str) -> PercentEncode<'_> {
-    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
-        .remove(b'-')
-        .remove(b'.')
-        .remove(b'_')
-        .remove(b'~');
-    utf8_percent_encode(text, RESERVED)
-}
-
-/// Builds a query string from the parameters that have a value.
-pub(crate) fn query(parameters: &[(&str, Option<&str>)]) -> String {
-    let mut query = String::new();
-    for (key, value) in parameters {
-        if let Some(value) = value {
-            let separator = if query.is_empty() { '?' } else { '&' };
-            query += &format!("{separator}{key}={}", encode(value));
-        }
-    }
-    query
-}
-
-/// Returns a JSON value for display: a string without its quotes, anything else as JSON.
-pub(crate) fn text(value: &Value) -> String {
-    value
-        .as_str()
-        .map_or_else(|| value.to_string(), |text| output::escape(text).into())
-}
 
 /// A successful response.
 pub(crate) struct Answer<T> {
@@ -103,69 +66,6 @@ pub(crate) fn get<T: Response>(
     show: impl FnOnce(Answer<T>),
 ) -> CommandResult {
     request(online, Method::GET, path, "", show)
-}
-
-/// Calls `show` for each page of a list. With `--limit` or `--json` there is only one page.
-pub(crate) fn get_pages<P: Page>(
-    online: &Online,
-    path: &str,
-    filters: &[(&str, Option<&str>)],
-    limit: Option<u32>,
-    after: Option<&str>,
-    show: impl FnMut(P),
-) -> CommandResult {
-    get_node_pages(online, path, filters, limit, after, show).map(drop)
-}
-
-/// Like [`get_pages`], and returns what the pages say about the nodes of a cluster.
-pub(crate) fn get_node_pages<P: Page>(
-    online: &Online,
-    path: &str,
-    filters: &[(&str, Option<&str>)],
-    limit: Option<u32>,
-    after: Option<&str>,
-    mut show: impl FnMut(P),
-) -> Result<NodeColumn, End> {
-    let mut visit = |reply: Reply| {
-        let page = reply.decode::<P>()?.body;
-        let next = page.next().map(Into::into);
-        show(page);
-        Ok(next)
-    };
-    visit_pages(online, path, filters, limit, after, &mut visit)
-}
-
-/// `visit` returns the `after` value of the next page.
-fn visit_pages(
-    online: &Online,
-    path: &str,
-    filters: &[(&str, Option<&str>)],
-    limit: Option<u32>,
-    after: Option<&str>,
-    visit: &mut dyn FnMut(Reply) -> Result<Option<String>, End>,
-) -> Result<NodeColumn, End> {
-    let mut column = NodeColumn::default();
-    let size = match limit {
-        Some(limit) => Some(limit.to_string()),
-        None if online.json => None,
-        None => Some(MAX_PAGE.to_string()),
-    };
-    let mut after = after.map(str::to_string);
-
-    loop {
-        let paging = [("limit", size.as_deref()), ("after", after.as_deref())];
-        let query = query(&[filters, &paging].concat());
-        let Some(reply) = fetch(online, &Method::GET, &format!("{path}{query}"), "")? else {
-            return Ok(column);
-        };
-
-        let reply = reply.widened();
-        column.add_page(&reply.json);
-        after = visit(reply)?;
-        if limit.is_some() || after.is_none() {
-            return Ok(column);
-        }
-    }
 }
 
 /// Sends a request. With `--json` it prints the response body; otherwise it passes a successful
@@ -278,68 +178,6 @@ fn parse(status: u16, bytes: &[u8]) -> Result<Reply, End> {
     })
 }
 
-fn users_database(url: &str) -> Result<UsersDatabase, End> {
-    let users = UsersDatabase::connect(url).map_err(|error| match error.kind {
-        ErrorKind::Data => fail(error.exit_code(), &error.text),
-        _ => End::Refused(error.text),
-    })?;
-    if matches!(users.is_used(), Ok(false)) {
-        errln!("packhorse: warning: no broker has used this database; {UNUSED_ADVICE} --store");
-    }
-    Ok(users)
-}
-
-/// Points out a mistyped path or a wrong working directory, which would leave the intended broker
-/// unchanged.
-fn warn_if_unused(users: &UsersFile, is_new: bool) {
-    if let Ok(dir) = users.dir().canonicalize()
-        && !users.is_used()
-    {
-        let subject = if is_new {
-            "created the new directory"
-        } else {
-            "this is the directory"
-        };
-        let dir = dir.to_string_lossy();
-        errln!(
-            "packhorse: warning: {subject} {}, which no broker has used; {UNUSED_ADVICE} --data",
-            output::escape(&dir)
-        );
-    }
-}
-
-fn users_file(dir: &Path, path: &str) -> Result<UsersFile, End> {
-    if Database::resembles_url(&dir.to_string_lossy()) {
-        errln!(
-            "packhorse: --data must be a directory, not a URL; give a PostgreSQL URL with --store"
-        );
-        return Err(End::Code(crate::commands::serve::CONFIGURATION));
-    }
-
-    // Only adding a user may create the directory. For anything else, a missing one is a mistyped
-    // path.
-    if !path.ends_with("?exists=false") && !UsersFile::new(dir).dir().is_dir() {
-        return Err(End::Refused(format!(
-            "--data {}: there is no such directory",
-            dir.display()
-        )));
-    }
-    Ok(UsersFile::new(dir))
-}
-
-/// Runs the management API's own handler in this process. Returns the status and the body.
-fn offline_request(
-    users: impl UserStore + 'static,
-    method: &Method,
-    path: &str,
-    body: &str,
-) -> Result<(u16, Vec<u8>), End> {
-    let accounts =
-        Accounts::open(users, Policy::default(), drop).map_err(|error| End::Refused(error.text))?;
-    packhorse_http::offline_request(accounts, method.as_str(), path, body)
-        .map_err(|error| End::Refused(error.to_string()))
-}
-
 /// Returns the status and the body of the response to one request.
 pub(crate) fn exchange(
     online: &Online,
@@ -442,4 +280,21 @@ fn send<T>(
     let authorization = online.login.authorization(&endpoint);
     let response = send(authorization.as_deref(), method, path, body)?;
     read(response).map_err(unreachable)
+}
+
+/// Fails if a broker of an older version would ignore `--node` and `--cluster`, and act on itself.
+pub(crate) fn require_scope_support(online: &Online) -> CommandResult {
+    if online.scope.is_given() {
+        let plain = Online {
+            scope: Scope::default(),
+            ..online.clone()
+        };
+        call(
+            &plain,
+            Method::GET,
+            "/api/v1/queues?limit=1&cluster=false",
+            "",
+        )?;
+    }
+    Ok(())
 }

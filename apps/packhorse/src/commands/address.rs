@@ -1,17 +1,13 @@
-//! `packhorse address`, and the flags and commands that set a queue's own settings.
+//! `packhorse address`.
 
-use crate::cli::Online;
-use crate::client::http::{Answer, Method, body, encode, get, request, text};
-use crate::commands::queue::queue_path;
-use crate::output::escape;
+use crate::CommandResult;
+use crate::client::http::{Answer, get};
+use crate::client::options::Online;
+use crate::client::url::encode;
+use crate::output::format::text;
 use crate::output::table::Table;
-use crate::{CommandResult, End};
-use clap::error::ErrorKind;
-use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, Subcommand};
-use packhorse_api::queues::Queue;
-use packhorse_api::settings::{AddressPatterns, AddressSettings, Settings, settings_json};
-use packhorse_model::{PolicyPatch, PolicySetting, SettingKind};
-use packhorse_runtime::{find_address_setting, parse_address_setting};
+use clap::Subcommand;
+use packhorse_api::settings::{AddressPatterns, AddressSettings};
 use serde_json::{Map, Value};
 
 /// The address commands.
@@ -26,135 +22,6 @@ pub(crate) enum Verb {
         #[command(flatten)]
         online: Online,
     },
-}
-
-/// One flag for each [`PolicySetting`].
-pub(crate) struct QueueSettings(PolicyPatch);
-
-fn flag(setting: &'static PolicySetting) -> Arg {
-    // Clap needs a static name. The few strings live until the process ends.
-    let long: &'static str = setting.name.replace('_', "-").leak();
-    let arg = Arg::new(setting.name).long(long).help(setting.help);
-    let arg = arg.value_parser(move |text: &str| parse_address_setting(setting, text));
-
-    match setting.kind {
-        SettingKind::Flag => arg
-            .value_name("BOOL")
-            .num_args(0..=1)
-            .default_missing_value("true"),
-        SettingKind::Millis => arg
-            .value_name("DURATION")
-            .long(long.trim_end_matches("-ms"))
-            .alias(long),
-        SettingKind::Bytes => arg.value_name("SIZE"),
-        SettingKind::Overflow => arg.value_name("POLICY"),
-        SettingKind::Queue => arg.value_name("ADDRESS"),
-        SettingKind::Node => arg.value_name("NODE"),
-        SettingKind::Property => arg.value_name("PROPERTY"),
-        _ => arg.value_name("N"),
-    }
-}
-
-/// Returns the settings that mean something for a queue that exists.
-fn queue_settings() -> impl Iterator<Item = &'static PolicySetting> {
-    PolicySetting::ALL
-        .iter()
-        .filter(|setting| setting.name != "auto_create")
-}
-
-impl Args for QueueSettings {
-    fn augment_args(command: Command) -> Command {
-        command.args(queue_settings().map(flag))
-    }
-
-    fn augment_args_for_update(command: Command) -> Command {
-        QueueSettings::augment_args(command)
-    }
-}
-
-impl FromArgMatches for QueueSettings {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<QueueSettings, clap::Error> {
-        let mut settings = QueueSettings(PolicyPatch::default());
-        settings.update_from_arg_matches(matches)?;
-        Ok(settings)
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        for setting in queue_settings() {
-            if let Some(value) = matches.get_one::<String>(setting.name) {
-                self.0
-                    .set(setting.name, value)
-                    .map_err(|why| clap::Error::raw(ErrorKind::InvalidValue, why))?;
-            }
-        }
-        Ok(())
-    }
-}
-
-/// The arguments of `queue update`.
-#[derive(Args)]
-pub(crate) struct Update {
-    /// Name or address of the queue
-    name: String,
-    #[command(flatten)]
-    settings: QueueSettings,
-    /// Return a setting to the value of the address patterns or the default; may be repeated
-    #[arg(long, value_name = "SETTING", value_delimiter = ',', value_parser = find_address_setting)]
-    unset: Vec<&'static PolicySetting>,
-    #[command(flatten)]
-    online: Online,
-}
-
-pub(crate) fn queue_create(name: &str, settings: &QueueSettings, online: &Online) -> CommandResult {
-    let body = body(&Settings(settings_json(&settings.0)));
-    request(
-        online,
-        Method::PUT,
-        &queue_path(name),
-        &body,
-        |queue: Answer<Queue>| {
-            let name = escape(&queue.body.name);
-            outln!(
-                "queue {name} {}",
-                if queue.status == 201 {
-                    "created"
-                } else {
-                    "already exists with these settings"
-                }
-            );
-        },
-    )
-}
-
-pub(crate) fn queue_update(update: &Update) -> CommandResult {
-    let Update {
-        name,
-        settings,
-        unset,
-        online,
-    } = update;
-
-    // The API removes a setting whose value is null.
-    let mut changes: Map<_, _> = unset
-        .iter()
-        .map(|setting| (setting.name.to_string(), Value::Null))
-        .collect();
-    changes.extend(settings_json(&settings.0));
-    if changes.is_empty() {
-        return Err(End::Usage(
-            "give a setting to change; see `packhorse queue update --help`".into(),
-        ));
-    }
-
-    request(
-        online,
-        Method::PATCH,
-        &queue_path(name),
-        &body(&Settings(changes)),
-        |queue: Answer<Queue>| {
-            outln!("queue {} updated", escape(&queue.body.name));
-        },
-    )
 }
 
 pub(crate) fn run(verb: &Verb) -> CommandResult {

@@ -1,11 +1,13 @@
 //! `packhorse backup`: stores a consistent copy of a running broker's data directory, and verifies
 //! it.
 
-use crate::cli::Online;
 use crate::client::http::{Method, download};
-use crate::commands::journal::{DAMAGED, expand, progress, report};
-use crate::commands::operation::Meter;
-use crate::{CommandResult, End, fail};
+use crate::client::options::Online;
+use crate::commands::journal::expand;
+use crate::commands::journal::report::{self, DAMAGED, progress};
+use crate::output::fail;
+use crate::output::meter::Meter;
+use crate::{CommandResult, End};
 use clap::Args;
 use packhorse_disk::{CopyError, Destination, StoppedStore};
 use std::path::PathBuf;

@@ -29,7 +29,7 @@ use history::HistoryWriter;
 use moving::Movers;
 use options::{Role, Scenario};
 use producer::Producers;
-use report::{Report, ScenarioSettings, Settings, Statistics};
+use report::{Report, ScenarioSettings, Statistics, settings};
 use statistics::Side;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -294,15 +294,4 @@ fn pipe_report(
         history,
         ..Report::default()
     })
-}
-
-fn settings(bench: &Bench, scenario: ScenarioSettings) -> Settings {
-    Settings {
-        connections: bench.connections,
-        credit: bench.credit,
-        size: bench.size,
-        durable: bench.durable,
-        count: bench.count,
-        scenario,
-    }
 }

@@ -1,11 +1,15 @@
 //! The commands `connection`, `session` and `link`.
 
 use crate::CommandResult;
-use crate::cli::Online;
-use crate::client::http::{Answer, Method, encode, get, get_node_pages, query, request};
-use crate::commands::tx::age;
-use crate::output::table::{Row, print_fields};
-use crate::output::{escape, nodes};
+use crate::client::http::{Answer, Method, get, request};
+use crate::client::options::Online;
+use crate::client::paging::get_node_pages;
+use crate::client::scope;
+use crate::client::url::{encode, query};
+use crate::output::escape;
+use crate::output::format::age;
+use crate::output::nodes::print_fields;
+use crate::output::table::Row;
 use clap::{Args, Subcommand};
 use packhorse_api::clients::{BlockedState, Client, Connection, Link, Session};
 use packhorse_api::{Page, Response, field};
@@ -14,7 +18,7 @@ use packhorse_api::{Page, Response, field};
 #[derive(Subcommand)]
 pub(crate) enum Verb<F: Args> {
     /// List those that are open
-    #[command(arg = nodes::node_flag())]
+    #[command(arg = scope::node_flag())]
     List {
         #[command(flatten)]
         filters: F,
@@ -34,7 +38,7 @@ pub(crate) enum Verb<F: Args> {
         online: Online,
     },
     /// Show all details of one
-    #[command(arg = nodes::node_flag())]
+    #[command(arg = scope::node_flag())]
     Show {
         /// ID from the list
         id: String,
@@ -42,7 +46,7 @@ pub(crate) enum Verb<F: Args> {
         online: Online,
     },
     /// Close one; its unacknowledged messages return to their queues
-    #[command(arg = nodes::node_flag())]
+    #[command(arg = scope::node_flag())]
     Close {
         /// ID from the list
         id: String,

@@ -1,10 +1,11 @@
 //! `packhorse definitions`.
 
-use crate::cli::Online;
-use crate::client::http::{Answer, Method, download, text};
-use crate::commands::operation;
+use crate::client::http::{Answer, Method, download};
+use crate::client::operation;
+use crate::client::options::Online;
 use crate::output::destination::Destination;
 use crate::output::escape;
+use crate::output::format::text;
 use crate::{CommandResult, End, input};
 use clap::Subcommand;
 use packhorse_api::definitions::Imported;

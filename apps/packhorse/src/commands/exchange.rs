@@ -1,10 +1,13 @@
 //! `packhorse exchange`.
 
 use crate::CommandResult;
-use crate::cli::Online;
-use crate::client::http::{Answer, Method, body, encode, get, query, request, text};
-use crate::commands::network::Paging;
+use crate::client::http::{Answer, Method, body, get, request};
+use crate::client::options::Online;
+use crate::client::paging::Paging;
+use crate::client::url::{encode, query};
+use crate::commands::parsers::assignment;
 use crate::output::escape;
+use crate::output::format::text;
 use clap::{Args, Subcommand};
 use packhorse_api::routing::{
     Binding, BindingPage, Exchange, ExchangeArguments, ExchangePage, Route,
@@ -54,7 +57,7 @@ pub(crate) enum ExchangeVerb {
         #[arg(long, value_name = "KEY")]
         routing_key: Option<String>,
         /// A text header of the message; may be repeated
-        #[arg(long, value_name = "NAME=VALUE", value_parser = crate::commands::import::assignment)]
+        #[arg(long, value_name = "NAME=VALUE", value_parser = assignment)]
         header: Vec<(String, String)>,
     },
 }
@@ -80,7 +83,7 @@ pub(crate) struct Bound {
     #[arg(long, value_name = "KEY")]
     routing_key: Option<String>,
     /// For a headers exchange: a header to match, or x-match=any; may be repeated
-    #[arg(long, value_name = "NAME=VALUE", value_parser = crate::commands::import::assignment)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = assignment)]
     header: Vec<(String, String)>,
 }
 

@@ -1,9 +1,8 @@
 //! Files that are derived from the commands and settings: completions, man pages and the
 //! configuration template.
 
-use crate::cli::Cli;
 use crate::{CommandResult, End, output};
-use clap::CommandFactory;
+use clap::Command;
 use packhorse_runtime::{Kind, SETTINGS, Setting, Value};
 use std::path::Path;
 
@@ -12,16 +11,15 @@ const TEMPLATE_HEADER: &str = "\
 # The defaults for shards and memory depend on the machine: `packhorse config show` prints the values in effect.
 # Check this file with `packhorse config check FILE`.";
 
-pub(crate) fn completions(shell: clap_complete::Shell) -> CommandResult {
+pub(crate) fn completions(mut root: Command, shell: clap_complete::Shell) -> CommandResult {
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "packhorse", &mut script);
+    clap_complete::generate(shell, &mut root, "packhorse", &mut script);
     output::write(&script);
     Ok(())
 }
 
-pub(crate) fn man_pages(dir: &Path) -> CommandResult {
-    let written =
-        std::fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(Cli::command(), dir));
+pub(crate) fn man_pages(root: Command, dir: &Path) -> CommandResult {
+    let written = std::fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(root, dir));
     written.map_err(|error| {
         End::Refused(format!(
             "cannot write man pages to {}: {error}",

@@ -1,5 +1,6 @@
 //! `packhorse import`.
 
+use crate::commands::parsers::assignment;
 use crate::output::escape;
 use crate::{CommandResult, End, input};
 use clap::Args;
@@ -23,12 +24,6 @@ pub(crate) struct Import {
     /// Replace existing files
     #[arg(long)]
     force: bool,
-}
-
-pub(crate) fn assignment(text: &str) -> Result<(String, String), &'static str> {
-    text.split_once('=')
-        .map(|(name, value)| (name.into(), value.into()))
-        .ok_or("must be NAME=VALUE")
 }
 
 /// Checks a translated configuration as the broker would.

@@ -3,15 +3,14 @@
 mod dump;
 pub(crate) mod report;
 
-use crate::commands::operation::Meter;
-use crate::{CommandResult, End, fail};
+use crate::output::fail;
+use crate::{CommandResult, End};
 use clap::{Args, Subcommand};
-use packhorse_disk::{CopyError, OpenError, Progress, StoppedStore};
+use packhorse_disk::{CopyError, OpenError, StoppedStore};
 use packhorse_runtime::UsersFile;
+use report::{DAMAGED, progress};
 use std::path::{Path, PathBuf};
 
-/// The exit code for damage, as for `serve`.
-pub(crate) const DAMAGED: u8 = 65;
 /// The exit code for a directory that a broker has locked, as for `serve`.
 const IN_USE: u8 = 66;
 
@@ -51,25 +50,6 @@ pub(crate) struct Source {
 /// Expands `~` as `serve --data` does.
 pub(crate) fn expand(dir: &Path) -> PathBuf {
     UsersFile::new(dir).dir().into()
-}
-
-/// Returns a function that shows the progress of an inspection.
-pub(crate) fn progress() -> impl FnMut(Progress) {
-    let mut meter = Meter::new();
-    move |Progress {
-              read_bytes,
-              messages,
-              total_messages,
-              ..
-          }| {
-        meter.show(|| match total_messages {
-            0 => format!("reading the journal: {} MiB", read_bytes >> 20),
-            total => format!(
-                "checking: {messages} of {total} messages, {} MiB read",
-                read_bytes >> 20
-            ),
-        });
-    }
 }
 
 pub(crate) fn run(verb: &Verb) -> CommandResult {

@@ -1,32 +1,34 @@
 //! The commands that inspect and repair the messages of a queue.
 
+mod arguments;
 mod browse;
 mod edit;
 mod transfer;
 
 use crate::CommandResult;
-use crate::cli::Online;
-use crate::client::http::{Answer, Method, body, change, encode, fetch, get};
-use crate::commands::operation;
-use crate::commands::queue::queue_path;
-use crate::output::{escape, nodes};
+use crate::client::http::{Answer, Method, body, change, fetch, get};
+use crate::client::{operation, scope};
+use crate::output::escape;
+use crate::output::format::count;
+use crate::output::meter::Meter;
+use arguments::{Filter, Message, Queue, not_empty};
 use clap::{Args, Subcommand};
 use packhorse_api::messages::{BulkArguments, SequenceNumber};
-use packhorse_api::nodes::{CLUSTER, NODE, split_id};
-use packhorse_api::queues::{Paused, Removed};
+use packhorse_api::nodes::{CLUSTER, NODE};
+use packhorse_api::queues::Removed;
 
 /// The part of `packhorse queue` that works on messages.
 #[derive(Subcommand)]
 pub(crate) enum QueueVerb {
     /// Say why a queue is not moving, and what would move it
-    #[command(arg = nodes::node_flag())]
+    #[command(arg = scope::node_flag())]
     Explain(Queue),
     /// List messages without consuming or changing them
     #[command(alias = "peek")]
-    #[command(arg = nodes::node_flag())]
+    #[command(arg = scope::node_flag())]
     Browse(browse::Browse),
     /// List the messages whose body contains a text, in any case
-    #[command(arg = nodes::node_flag())]
+    #[command(arg = scope::node_flag())]
     Search {
         #[command(flatten)]
         browse: browse::Browse,
@@ -36,13 +38,13 @@ pub(crate) enum QueueVerb {
     },
     /// List unacknowledged messages, with who holds them and for how long
     #[command(alias = "unacknowledged")]
-    #[command(arg = nodes::node_flag())]
+    #[command(arg = scope::node_flag())]
     Unacked(browse::Browse),
     /// Count the dead letters in a queue by reason and origin
-    #[command(arg = nodes::node_flag())]
+    #[command(arg = scope::node_flag())]
     DeadLetters(Queue),
     /// Move ready messages to the end of another queue
-    #[command(args = nodes::flags())]
+    #[command(args = scope::flags())]
     Move {
         #[command(flatten)]
         bulk: Bulk,
@@ -50,7 +52,7 @@ pub(crate) enum QueueVerb {
         to: String,
     },
     /// Return dead letters to the queues that they came from
-    #[command(args = nodes::flags())]
+    #[command(args = scope::flags())]
     Retry {
         #[command(flatten)]
         bulk: Bulk,
@@ -59,11 +61,11 @@ pub(crate) enum QueueVerb {
         to: Option<String>,
     },
     /// Stop delivering from a queue, also after a restart; producers can still send
-    #[command(args = nodes::flags())]
+    #[command(args = scope::flags())]
     Pause(Queue),
     /// Resume a paused queue
     #[command(alias = "unpause")]
-    #[command(args = nodes::flags())]
+    #[command(args = scope::flags())]
     Resume(Queue),
     #[command(flatten)]
     Transfer(transfer::Verb),
@@ -72,15 +74,15 @@ pub(crate) enum QueueVerb {
 #[derive(Subcommand)]
 pub(crate) enum Verb {
     /// Say where a message is, why it is not delivered, and what would move it
-    #[command(arg = nodes::node_flag())]
+    #[command(arg = scope::node_flag())]
     Explain(Message),
     /// Show a message with its properties and body, without consuming it
     #[command(alias = "get")]
-    #[command(arg = nodes::node_flag())]
+    #[command(arg = scope::node_flag())]
     Show(Message),
     /// Delete messages by sequence number, by message id or by a filter
     #[command(alias = "remove")]
-    #[command(args = nodes::flags())]
+    #[command(args = scope::flags())]
     Delete {
         #[command(flatten)]
         bulk: Bulk,
@@ -94,47 +96,10 @@ pub(crate) enum Verb {
     },
     /// Return one dead letter to the queue that it came from, optionally edited
     #[command(alias = "edit")]
-    #[command(args = nodes::flags())]
+    #[command(args = scope::flags())]
     Retry(edit::Retry),
     #[command(flatten)]
     Transfer(transfer::Verb),
-}
-
-#[derive(Args)]
-pub(crate) struct Queue {
-    /// Name or address of the queue
-    #[arg(value_name = "QUEUE", value_parser = not_empty)]
-    name: String,
-    #[command(flatten)]
-    online: Online,
-}
-
-#[derive(Args)]
-pub(crate) struct Message {
-    #[command(flatten)]
-    queue: Queue,
-    /// Sequence number as `queue browse` shows it, or message id; write id=42 for an id that is a number
-    #[arg(value_name = "SEQUENCE|MESSAGE-ID", value_parser = not_empty)]
-    message: String,
-}
-
-#[derive(Args)]
-struct Filter {
-    /// Only messages in these comma-separated states: ready, scheduled, acquired, removing, moving, damaged
-    #[arg(long, value_name = "STATES")]
-    state: Option<String>,
-    /// Only messages that match this JMS selector, such as "region = 'eu'"
-    #[arg(long, allow_hyphen_values = true)]
-    selector: Option<String>,
-    /// Only messages whose body contains this text, in any case
-    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
-    search: Option<String>,
-    /// Only dead letters with this reason, such as rejected, delivery-limit, expired or overflow
-    #[arg(long)]
-    reason: Option<String>,
-    /// Only dead letters that came from this queue
-    #[arg(long, value_name = "QUEUE")]
-    origin: Option<String>,
 }
 
 /// The flags of an operation on many messages.
@@ -153,14 +118,6 @@ pub(crate) struct Bulk {
     /// Return at once, and follow the work with `packhorse operation`; otherwise Ctrl-C cancels it
     #[arg(long)]
     no_wait: bool,
-}
-
-fn not_empty(text: &str) -> Result<String, &'static str> {
-    if text.is_empty() {
-        Err("must not be empty")
-    } else {
-        Ok(text.into())
-    }
 }
 
 pub(crate) fn run_queue(verb: QueueVerb) -> CommandResult {
@@ -216,7 +173,7 @@ pub(crate) fn run(verb: Verb) -> CommandResult {
                 |removed: Answer<Removed>| {
                     outln!(
                         "{} deleted from {}",
-                        operation::count(removed.body.messages),
+                        count(removed.body.messages),
                         escape(&removed.body.name)
                     );
                 },
@@ -232,47 +189,6 @@ pub(crate) fn run(verb: Verb) -> CommandResult {
         }
         Verb::Retry(retry) => retry.run(),
         Verb::Transfer(verb) => transfer::run(&verb),
-    }
-}
-
-impl Queue {
-    fn path(&self, resource: &str) -> String {
-        format!("{}/{resource}", queue_path(&self.name))
-    }
-
-    fn change(&self, action: &str, done: &str) -> CommandResult {
-        nodes::require_scope_support(&self.online)?;
-        change(
-            &self.online,
-            Method::POST,
-            &self.path(action),
-            "{}",
-            |queue: Answer<Paused>| outln!("queue {} {done}", escape(&queue.body.name)),
-        )
-    }
-}
-
-impl Message {
-    fn path(&self) -> String {
-        // The prefix keeps an id such as `export` from naming another route.
-        let is_plain = self.message.parse::<u64>().is_ok()
-            || self.message.starts_with("id=")
-            || split_id(&self.message).is_some();
-        let prefix = if is_plain { "" } else { "id=" };
-        let id = encode(&self.message);
-        self.queue.path(&format!("messages/{prefix}{id}"))
-    }
-}
-
-impl Filter {
-    fn parameters(&self) -> [(&'static str, Option<&str>); 5] {
-        [
-            ("state", self.state.as_deref()),
-            ("selector", self.selector.as_deref()),
-            ("search", self.search.as_deref()),
-            ("reason", self.reason.as_deref()),
-            ("origin", self.origin.as_deref()),
-        ]
     }
 }
 
@@ -307,14 +223,14 @@ impl Bulk {
         let path = self.queue.path(&format!("messages/{action}"));
         let reply = operation::begin(online, Method::POST, &path, &body(&arguments))?;
         if reply.json[CLUSTER].is_object() {
-            return nodes::conclude_cluster(online, reply.json, !self.no_wait);
+            return operation::conclude_cluster(online, reply.json, !self.no_wait);
         }
 
         // Only the first response names the node, so it is carried over to the last one.
         let node = reply.json.get(NODE).cloned();
         let mut operation = reply.decode()?;
         if !self.no_wait {
-            operation = operation::follow(online, operation, &mut operation::Meter::new())?;
+            operation = operation::follow(online, operation, &mut Meter::new())?;
         }
         if let Some(node) = node {
             operation.json[NODE] = node;

@@ -2,19 +2,57 @@
 
 mod sink;
 
-use crate::cli::Receive;
 use crate::client::amqp;
+use crate::client::endpoint::queue_address;
+use crate::client::options::Amqp;
+use crate::output::format::count;
 use crate::output::message::Format;
 use crate::{End, output};
+use clap::Args;
 use packhorse_client::{
     AckMode, Address, Confirm, Connection, Consumer, Delivery, ErrorKind, Outcome, Subscription,
 };
+use packhorse_runtime::parse_millis;
 use sink::Sink;
 use std::collections::VecDeque;
 use std::io;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
+
+/// Receives messages.
+#[derive(Args)]
+pub(crate) struct Receive {
+    /// Name or address of the queue, such as orders or /queues/orders
+    #[arg(value_parser = queue_address)]
+    pub(crate) address: String,
+    /// Receive from the topic through this durable subscription, which is created if necessary
+    #[arg(long, value_name = "NAME")]
+    pub(crate) subscription: Option<String>,
+    /// Client id that the subscription belongs to
+    #[arg(long, value_name = "ID", requires = "subscription")]
+    pub(crate) client_id: Option<String>,
+    /// Stop after N messages, and fail if fewer arrive
+    #[arg(long, value_name = "N")]
+    pub(crate) count: Option<u64>,
+    /// Stop after this long without a message, in milliseconds or with a unit (30s) [default: 10s with --count]
+    #[arg(long, value_name = "DURATION", value_parser = parse_millis)]
+    pub(crate) timeout: Option<u64>,
+    /// Leave the messages in the queue
+    #[arg(long)]
+    pub(crate) no_ack: bool,
+    /// Print each message with its properties, as one JSON object per line
+    #[arg(long)]
+    pub(crate) json: bool,
+    /// Write each body byte for byte, without a trailing newline
+    #[arg(long, conflicts_with = "json")]
+    pub(crate) raw: bool,
+    /// Receive only messages that match a JMS selector, such as "color = 'red' AND size > 2"
+    #[arg(long)]
+    pub(crate) selector: Option<String>,
+    #[command(flatten)]
+    pub(crate) amqp: Amqp,
+}
 
 /// Link credit, unless the reader of a pipe sets the pace.
 const WINDOW: u64 = 500;
@@ -294,6 +332,6 @@ fn too_few(args: &Receive, printed: u64) -> Result<(), Stop> {
     };
     Err(Stop::TooFew(format!(
         "received {printed} of {}, then timed out after {ms} ms",
-        crate::commands::operation::count(wanted)
+        count(wanted)
     )))
 }

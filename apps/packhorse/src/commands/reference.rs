@@ -2,10 +2,9 @@
 //! pages.
 
 use crate::CommandResult;
-use crate::cli::Cli;
 use crate::commands::generate::with_unit;
-use crate::output::table::entries;
-use clap::{Arg, Command, CommandFactory, ValueEnum};
+use crate::output::format::entries;
+use clap::{Arg, Command, ValueEnum};
 use packhorse_api::nodes::items;
 use packhorse_runtime::{Kind, SETTINGS, Setting, Value};
 use std::collections::BTreeMap;
@@ -21,9 +20,9 @@ pub(crate) enum Page {
     Http,
 }
 
-pub(crate) fn print(page: Page) -> CommandResult {
+pub(crate) fn print(root: Command, page: Page) -> CommandResult {
     match page {
-        Page::Cli => commands(),
+        Page::Cli => commands(root),
         Page::Settings => settings(),
         Page::Metrics => metrics(),
         Page::Http => routes(),
@@ -44,10 +43,8 @@ fn cell(text: &str) -> String {
         .replace('\n', " ")
 }
 
-fn commands() {
-    let mut root = Cli::command()
-        .disable_help_subcommand(true)
-        .disable_help_flag(true);
+fn commands(root: Command) {
+    let mut root = root.disable_help_subcommand(true).disable_help_flag(true);
     root.build();
     let commands = leaves(&root);
 

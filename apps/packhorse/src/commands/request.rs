@@ -1,8 +1,9 @@
 //! `packhorse request`: sends one message, and prints the reply.
 
-use crate::cli::{Amqp, pairs, parse_media_type, parse_ttl};
 use crate::client::amqp;
 use crate::client::endpoint::queue_address;
+use crate::client::options::Amqp;
+use crate::commands::parsers::{pairs, parse_media_type, parse_ttl};
 use crate::commands::send;
 use crate::output::message::Format;
 use crate::{CommandResult, End, output};

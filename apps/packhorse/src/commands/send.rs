@@ -1,12 +1,15 @@
 //! `packhorse send`: sends messages, and waits until the broker has confirmed or refused each one.
 
+pub(crate) mod arguments;
 mod stall;
 
 use crate::End;
-use crate::cli::{Send, pairs};
 use crate::client::amqp;
+use crate::commands::parsers::pairs;
 use crate::input::{self, Limit};
 use crate::output::escape;
+use crate::output::format::count_is;
+use arguments::Send;
 use packhorse_client::{
     Address, Confirm, Connection, Error, ErrorKind, Message, Producer, ProducerOptions,
 };
@@ -51,7 +54,7 @@ pub(crate) fn run(args: &Send) -> Result<(), End> {
                 Ok(()) => amqp::close(connection).await,
                 Err(error) if error.kind() == ErrorKind::Timeout => Err(End::Refused(format!(
                     "{} not confirmed, and the broker has been silent for {} s",
-                    crate::commands::operation::count_is(args.count - progress.answered()),
+                    count_is(args.count - progress.answered()),
                     amqp::IDLE_TIMEOUT.as_secs()
                 ))),
                 Err(error) => Err(error.into()),

@@ -1,17 +1,9 @@
-//! `serve` and `config`: the command line's flags become settings.
+//! `packhorse serve`, and how its flags become settings.
 
-use crate::cli::Online;
-use crate::client::http::{self, Answer, Method};
-use crate::output::escape;
-use crate::output::table::Table;
 use crate::{CommandResult, End};
-use clap::{Args, Subcommand};
-use packhorse_api::config::Reloaded;
+use clap::Args;
 use packhorse_runtime::{Effective, Flags, Mistake, ServeConfig, Value};
-use std::path::{Path, PathBuf};
-
-/// The exit code of a wrong configuration.
-pub(crate) const CONFIGURATION: u8 = 64;
+use std::path::PathBuf;
 
 /// Flags of the broker; each is a setting, see `packhorse config show`.
 #[derive(Args, Default)]
@@ -99,28 +91,6 @@ pub(crate) struct Serve {
     pub(crate) set: Vec<String>,
 }
 
-/// Configuration commands.
-#[derive(Subcommand)]
-pub(crate) enum Config {
-    /// Print the settings that `serve` would use with the same flags, and where each comes from
-    Show {
-        #[command(flatten)]
-        serve: Box<Serve>,
-        /// Print JSON, with a description of each setting
-        #[arg(long)]
-        json: bool,
-    },
-    /// Print a configuration file with every setting described and commented out
-    Template,
-    /// Make a running broker reload its certificates and its configuration file
-    Reload(Box<Online>),
-    /// Check that `serve` can start from a configuration file on this machine
-    Check {
-        /// Configuration file in TOML format
-        file: PathBuf,
-    },
-}
-
 pub(crate) fn serve(args: &Serve) -> CommandResult {
     #[cfg(feature = "planted")]
     crate::planted::choose().map_err(Mistake)?;
@@ -131,104 +101,7 @@ pub(crate) fn serve(args: &Serve) -> CommandResult {
     Err(End::Code(exit.code()))
 }
 
-pub(crate) fn config_show(args: &Serve, json: bool) -> CommandResult {
-    let effective = effective(args)?;
-    print_warnings(&effective);
-    if json {
-        outln!("{}", effective.to_json());
-    } else {
-        print_settings(&effective);
-    }
-
-    // Validate last, so that the user sees an invalid value among the other settings.
-    ServeConfig::new(effective)?;
-    Ok(())
-}
-
-fn print_settings(effective: &Effective) {
-    let mut table = Table::new(&["SETTING", "VALUE", "ORIGIN"]);
-    for (setting, value, origin) in effective.iter() {
-        table.row([
-            setting.name.to_string(),
-            value.to_string(),
-            origin.to_string(),
-        ]);
-    }
-
-    for (rule, origin) in effective.addresses() {
-        let summary = crate::commands::address::summary(&packhorse_api::settings::settings_json(
-            &rule.settings,
-        ));
-        table.row([
-            format!("[[address]] {}", rule.pattern),
-            summary,
-            origin.to_string(),
-        ]);
-    }
-
-    for (bridge, origin) in effective.bridges() {
-        let summary = format!(
-            "{} {} {}",
-            bridge.mode.as_str(),
-            bridge.direction.as_str(),
-            bridge.peer
-        );
-        table.row([
-            format!("[[bridge]] {}", bridge.name),
-            summary,
-            origin.to_string(),
-        ]);
-    }
-
-    table.print();
-}
-
-pub(crate) fn config_check(file: &Path) -> CommandResult {
-    let flags = Flags {
-        config: Some(file.into()),
-        values: Vec::new(),
-    };
-
-    // The file must be valid by itself, apart from secrets, and also under the environment that
-    // `serve` would apply.
-    let is_secret = |name: &str| {
-        ["__SECRET", "STORE__URL", "__ADMIN_"]
-            .iter()
-            .any(|part| name.contains(part))
-    };
-    let secrets = environment().filter(|(name, _)| is_secret(name));
-    ServeConfig::new(Effective::gather(&flags, secrets)?)?;
-
-    let effective = Effective::gather(&flags, environment())?;
-    print_warnings(&effective);
-    ServeConfig::new(effective)?.check_paths()?;
-
-    outln!("{}: ok", file.display());
-    Ok(())
-}
-
-pub(crate) fn config_reload(online: &Online) -> CommandResult {
-    http::request(
-        online,
-        Method::POST,
-        "/api/v1/config/reload",
-        "",
-        |answer: Answer<Reloaded>| {
-            outln!("reloaded");
-            for setting in &answer.body.restart_required {
-                outln!("restart the broker to apply {}", escape(setting));
-            }
-        },
-    )
-}
-
-fn print_warnings(effective: &Effective) {
-    for warning in effective.warnings() {
-        errln!("packhorse: warning: {warning}");
-    }
-}
-
-fn environment() -> impl Iterator<Item = (String, String)> {
+pub(crate) fn environment() -> impl Iterator<Item = (String, String)> {
     std::env::vars_os().filter_map(|(name, value)| {
         let name = name.into_string().ok()?;
         if name.starts_with("PACKHORSE_") && name.contains("__") && value.to_str().is_none() {
@@ -236,12 +109,6 @@ fn environment() -> impl Iterator<Item = (String, String)> {
         }
         Some((name, value.into_string().ok()?))
     })
-}
-
-impl From<Mistake> for End {
-    fn from(mistake: Mistake) -> Self {
-        End::Misconfigured(mistake)
-    }
 }
 
 /// Combines the flags with the configuration file and the environment.

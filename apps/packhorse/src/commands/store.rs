@@ -1,8 +1,9 @@
 //! `store`: offline commands for PostgreSQL as the store.
 
 use crate::CommandResult;
-use crate::commands::operation::count;
 use crate::commands::serve::{self, Serve};
+use crate::output::fail;
+use crate::output::format::count;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use packhorse_migrate::{Location, Progress, Tally};
@@ -83,7 +84,7 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
         Verb::Upgrade(target) => upgrade(target),
         Verb::AcceptRewind(target) => accept_rewind(target),
     };
-    result.map_err(|error| crate::fail(error.exit_code(), &error.text))
+    result.map_err(|error| fail(error.exit_code(), &error.text))
 }
 
 fn upgrade(target: &Target) -> Result<(), Error> {

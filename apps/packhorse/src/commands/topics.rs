@@ -1,12 +1,14 @@
 //! `packhorse topic` and `packhorse subscription`.
 
 use crate::CommandResult;
-use crate::cli::Online;
-use crate::client::http::{Answer, Method, body, change, encode, get, query, request};
-use crate::commands::network::Paging;
-use crate::commands::operation::count;
-use crate::output::table::print_fields;
-use crate::output::{escape, nodes};
+use crate::client::http::{Answer, Method, body, change, get, request};
+use crate::client::options::Online;
+use crate::client::paging::Paging;
+use crate::client::scope;
+use crate::client::url::{encode, query};
+use crate::output::escape;
+use crate::output::format::count;
+use crate::output::nodes::print_fields;
 use clap::{Args, Subcommand};
 use packhorse_api::field;
 use packhorse_api::queues::Removed;
@@ -34,15 +36,15 @@ const SUBSCRIPTION_HEADINGS: [&str; 8] = [
 #[derive(Subcommand)]
 pub(crate) enum TopicVerb {
     /// List topics
-    #[command(arg = nodes::node_flag())]
+    #[command(arg = scope::node_flag())]
     List(Paging),
     /// Show the statistics of a topic
-    #[command(arg = nodes::node_flag())]
+    #[command(arg = scope::node_flag())]
     Show(Topic),
     /// Create a topic
     Create(Topic),
     /// Delete a topic and the subscriptions that name it
-    #[command(args = nodes::flags())]
+    #[command(args = scope::flags())]
     Delete {
         #[command(flatten)]
         topic: Topic,
@@ -69,7 +71,7 @@ impl Topic {
 #[derive(Subcommand)]
 pub(crate) enum SubscriptionVerb {
     /// List subscriptions and their backlogs
-    #[command(arg = nodes::node_flag())]
+    #[command(arg = scope::node_flag())]
     List {
         /// List only those that get the messages of this topic
         #[arg(long, value_name = "NAME")]
@@ -78,7 +80,7 @@ pub(crate) enum SubscriptionVerb {
         list: Paging,
     },
     /// Show the definition and backlog of a subscription
-    #[command(arg = nodes::node_flag())]
+    #[command(arg = scope::node_flag())]
     Show(Subscription),
     /// Create a durable subscription, which keeps messages until its consumer connects
     Create {
@@ -98,7 +100,7 @@ pub(crate) enum SubscriptionVerb {
         no_local: bool,
     },
     /// Delete a subscription
-    #[command(args = nodes::flags())]
+    #[command(args = scope::flags())]
     Delete {
         #[command(flatten)]
         subscription: Subscription,

@@ -2,17 +2,98 @@
 
 mod prepare;
 
-use crate::cli::{Decision, Online, Tx};
-use crate::client::http::{Answer, Method, body, encode, get, get_node_pages, query, request};
-use crate::commands::queue::operator;
+use crate::client::credentials::operator;
+use crate::client::http::{Answer, Method, body, get, request};
+use crate::client::options::Online;
+use crate::client::paging::get_node_pages;
+use crate::client::scope;
+use crate::client::url::{encode, query};
 use crate::output::escape;
+use crate::output::format::{age, quoted, utc};
 use crate::output::table::{Cell, Row, Table};
 use crate::{CommandResult, End};
-use chrono::{DateTime, SecondsFormat};
+use clap::{Args, Subcommand};
 use packhorse_api::transactions::{
     Decided, DecisionArguments, ForgetArguments, Shown, Transaction, TransactionPage,
 };
+use prepare::Prepare;
 use serde_json::Value;
+
+/// The transaction commands.
+#[derive(Subcommand)]
+pub(crate) enum Tx {
+    /// List active, in-doubt and heuristically completed XA branches
+    #[command(arg = scope::node_flag())]
+    List {
+        /// Comma-separated states to list, such as in-doubt, heuristic, prepared or idle
+        #[arg(long, value_name = "STATES", conflicts_with = "local")]
+        state: Option<String>,
+        /// List open local transactions instead
+        #[arg(long, conflicts_with = "after")]
+        local: bool,
+        /// List at most N entries, from 1 to 1000
+        #[arg(long, value_name = "N")]
+        limit: Option<u32>,
+        /// Start after this XID
+        #[arg(long, value_name = "XID", allow_hyphen_values = true)]
+        after: Option<String>,
+        #[command(flatten)]
+        online: Online,
+    },
+    /// Show a branch and the messages that it adds and removes
+    Show {
+        /// XID of the branch
+        #[arg(allow_hyphen_values = true)]
+        xid: String,
+        /// Show only the messages of this queue
+        #[arg(long, value_name = "NAME")]
+        queue: Option<String>,
+        /// Show at most N messages [default: 100]
+        #[arg(long, value_name = "N")]
+        limit: Option<u32>,
+        /// Continue from the cursor that the previous page printed
+        #[arg(long, value_name = "CURSOR")]
+        after: Option<String>,
+        #[command(flatten)]
+        online: Online,
+    },
+    /// Create an in-doubt branch, to practice recovery
+    Prepare(Prepare),
+    /// Heuristically commit an in-doubt branch
+    Commit(Decision),
+    /// Heuristically roll back an in-doubt branch
+    Rollback(Decision),
+    /// Forget a heuristically completed branch once its transaction manager knows the outcome
+    Forget {
+        /// XID of the branch
+        #[arg(allow_hyphen_values = true)]
+        xid: String,
+        /// Operator name for the audit record [default: the current user]
+        #[arg(long, value_name = "NAME")]
+        who: Option<String>,
+        #[command(flatten)]
+        online: Online,
+    },
+    /// An unknown command.
+    #[command(external_subcommand)]
+    Unknown(Vec<String>),
+}
+
+/// An operator's decision.
+#[derive(Args)]
+pub(crate) struct Decision {
+    /// XID of the branch
+    #[arg(allow_hyphen_values = true)]
+    pub(crate) xid: String,
+    /// Reason for the decision; logged, and stored until the branch is forgotten
+    #[arg(long)]
+    pub(crate) reason: String,
+    /// Operator name for the audit record [default: the current user]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) who: Option<String>,
+    #[command(flatten)]
+    pub(crate) online: Online,
+}
 
 pub(crate) fn run(verb: &Tx) -> CommandResult {
     match verb {
@@ -289,69 +370,4 @@ fn decide(action: &str, decision: &Decision) -> CommandResult {
 /// Returns the name of a queue, or the id of one that was deleted.
 fn queue_label(name: Option<&str>, id: &str) -> String {
     name.map_or_else(|| format!("id {id} (deleted)"), Into::into)
-}
-
-/// Quotes a word for a shell, if it needs that.
-fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-._:/=+".contains(c);
-    if word.chars().all(plain) {
-        word.to_string()
-    } else {
-        format!("'{}'", word.replace('\'', "'\\''"))
-    }
-}
-
-/// A time span in its two largest units.
-pub(crate) fn age(ms: u64) -> String {
-    let seconds = ms / 1000;
-    match seconds {
-        0..60 => format!("{seconds} s"),
-        60..3_600 => format!("{} min {} s", seconds / 60, seconds % 60),
-        3_600..86_400 => format!("{} h {} min", seconds / 3_600, seconds / 60 % 60),
-        _ => format!("{} d {} h", seconds / 86_400, seconds / 3_600 % 24),
-    }
-}
-
-/// Formats a Unix time as RFC 3339.
-pub(crate) fn utc(unix_ms: i64) -> String {
-    DateTime::from_timestamp_millis(unix_ms).map_or_else(
-        || format!("{unix_ms} ms"),
-        |time| time.to_rfc3339_opts(SecondsFormat::Secs, true),
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_are_as_people_read_them() {
-        let cases = [
-            (0, "0 s"),
-            (59_999, "59 s"),
-            (61_000, "1 min 1 s"),
-            (7_260_000, "2 h 1 min"),
-            (90_000_000, "1 d 1 h"),
-        ];
-        for (ms, said) in cases {
-            assert_eq!(age(ms), said);
-        }
-        for (ms, said) in [
-            (0, "1970-01-01T00:00:00Z"),
-            (951_782_399_000, "2000-02-28T23:59:59Z"),
-            (951_782_400_000, "2000-02-29T00:00:00Z"),
-            (951_868_800_000, "2000-03-01T00:00:00Z"),
-            (1_767_225_599_999, "2025-12-31T23:59:59Z"),
-            (4_107_542_400_000, "2100-03-01T00:00:00Z"),
-            (-1_000, "1969-12-31T23:59:59Z"),
-        ] {
-            assert_eq!(utc(ms), said, "{ms}");
-        }
-    }
-
-    #[test]
-    fn what_is_to_be_typed_again_is_quoted() {
-        assert_eq!(quoted("7:aa00:01"), "7:aa00:01");
-        assert_eq!(quoted("X'aa',X'',7"), "'X'\\''aa'\\'',X'\\'''\\'',7'");
-    }
 }

@@ -4,8 +4,10 @@ mod password;
 pub(crate) mod permission;
 pub(crate) mod token;
 
-use crate::cli::Online;
-use crate::client::http::{Answer, Method, body, encode, get_pages, request};
+use crate::client::http::{Answer, Method, body, request};
+use crate::client::options::Online;
+use crate::client::paging::get_pages;
+use crate::client::url::encode;
 use crate::output::escape;
 use crate::output::table::Table;
 use crate::{CommandResult, End};

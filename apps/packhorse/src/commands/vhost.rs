@@ -1,9 +1,10 @@
 //! `packhorse vhost`.
 
 use crate::CommandResult;
-use crate::cli::Online;
-use crate::client::http::{Answer, Method, body, encode, request};
-use crate::commands::network::Paging;
+use crate::client::http::{Answer, Method, body, request};
+use crate::client::options::Online;
+use crate::client::paging::Paging;
+use crate::client::url::encode;
 use crate::output::escape;
 use clap::Subcommand;
 use packhorse_api::routing::{Vhost, VhostArguments, VhostPage};

@@ -1,105 +1,10 @@
-//! The flags `--node` and `--cluster`, and how commands show the nodes of a cluster.
+//! Shows what a response says about the nodes of a cluster.
 
-use crate::cli::Online;
-use crate::client::http::{Answer, Method, call, encode, text};
-use crate::commands::operation::{self, Meter, count};
 use crate::output::escape;
-use crate::output::table::{Row, Table, entries};
-use crate::{CommandResult, End};
-use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
-use packhorse_api::nodes::{CLUSTER, NODE, NODES, NodePart, by_node, items, parts};
-use packhorse_api::operations::OperationState;
+use crate::output::format::{count, entries, text};
+use crate::output::table::{Row, Table};
+use packhorse_api::nodes::{CLUSTER, NODE, NodePart, by_node, items, parts};
 use serde_json::Value;
-
-const NODE_FLAG_ID: &str = "on_node";
-const CLUSTER_FLAG_ID: &str = "on_cluster";
-
-/// The nodes that a command is for. A command offers the flags by adding [`node_flag`] or
-/// [`flags`].
-#[derive(Clone, Default)]
-pub(crate) struct Scope {
-    node: Option<String>,
-    is_cluster: bool,
-}
-
-pub(crate) fn node_flag() -> Arg {
-    Arg::new(NODE_FLAG_ID)
-        .long("node")
-        .value_name("NODE")
-        .help("Only on this node of the cluster")
-}
-
-pub(crate) fn flags() -> [Arg; 2] {
-    let help = "Act on every node of the cluster instead of one, and fail if any is missed";
-    [
-        node_flag(),
-        Arg::new(CLUSTER_FLAG_ID)
-            .long("cluster")
-            .action(ArgAction::SetTrue)
-            .conflicts_with(NODE_FLAG_ID)
-            .help(help),
-    ]
-}
-
-impl FromArgMatches for Scope {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Scope, clap::Error> {
-        let node = matches.try_get_one(NODE_FLAG_ID).ok().flatten().cloned();
-        Ok(Scope {
-            node,
-            is_cluster: matches!(matches.try_get_one(CLUSTER_FLAG_ID), Ok(Some(&true))),
-        })
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        *self = Scope::from_arg_matches(matches)?;
-        Ok(())
-    }
-}
-
-impl Args for Scope {
-    fn augment_args(command: Command) -> Command {
-        command
-    }
-
-    fn augment_args_for_update(command: Command) -> Command {
-        command
-    }
-}
-
-impl Scope {
-    /// Adds the flags to the query. The id of an operation already names its node.
-    pub(crate) fn apply(&self, path: &str) -> String {
-        let separator = if path.contains('?') { '&' } else { '?' };
-        match &self.node {
-            _ if path.starts_with("/api/v1/operations/") => path.into(),
-            Some(node) => format!("{path}{separator}{NODE}={}", encode(node)),
-            None if self.is_cluster => format!("{path}{separator}{CLUSTER}=true"),
-            None => path.into(),
-        }
-    }
-
-    /// Returns whether either flag was given.
-    pub(crate) fn is_given(&self) -> bool {
-        self.node.is_some() || self.is_cluster
-    }
-}
-
-/// Fails if a broker of an older version would ignore `--node` and `--cluster`, and act on itself.
-pub(crate) fn require_scope_support(online: &Online) -> CommandResult {
-    if online.scope.is_given() {
-        let plain = Online {
-            scope: Scope::default(),
-            ..online.clone()
-        };
-        call(
-            &plain,
-            Method::GET,
-            "/api/v1/queues?limit=1&cluster=false",
-            "",
-        )?;
-    }
-    Ok(())
-}
 
 /// The last column of a list in a cluster: the node of each item, or each node's share of it.
 #[derive(Default)]
@@ -296,64 +201,13 @@ pub(crate) fn print_affected_nodes(json: &Value) {
     }
 }
 
-/// Follows the operations that `--cluster` has started, and prints each node's result.
-pub(crate) fn conclude_cluster(online: &Online, mut json: Value, waits: bool) -> CommandResult {
-    let silent = Online {
-        json: false,
-        ..online.clone()
-    };
-    let top_level_node = json[NODE].clone();
-    let mut cluster = json[CLUSTER].take();
-    let mut failed = Vec::new();
-    let mut messages = 0;
-
-    let nodes = cluster.get_mut(NODES).and_then(Value::as_array_mut);
-    for entry in nodes.into_iter().flatten() {
-        if waits && entry["outcome"] == "running" {
-            let started = Answer {
-                status: 202,
-                json: entry["result"].take(),
-                body: (),
-            }
-            .decode()?;
-            let (outcome, result) = match operation::follow(&silent, started, &mut Meter::new()) {
-                Ok(ended) if ended.body.state == OperationState::Done => ("ok", ended.json),
-                Ok(ended) => ("failed", ended.json),
-                Err(_) => ("unknown", Value::Null),
-            };
-
-            if outcome != "ok" {
-                failed.push(text(&entry[NODE]));
-            }
-            // The top level of the response repeats the result of one node.
-            if entry[NODE] == top_level_node {
-                for (field, value) in entries(&result) {
-                    json[field] = value.clone();
-                }
-            }
-            entry["outcome"] = outcome.into();
-            entry["result"] = result;
-        }
-        messages += entry["result"]["messages"].as_u64().unwrap_or(0);
+/// Prints every field of an object, also those that this version does not know. The field `key` is
+/// the heading's value.
+pub(crate) fn print_fields(heading: &str, key: &str, object: &Value) {
+    let mut table = Table::new(&[heading, &text(&object[key])]);
+    for (field, _) in entries(object).filter(|(field, _)| *field != key && *field != CLUSTER) {
+        table.row(cells![field, field_text(object, field)]);
     }
-
-    cluster["messages"] = messages.into();
-    cluster["complete"] = failed.is_empty().into();
-    json[CLUSTER] = cluster;
-
-    if online.json {
-        outln!("{json}");
-    } else {
-        print_affected_nodes(&json);
-        outln!("{} in total", count(messages));
-    }
-
-    if failed.is_empty() {
-        Ok(())
-    } else {
-        Err(End::Refused(format!(
-            "not completed on {}",
-            failed.join(", ")
-        )))
-    }
+    table.print();
+    print_statistics(object, &[]);
 }

@@ -1,9 +1,6 @@
 //! Borderless tables. Every cell is escaped, and columns of numbers are right-aligned.
 
-use crate::client::http::text;
-use crate::output::{self, escape, nodes};
-use packhorse_api::nodes::CLUSTER;
-use serde_json::Value;
+use crate::output::{self, escape};
 use tabled::builder::Builder;
 use tabled::settings::object::Columns;
 use tabled::settings::{Alignment, Padding, Style};
@@ -37,22 +34,6 @@ impl<T: Cell> Cell for Option<T> {
     fn cell(&self) -> String {
         self.as_ref().map_or_else(|| "-".into(), T::cell)
     }
-}
-
-/// Prints every field of an object, also those that this version does not know. The field `key` is
-/// the heading's value.
-pub(crate) fn print_fields(heading: &str, key: &str, object: &Value) {
-    let mut table = Table::new(&[heading, &text(&object[key])]);
-    for (field, _) in entries(object).filter(|(field, _)| *field != key && *field != CLUSTER) {
-        table.row(cells![field, nodes::field_text(object, field)]);
-    }
-    table.print();
-    nodes::print_statistics(object, &[]);
-}
-
-/// Returns the fields of an object in alphabetical order, and nothing for any other value.
-pub(crate) fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    object.as_object().into_iter().flatten()
 }
 
 /// A row of a list whose items can be blocked.

@@ -5,6 +5,7 @@
 //! emptied and counted after it. All connections share one thread.
 
 mod branches;
+mod final_count;
 mod ring;
 mod worker;
 
@@ -13,24 +14,20 @@ pub(super) use branches::recover;
 use super::clock::{self, Span};
 use super::control::Shared;
 use super::options::{Bench, Scenario};
-use super::report::{Mover, Report, ScenarioSettings, Statistics};
+use super::report::{Mover, Report, ScenarioSettings, Statistics, settings};
 use super::statistics::{Side, per_second};
-use super::verifier::{Verifier, message_head};
 use super::wire::{self, MAX_SLEEP_NS, READ_BYTES, Wire};
 use crate::End;
+use final_count::count;
 use packhorse_client_core::{
-    Client, ControllerOptions, Event, LinkId, ReceiverOptions, SenderOptions, SenderSettleMode,
-    SessionId, Verdict,
+    Client, ControllerOptions, Event, ReceiverOptions, SenderOptions, SenderSettleMode, SessionId,
 };
-use packhorse_history::body::Checked;
 use ring::Ring;
 use std::sync::atomic::Ordering;
-use worker::{Links, Mode, Moved, Plan, Worker};
+use worker::{Links, Mode, Moved, Plan, Worker, plan};
 
 /// The run fails after this long without progress.
 const TIMEOUT_NS: u64 = 60_000_000_000;
-/// The final count ends after this long without a message.
-const COUNT_TIMEOUT_NS: u64 = 10_000_000_000;
 
 /// A link's token is its worker's index on the connection times `KINDS`, plus one of these kinds.
 const KINDS: u64 = 4;
@@ -261,30 +258,11 @@ impl Moved {
             ring: plan.bench.ring,
         };
         Report {
-            settings: Some(super::settings(plan.bench, scenario)),
+            settings: Some(settings(plan.bench, scenario)),
             mover: Some(mover),
             violations,
             ..Report::default()
         }
-    }
-}
-
-fn plan(bench: &Bench, run: u64, span: Span) -> Plan<'_> {
-    let head = message_head(bench.size, Some(bench.durable));
-    let mode = match bench.scenario {
-        Scenario::Pipe | Scenario::Transform => Mode::Untransacted,
-        Scenario::LocalTx => Mode::Local,
-        Scenario::Xa => Mode::Branch { commit: true },
-        Scenario::Prepare | Scenario::Recover => Mode::Branch { commit: false },
-    };
-    Plan {
-        bench,
-        run,
-        mode,
-        batch: bench.batch.unwrap_or(1),
-        span,
-        head,
-        verifier: Verifier::new(bench, run),
     }
 }
 
@@ -330,84 +308,4 @@ fn attach(
             _ => Some(client.controller(session, &controller)?),
         },
     })
-}
-
-/// Empties all queues, and checks that each message of the ring is there once and in order.
-fn count(plan: &Plan<'_>, buffer: &mut [u8], ring: &mut Ring) -> Result<(), End> {
-    ring.stop();
-    let (mut wire, session) = Wire::open(&plan.bench.amqp, "bench-counter")?;
-    let expected = plan.bench.ring.unwrap_or(0) * plan.bench.queue.len() as u64 / 2;
-
-    let mut links: Vec<LinkId> = Vec::new();
-    for (queue, address) in plan.bench.queue.iter().enumerate() {
-        let credit = plan.bench.credit;
-        let options = ReceiverOptions {
-            name: address,
-            address,
-            presettled: false,
-            credit,
-            token: queue as u64,
-        };
-        links.push(wire.client.receiver(session, &options)?);
-    }
-
-    let mut joiners: Vec<_> = links
-        .iter()
-        .map(|_| packhorse_client_core::Joiner::default())
-        .collect();
-    let mut received = 0;
-    let mut last = clock::now_ns();
-    // Once a drain is requested, the number of links that the broker has answered.
-    let mut drained: Option<usize> = None;
-
-    while drained.is_none_or(|drained| drained < links.len())
-        && clock::now_ns() - last < COUNT_TIMEOUT_NS
-    {
-        if received >= expected && drained.is_none() {
-            // The drain reveals any surplus messages.
-            for link in &links {
-                wire.client.drain(*link)?;
-            }
-            drained = Some(0);
-        }
-
-        wire.write()?;
-        wire::wait([&wire].into_iter(), MAX_SLEEP_NS, &mut Vec::new())?;
-        let before = received;
-        wire.read(buffer, false, |client, event, _| {
-            match event {
-                Event::Drained { .. } => drained = drained.map(|drained| drained + 1),
-                Event::Message(transfer) => {
-                    let queue = transfer.token as usize;
-                    let Some(bytes) = joiners[queue].push(&transfer) else {
-                        return Ok(());
-                    };
-                    match plan.verifier.check(bytes) {
-                        Checked::Intact(message) => ring.on_leftover(queue, message),
-                        Checked::Corrupt(message) => ring.findings.record_corrupt(message),
-                        Checked::Unreadable | Checked::OtherRun(_) => {
-                            return Err(super::verifier::not_empty(&plan.bench.queue[queue]));
-                        }
-                    }
-                    received += 1;
-                    client.settle(transfer.link, transfer.delivery_id, Verdict::Accept)?;
-                }
-                _ => {}
-            }
-            Ok(())
-        })?;
-
-        if received > before {
-            last = clock::now_ns();
-        }
-        for link in &links {
-            if drained.is_none() && wire.client.credit(*link) <= plan.bench.credit / 2 {
-                wire.client.grant(*link, plan.bench.credit)?;
-            }
-        }
-    }
-
-    wire.close(buffer)?;
-    ring.end();
-    Ok(())
 }

@@ -2,8 +2,9 @@
 
 use super::clock::{self, Span};
 use crate::End;
-use crate::cli::{Amqp, parse_body_size};
 use crate::client::endpoint::queue_address;
+use crate::client::options::Amqp;
+use crate::commands::parsers::parse_body_size;
 use clap::builder::BoolishValueParser;
 use clap::{Args, ValueEnum};
 use packhorse_history::body::LEAST_BYTES;

@@ -1,6 +1,7 @@
 //! The result of a run, as JSON or text.
 
 use super::findings::Findings;
+use super::options::Bench;
 use super::verdict::Verdict;
 use crate::output::escape;
 use serde::Serialize;
@@ -220,6 +221,17 @@ fn time(us: f64) -> String {
         us if us < 1000.0 => format!("{us:.0} µs"),
         us if us < 1_000_000.0 => format!("{:.2} ms", us / 1000.0),
         us => format!("{:.2} s", us / 1_000_000.0),
+    }
+}
+
+pub(super) fn settings(bench: &Bench, scenario: ScenarioSettings) -> Settings {
+    Settings {
+        connections: bench.connections,
+        credit: bench.credit,
+        size: bench.size,
+        durable: bench.durable,
+        count: bench.count,
+        scenario,
     }
 }
 

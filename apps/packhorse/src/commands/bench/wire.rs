@@ -3,9 +3,9 @@
 use super::clock;
 use super::socket::Socket;
 use crate::End;
-use crate::cli::Amqp;
 use crate::client::amqp;
 use crate::client::endpoint::Endpoint;
+use crate::client::options::Amqp;
 use packhorse_client_core::{Client, Event, Failure, Input, Login, Misuse, Options, SessionId};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;

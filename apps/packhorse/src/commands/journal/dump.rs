@@ -1,8 +1,8 @@
 //! `packhorse journal dump`: prints each message as it is read.
 
-use super::{DAMAGED, progress, report};
-use crate::output::{self, escape};
-use crate::{CommandResult, End, fail};
+use super::report::{self, DAMAGED, progress};
+use crate::output::{self, escape, fail};
+use crate::{CommandResult, End};
 use packhorse_disk::{Message, OpenError, StoppedStore};
 use packhorse_http::print::{dumped_body, dumped_fields};
 use packhorse_model::Content;

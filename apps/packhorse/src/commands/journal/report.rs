@@ -1,10 +1,32 @@
-//! Prints what an inspection has found.
+//! Prints the progress and the findings of an inspection.
 
-use crate::commands::operation::count;
-use crate::commands::tx::utc;
 use crate::output::escape;
-use packhorse_disk::{Findings, Gap, Messages};
+use crate::output::format::{count, utc};
+use crate::output::meter::Meter;
+use packhorse_disk::{Findings, Gap, Messages, Progress};
 use serde_json::{Value, json};
+
+/// The exit code for damage, as for `serve`.
+pub(crate) const DAMAGED: u8 = 65;
+
+/// Returns a function that shows the progress of an inspection.
+pub(crate) fn progress() -> impl FnMut(Progress) {
+    let mut meter = Meter::new();
+    move |Progress {
+              read_bytes,
+              messages,
+              total_messages,
+              ..
+          }| {
+        meter.show(|| match total_messages {
+            0 => format!("reading the journal: {} MiB", read_bytes >> 20),
+            total => format!(
+                "checking: {messages} of {total} messages, {} MiB read",
+                read_bytes >> 20
+            ),
+        });
+    }
+}
 
 /// Lines of one kind that are printed. JSON has all.
 const MAX_LINES: usize = 100;

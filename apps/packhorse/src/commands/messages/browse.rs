@@ -1,12 +1,13 @@
 //! Prints messages, groups of dead letters and explanations.
 
-use super::{Filter, Queue};
+use super::arguments::{Filter, Queue};
 use crate::CommandResult;
-use crate::client::http::{Answer, Method, call, fetch, query, text};
-use crate::commands::operation::Meter;
-use crate::commands::tx::age;
+use crate::client::http::{Answer, Method, call, fetch};
+use crate::client::url::{encode, query};
+use crate::output::format::{age, entries, text};
+use crate::output::meter::Meter;
 use crate::output::nodes::NodeColumn;
-use crate::output::table::{Cell, Table, entries};
+use crate::output::table::{Cell, Table};
 use crate::output::{escape, escape_lines};
 use clap::Args;
 use packhorse_api::field;
@@ -182,7 +183,7 @@ pub(super) fn dead_letters(queue: &Queue) -> CommandResult {
     let mut next = Some(String::new());
     let mut nodes = NodeColumn::default();
     while let Some(after) = next {
-        let after = crate::client::http::encode(&after);
+        let after = encode(&after);
         let page = call(
             &queue.online,
             Method::GET,

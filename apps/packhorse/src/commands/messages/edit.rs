@@ -1,6 +1,6 @@
 //! `packhorse message retry`, and the edits that it takes.
 
-use super::Message;
+use super::arguments::Message;
 use crate::client::http::{Answer, Method, body, call, change};
 use crate::output::escape;
 use crate::{CommandResult, End, input};

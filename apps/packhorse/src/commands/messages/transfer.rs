@@ -1,10 +1,13 @@
 //! Export and import of messages as JSON Lines. Neither holds the whole file in memory.
 
-use super::{Filter, Queue};
-use crate::client::http::{Answer, Method, download, query};
-use crate::commands::operation::{self, Meter, count};
+use super::arguments::{Filter, Queue};
+use crate::client::http::{Answer, Method, download};
+use crate::client::operation;
+use crate::client::url::query;
 use crate::output::destination::Destination;
 use crate::output::escape;
+use crate::output::format::count;
+use crate::output::meter::Meter;
 use crate::{CommandResult, End, input};
 use clap::{Args, Subcommand};
 use packhorse_api::field;

@@ -1,11 +1,14 @@
 //! `packhorse bridge`.
 
-use super::{Paging, pause, progress_headings, with_progress};
-use crate::cli::Online;
-use crate::client::http::{Answer, Method, body, encode, get, request};
-use crate::commands::operation::count_is;
+use super::{pause, progress_headings, with_progress};
+use crate::client::http::{Answer, Method, body, get, request};
+use crate::client::options::Online;
+use crate::client::paging::Paging;
+use crate::client::scope;
+use crate::client::url::encode;
 use crate::output::escape;
-use crate::output::table::print_fields;
+use crate::output::format::count_is;
+use crate::output::nodes::print_fields;
 use crate::{CommandResult, End};
 use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand};
@@ -22,10 +25,10 @@ const FIRST_ATTEMPT: Duration = Duration::from_secs(2);
 #[derive(Subcommand)]
 pub(crate) enum Verb {
     /// List the bridges that this broker dials, with the reason for any stall
-    #[command(arg = crate::output::nodes::node_flag())]
+    #[command(arg = scope::node_flag())]
     List(Paging),
     /// Show the definition, state and statistics of a bridge
-    #[command(arg = crate::output::nodes::node_flag())]
+    #[command(arg = scope::node_flag())]
     Show(Target),
     /// Add a bridge, or replace its whole definition; it is kept over restarts
     Add(Box<Add>),
@@ -38,10 +41,10 @@ pub(crate) enum Verb {
         target: Target,
     },
     /// Start a stopped bridge
-    #[command(arg = crate::output::nodes::node_flag())]
+    #[command(arg = scope::node_flag())]
     Start(Target),
     /// Stop a bridge until it is started again
-    #[command(arg = crate::output::nodes::node_flag())]
+    #[command(arg = scope::node_flag())]
     Stop(Target),
 }
 

@@ -3,10 +3,10 @@
 mod removal;
 
 use super::{pause, progress_headings, with_progress};
-use crate::cli::Online;
 use crate::client::http::{Answer, Method, body, call, get, request};
-use crate::commands::operation::{count, count_is};
+use crate::client::options::Online;
 use crate::output::escape;
+use crate::output::format::{count, count_is};
 use crate::output::table::{Cell, Table};
 use crate::{CommandResult, End};
 use clap::Subcommand;

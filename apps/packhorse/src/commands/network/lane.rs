@@ -1,10 +1,13 @@
 //! `packhorse lane`.
 
-use super::{Paging, progress_headings, with_progress};
+use super::{progress_headings, with_progress};
 use crate::CommandResult;
-use crate::cli::Online;
-use crate::client::http::{Answer, encode, get};
-use crate::output::table::print_fields;
+use crate::client::http::{Answer, get};
+use crate::client::options::Online;
+use crate::client::paging::Paging;
+use crate::client::scope;
+use crate::client::url::encode;
+use crate::output::nodes::print_fields;
 use clap::Subcommand;
 use packhorse_api::field;
 use packhorse_api::network::{Lane, LanePage};
@@ -12,7 +15,7 @@ use packhorse_api::network::{Lane, LanePage};
 #[derive(Subcommand)]
 pub(crate) enum Verb {
     /// List incoming and outgoing lanes, with the reason for any stall
-    #[command(arg = crate::output::nodes::node_flag())]
+    #[command(arg = scope::node_flag())]
     List {
         /// List only the lanes of this queue
         #[arg(long, value_name = "NAME")]
@@ -24,7 +27,7 @@ pub(crate) enum Verb {
         list: Paging,
     },
     /// Show the state and statistics of a lane
-    #[command(arg = crate::output::nodes::node_flag())]
+    #[command(arg = scope::node_flag())]
     Show {
         /// Id of the lane, or the name of a queue that has exactly one
         id: String,

@@ -1,8 +1,10 @@
 //! `packhorse queue list`. The API pages by name, so filtering and sorting happen here.
 
-use super::blocked_producers;
-use crate::cli::Online;
-use crate::client::http::{Method, Reply, call, get_node_pages, query};
+use crate::client::http::{Method, Reply, call};
+use crate::client::options::Online;
+use crate::client::paging::get_node_pages;
+use crate::client::url::query;
+use crate::output::format::blocked_producers;
 use crate::output::nodes::NodeColumn;
 use crate::output::table::Row;
 use crate::{CommandResult, End, output};

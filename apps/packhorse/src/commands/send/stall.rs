@@ -2,10 +2,11 @@
 //!
 //! This runs on its own thread, because its requests to the management API block.
 
-use crate::cli::{Amqp, Online, Send};
+use super::arguments::Send;
 use crate::client::endpoint::{AMQP_PORT, Endpoint, HTTP_PORT};
 use crate::client::http::{Method, exchange};
-use crate::commands::queue::queue_path;
+use crate::client::options::{Amqp, Online};
+use crate::client::url::queue_path;
 use crate::output::escape;
 use packhorse_api::queues::Queue;
 use packhorse_api::{Response, status};

@@ -1,13 +1,32 @@
 //! `packhorse tx prepare`: prepares a branch and disconnects, like a transaction manager that
 //! crashes. Operators use it to practice resolving in-doubt branches.
 
-use crate::cli::{Prepare, pairs};
 use crate::client::amqp;
+use crate::client::options::Amqp;
+use crate::commands::parsers::pairs;
+use crate::output::format::quoted;
 use crate::{CommandResult, End};
+use clap::Args;
 use packhorse_client::{Address, Error, XaSession};
 use packhorse_client_core::{Body, Draft};
 use packhorse_model::Xid;
 use std::time::Duration;
+
+/// A branch for a rehearsal.
+#[derive(Args)]
+pub(crate) struct Prepare {
+    /// XID of the branch
+    #[arg(allow_hyphen_values = true)]
+    pub(crate) xid: String,
+    /// Send a message in the branch; may be repeated
+    #[arg(long, value_name = "ADDRESS=TEXT")]
+    pub(crate) send: Vec<String>,
+    /// Receive one message in the branch; may be repeated
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) receive: Vec<String>,
+    #[command(flatten)]
+    pub(crate) amqp: Amqp,
+}
 
 /// Time allowed for each step.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -52,7 +71,7 @@ pub(super) fn run(args: &Prepare) -> CommandResult {
 
     outln!(
         "branch {xid} is prepared, and now in doubt: packhorse tx show {}",
-        super::quoted(&xid.to_string())
+        quoted(&xid.to_string())
     );
     Ok(())
 }

@@ -2,7 +2,9 @@
 
 use super::{Subject, Target, check_patterns, describe};
 use crate::CommandResult;
-use crate::client::http::{Answer, Method, body, encode, get, get_pages, query};
+use crate::client::http::{Answer, Method, body, get};
+use crate::client::paging::get_pages;
+use crate::client::url::{encode, query};
 use clap::Subcommand;
 use packhorse_access::Rights;
 use packhorse_api::users::{GrantArguments, PermissionPage, User};

@@ -2,7 +2,8 @@
 
 use super::Subject;
 use crate::CommandResult;
-use crate::client::http::{Answer, Method, body, encode, get};
+use crate::client::http::{Answer, Method, body, get};
+use crate::client::url::encode;
 use crate::output::escape;
 use chrono::{DateTime, SecondsFormat};
 use clap::Subcommand;

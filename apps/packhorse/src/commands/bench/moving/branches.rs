@@ -1,8 +1,9 @@
 //! The scenarios `prepare` and `recover`: logs prepared branches, and checks that a restarted
 //! broker reports all of them.
 
+use super::final_count::count;
 use super::ring::Ring;
-use super::{count, plan};
+use super::worker::plan;
 use crate::End;
 use crate::commands::bench::clock;
 use crate::commands::bench::options::Bench;

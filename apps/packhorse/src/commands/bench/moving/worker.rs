@@ -7,9 +7,9 @@
 use super::ring::Ring;
 use crate::End;
 use crate::commands::bench::clock::{self, Span};
-use crate::commands::bench::options::Bench;
+use crate::commands::bench::options::{Bench, Scenario};
 use crate::commands::bench::statistics::Side;
-use crate::commands::bench::verifier::Verifier;
+use crate::commands::bench::verifier::{Verifier, message_head};
 use crate::commands::bench::wire::OUTPUT_BYTES;
 use packhorse_client_core::codec::{DeliveryState, Discharge, Outcome};
 use packhorse_client_core::transaction::{
@@ -551,5 +551,24 @@ impl Worker {
         if counts {
             moved.counted += u64::from(self.taken);
         }
+    }
+}
+
+pub(super) fn plan(bench: &Bench, run: u64, span: Span) -> Plan<'_> {
+    let head = message_head(bench.size, Some(bench.durable));
+    let mode = match bench.scenario {
+        Scenario::Pipe | Scenario::Transform => Mode::Untransacted,
+        Scenario::LocalTx => Mode::Local,
+        Scenario::Xa => Mode::Branch { commit: true },
+        Scenario::Prepare | Scenario::Recover => Mode::Branch { commit: false },
+    };
+    Plan {
+        bench,
+        run,
+        mode,
+        batch: bench.batch.unwrap_or(1),
+        span,
+        head,
+        verifier: Verifier::new(bench, run),
     }
 }

@@ -1,7 +1,7 @@
 //! `packhorse cluster remove`.
 
-use crate::cli::Online;
 use crate::client::http::{Answer, Method, body, call, request};
+use crate::client::options::Online;
 use crate::output::escape;
 use crate::{CommandResult, End};
 use packhorse_api::network::{NodeRemoval, RemoveArguments};

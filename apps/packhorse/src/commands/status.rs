@@ -1,0 +1,118 @@
+//! `packhorse status`.
+
+use crate::CommandResult;
+use crate::client::http::{Answer, get};
+use crate::client::options::Online;
+use crate::output::format::{blocked_producers, entries, text};
+use crate::output::nodes;
+use crate::output::table::Table;
+use packhorse_api::field;
+use packhorse_api::nodes::{items, parts};
+use packhorse_api::status::{BrokerState, Status};
+use packhorse_model::SortedSet;
+
+pub(crate) fn run(online: &Online) -> CommandResult {
+    get(online, "/api/v1/status", print_status)
+}
+
+fn print_status(answer: Answer<Status>) {
+    let status = &answer.body;
+    let mut table = Table::new(&["STATUS", &verdict(&answer)]);
+    for cause in &status.blocked {
+        let producers = blocked_producers(cause.producers);
+        let full = cause.address.as_deref().unwrap_or("the data disk");
+        let ids = cause.connections.join(", ");
+        table.row(cells![
+            "BLOCKED",
+            format!("{producers} because {full} is full (connections: {ids})")
+        ]);
+    }
+
+    // Each row has the name of its field.
+    macro_rules! rows {
+            ($object:expr, $($field:ident),+) => {
+                $(table.row(cells![stringify!($field), $object.$field.to_string()]);)+
+            };
+        }
+    rows!(status, version, name);
+    table.row(cells![
+        field!(Status.broker_id),
+        status.broker_id.as_deref().unwrap_or("null")
+    ]);
+    rows!(
+        status,
+        state,
+        uptime_ms,
+        shards,
+        connections,
+        sessions,
+        links,
+        queues
+    );
+    rows!(status.totals, ready, scheduled, acquired, depth, bytes);
+    rows!(
+        status.totals,
+        enqueued_total,
+        acknowledged_total,
+        dead_lettered_total,
+        expired_total
+    );
+    for (reason, count) in status.discarded.iter().filter(|(_, count)| **count != 0) {
+        table.row(cells![format!("discarded.{reason}"), count]);
+    }
+    rows!(status, memory_bytes);
+
+    for part in [
+        field!(Status.transactions),
+        field!(Status.store),
+        field!(Status.disk),
+        field!(Status.compaction),
+        field!(Status.scrub),
+        field!(Status.database),
+        field!(Status.redundancy),
+    ] {
+        for (name, value) in entries(&answer.json[part]).filter(|(_, value)| !value.is_null()) {
+            table.row([format!("{part}.{name}"), text(value)]);
+        }
+    }
+
+    for alarm in &status.alarms {
+        table.row(cells![format!("ALARM {}", alarm.code), alarm.text]);
+    }
+    table.print();
+    nodes::print_status(&answer.json);
+}
+
+/// Says in one line whether the broker, or any node of its cluster, needs an operator.
+fn verdict(status: &Answer<Status>) -> String {
+    let nodes = parts(&status.json);
+    let mut concerns = Vec::new();
+    // The first part is this node, whose alarms are at the top level.
+    let mut all = vec![&status.json];
+    all.extend(nodes.iter().skip(1).map(|node| node.json));
+    let listed = |list: &'static str| all.iter().flat_map(move |node| items(&node[list]));
+
+    if !matches!(status.body.state, BrokerState::Ready | BrokerState::Standby) {
+        concerns.push(status.body.state.to_string());
+    }
+    let blocked = listed("blocked")
+        .filter_map(|cause| cause["producers"].as_u64())
+        .sum();
+    if blocked > 0 {
+        concerns.push(blocked_producers(blocked));
+    }
+    for node in nodes.iter().filter(|node| node.is_unknown()) {
+        concerns.push(format!("node {} unknown", node.name));
+    }
+    let codes = SortedSet::from_iter(listed("alarms").filter_map(|alarm| alarm["code"].as_str()));
+    concerns.extend(codes.iter().map(|code| format!("alarm {code}")));
+
+    if concerns.is_empty() {
+        format!(
+            "healthy: {}, no alarm, no blocked producer",
+            status.body.state
+        )
+    } else {
+        format!("needs attention: {}", concerns.join(", "))
+    }
+}
