@@ -1,6 +1,7 @@
 //! Users in a running broker: their settings, the first administrator, and following the users
 //! file.
 
+mod first_admin;
 mod sharing;
 
 use crate::config::invalid;
@@ -12,9 +13,10 @@ use crate::providers;
 use crate::registry::Registry;
 use crate::reload::{Commit, Reloadable};
 use crate::users_file::UsersFile;
-use packhorse_access::{Error, ErrorKind, PasswordHash, Policy, Role, Users, shell_word};
+use first_admin::{add_first_admin, align_first_admin};
+use packhorse_access::{Error, ErrorKind, Policy, Users, shell_word};
 use packhorse_auth::{Accounts, Checker, UserStore};
-use packhorse_broker::{Mail, StoredUsers};
+use packhorse_broker::Mail;
 use packhorse_net::{Mailbox, Post};
 use packhorse_sasl::Mechanism;
 use packhorse_sql::UserTable;
@@ -276,104 +278,6 @@ pub(crate) fn follow(sharing: Arc<Sharing>, accounts: &Arc<Accounts>) -> Result<
     thread
         .map(drop)
         .map_err(|error| ExitReason::system("start the login threads", &error))
-}
-
-/// Returns the users file of a node that starts in a cluster.
-fn shared_file(settings: &Effective) -> Option<UsersFile> {
-    if settings.text("cluster.name").is_empty() {
-        return None;
-    }
-    file(settings)
-}
-
-/// Returns a hash that is the same on all nodes. A SCRAM salt is public, so it must not derive from
-/// the secret.
-fn common_hash(settings: &Effective, password: &str) -> Result<PasswordHash, Error> {
-    let cluster = settings.text("cluster.name").as_bytes();
-    let user = settings.text("auth.admin_user").as_bytes();
-    packhorse_auth::hash_password_with_salt(password, packhorse_sasl::scram::hmac(cluster, user))
-}
-
-/// Before a file is first shared, removes the random differences between administrators from the
-/// same settings.
-fn align_first_admin(accounts: &Accounts, settings: &Effective) -> Result<(), Error> {
-    let Some(file) = shared_file(settings) else {
-        return Ok(());
-    };
-    let Some(StoredUsers {
-        users,
-        revision: None,
-    }) = file.load_revision()?
-    else {
-        return Ok(());
-    };
-
-    let name = settings.text("auth.admin_user");
-    let password = settings.secret("auth.admin_password").unwrap_or_default();
-    let password = password.trim_end_matches(['\r', '\n']);
-    let user = users
-        .get(name)
-        .filter(|user| user.id != StoredUsers::FIRST_ADMIN_ID);
-    if !user
-        .and_then(|user| user.password.as_ref())
-        .is_some_and(|hash| hash.scram.matches(password))
-    {
-        return Ok(());
-    }
-
-    accounts.edit(|users| {
-        let user = users.get_mut(name)?;
-        user.password = Some(common_hash(settings, password)?);
-        user.id = 0;
-        Ok(())
-    })
-}
-
-/// Adds the administrator from the settings. An existing user is never overwritten, so that a
-/// changed password survives a restart.
-fn add_first_admin(accounts: &Accounts, settings: &Effective) -> Result<(), Error> {
-    let name = settings.text("auth.admin_user");
-    if accounts
-        .access()
-        .users()
-        .is_some_and(|users| users.has_admin() || users.get(name).is_some())
-    {
-        return Ok(());
-    }
-
-    let password = settings
-        .secret("auth.admin_password")
-        .map_err(|mistake| ErrorKind::Invalid.error(mistake.0))?;
-    if password.is_empty() {
-        return Ok(());
-    }
-
-    let added = accounts.edit(|users| {
-        let user = users.add(name, packhorse_auth::new_user_id())?;
-        // A variable that was filled from a file often keeps its line ending.
-        let password = password.trim_end_matches(['\r', '\n']);
-        if shared_file(settings).is_some() {
-            user.password = Some(common_hash(settings, password)?);
-            user.id = StoredUsers::FIRST_ADMIN_ID;
-        } else {
-            user.password = Some(packhorse_auth::hash_password(password)?);
-        }
-        user.role = Role::Admin;
-        Ok(())
-    });
-
-    // Another process of the same database may have been faster.
-    if added.is_err() && accounts.access().user(name).is_some() {
-        return Ok(());
-    }
-    added.map_err(|error| {
-        error
-            .kind
-            .error(format!("auth.admin_user and auth.admin_password: {error}"))
-    })?;
-
-    tracing::info!("audit: the first administrator {name:?} was added from the settings");
-    Ok(())
 }
 
 /// Reloads the users whenever the file or the cluster's catalog changes.
