@@ -11,7 +11,7 @@ pub(crate) const USAGE: &str = "\
 cargo xtask check [--since REVISION] [CRATE…]
 
 Checks formatting, lints and builds the workspace, and runs the tests of the crates with uncommitted changes.
-If there are none, it tests the crates that the last commit changed.
+If there are none, it tests the crates that the last commit changed. Tests that need tools or root are skipped.
 
   --since REVISION   test the crates that differ from this revision
   CRATE              test these crates instead, by name (packhorse-broker) or directory (core/broker)
@@ -49,6 +49,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     }
     let mut context = Context::new(root, metadata, Vec::new());
     context.packages = Some(packages);
+    context.include_ignored = false;
     let steps = STEPS.iter().filter(|step| steps.contains(&step.name));
     test::conclude(
         &steps

@@ -252,6 +252,8 @@ pub(crate) struct Context {
     pub(crate) sample: bool,
     /// Whether a later step needs all foreign clients.
     pub(crate) needs_clients: bool,
+    /// Whether the tests that need tools or root run too. They fail if those are missing.
+    pub(crate) include_ignored: bool,
     /// The packages whose tests run; `None` selects all.
     pub(crate) packages: Option<BTreeSet<String>>,
     /// What has run so far.
@@ -271,6 +273,7 @@ impl Context {
             installing: None,
             sample: false,
             needs_clients: false,
+            include_ignored: true,
             packages: None,
             record: Record::default(),
         }

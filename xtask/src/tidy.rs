@@ -89,7 +89,7 @@ const RULES: &[(&str, Check)] = &[
         "crates without the standard library stay so",
         sources::without_std,
     ),
-    ("no test is switched off", sources::ignored_tests),
+    ("an ignored test says what it needs", sources::ignored_tests),
     (
         "no address of a registry or of this machine",
         sources::hosts,

@@ -265,10 +265,9 @@ impl Drop for Postgres {
 #[cfg(test)]
 mod tests {
     #[test]
+    #[ignore = "needs PostgreSQL"]
     fn the_role_is_no_superuser_and_a_dropped_server_leaves_no_files() {
-        let Some(server) = super::Postgres::start() else {
-            return;
-        };
+        let server = super::Postgres::start().expect("needs PostgreSQL");
         assert_eq!(server.query_in(&server.url(), "SHOW is_superuser"), ["off"]);
         let dir = server.dir().to_owned();
         drop(server);

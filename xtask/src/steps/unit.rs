@@ -58,6 +58,10 @@ impl Suite<'_> {
         test.arg("--show-output")
             .args(&context.passed_on)
             .current_dir(&folder);
+        if context.include_ignored {
+            test.arg("--include-ignored");
+        }
+
         let unless_filtered = |filters: &'static [&'static str]| {
             if context.passed_on.is_empty() {
                 filters

@@ -49,18 +49,20 @@ pub(super) fn without_std(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
     Ok(findings)
 }
 
-/// No test is switched off: it is either right or gone.
+/// A test may be ignored only because it needs a tool or root, and it must say which.
 pub(super) fn ignored_tests(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
     let mark = concat!("#[", "ignore");
     let mut findings = Vec::new();
     for file in tree.ending(".rs") {
         for (index, line) in tree.read(file)?.lines().enumerate() {
-            if line.trim_start().starts_with(mark) {
+            if let Some(reason) = line.trim_start().strip_prefix(mark)
+                && !reason.starts_with(" = \"needs ")
+            {
                 let place = format!("{file}:{}", index + 1);
                 findings.push(Finding::new(
                     place,
                     "switches a test off",
-                    "Make it quick enough to run, or take it out.",
+                    "Name the tool that it needs, as in `ignore = \"needs PostgreSQL\"`, or let it run.",
                 ));
             }
         }

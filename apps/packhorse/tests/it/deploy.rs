@@ -29,28 +29,17 @@ fn succeed(mut command: Command) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn can_run(script: &str) -> bool {
-    let works = shell(Path::new("/"), script)
-        .output()
-        .unwrap()
-        .status
-        .success();
-    if !works {
-        assert!(
-            std::env::var_os("CI").is_none(),
-            "CI must be able to run `{script}`"
-        );
-        println!("SKIPPED: cannot run `{script}`");
-    }
-    works
+/// Fails early and clearly if this machine cannot run `script`.
+fn require(script: &str) {
+    succeed(shell(Path::new("/"), script));
 }
 
 /// Runs the guide in a temporary directory on free loopback ports. The test stands in for apt and systemd.
 #[test]
+#[ignore = "needs openssl"]
 fn the_guide_leads_to_tls_with_two_users() {
-    if !can_run("openssl version") {
-        return;
-    }
+    require("openssl version");
+
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path();
     succeed(shell(dir, "packhorse config template > packhorse.toml"));
@@ -157,10 +146,10 @@ impl Drop for Namespace {
 }
 
 #[test]
+#[ignore = "needs root and ip"]
 fn a_client_in_another_network_namespace_needs_a_login() {
-    if !can_run("unshare --net ip link add a0 type veth peer name b0") {
-        return;
-    }
+    require("unshare --net ip link add a0 type veth peer name b0");
+
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path();
     let (server, client) = (Namespace::new(dir), Namespace::new(dir));

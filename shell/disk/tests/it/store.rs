@@ -654,16 +654,16 @@ fn a_directory_of_another_version_is_refused() {
 }
 
 #[test]
+#[ignore = "needs io_uring on ext4 or XFS"]
 fn direct_and_buffered_blocks_read_back_at_once_and_after_a_restart() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut s = open(dir.path());
-    if !s.store.suits_direct_writes()
-        || s.store
-            .enable_direct_writes(&mut s.shards, |why| panic!("{why}"))
-            .is_err()
-    {
-        return println!("SKIPPED: this needs io_uring, and ext4 or XFS");
-    }
+    assert!(s.store.suits_direct_writes(), "needs ext4 or XFS");
+    let enabled = s
+        .store
+        .enable_direct_writes(&mut s.shards, |why| panic!("{why}"));
+    assert!(enabled.is_ok(), "needs io_uring");
+
     let content = |sequence: u64| {
         vec![
             sequence as u8;

@@ -70,11 +70,10 @@ fn node(server: &Postgres, name: &str) -> Location {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn pg_16_a_migration_that_stops_at_any_step_leaves_one_usable_store_and_can_be_finished() {
     let _serial = SERIAL.lock();
-    let Some(server) = Postgres::start() else {
-        return;
-    };
+    let server = Postgres::start().expect("needs PostgreSQL");
     let dir = tempfile::tempdir().unwrap();
     let (journal, postgres) = (Location::Journal(dir.path().into()), node(&server, "a"));
     serve(&journal, |store, settle| sample::write(store, settle)).unwrap();
@@ -123,11 +122,10 @@ fn pg_16_a_migration_that_stops_at_any_step_leaves_one_usable_store_and_can_be_f
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_migration_keeps_shared_bodies_and_never_overwrites_another_broker() {
     let _serial = SERIAL.lock();
-    let Some(server) = Postgres::start() else {
-        return;
-    };
+    let server = Postgres::start().expect("needs PostgreSQL");
     let dir = tempfile::tempdir().unwrap();
     let [first, second, missing] =
         ["first", "second", "missing"].map(|name| Location::Journal(dir.path().join(name)));

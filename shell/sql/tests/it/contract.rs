@@ -6,19 +6,20 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn the_store_passes_the_contract() {
     check_contract(None);
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn the_paged_store_passes_the_contract() {
     check_contract(Some(16));
 }
 
 fn check_contract(page_entries: Option<u64>) {
-    let Some(server) = Postgres::start_with(&["max_connections=300", "bytea_output=escape"]) else {
-        return;
-    };
+    let server = Postgres::start_with(&["max_connections=300", "bytea_output=escape"])
+        .expect("needs PostgreSQL");
     let (rules, failed) = (
         Mutex::new(packhorse_store::contract_tests!(list of Node).into_iter()),
         Mutex::new(Vec::new()),

@@ -5,10 +5,9 @@ use packhorse_postgres::Postgres;
 use packhorse_sql::{Connection, Fence, Lease, block_on};
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_block_is_applied_although_the_previous_writer_stopped_during_its_own() {
-    let Some(server) = Postgres::start() else {
-        return;
-    };
+    let server = Postgres::start().expect("needs PostgreSQL");
     let database = database(&server);
     let lease = Lease::acquire(&database, "a").unwrap();
     let node = block_on(async {

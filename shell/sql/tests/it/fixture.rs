@@ -61,10 +61,9 @@ fn write_fixture(server: &Postgres) {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn the_rows_of_every_released_schema_open_whole() {
-    let Some(server) = Postgres::start() else {
-        return;
-    };
+    let server = Postgres::start().expect("needs PostgreSQL");
     if std::env::var_os("PACKHORSE_WRITE_FIXTURE").is_some() {
         write_fixture(&server);
     }

@@ -8,9 +8,7 @@ use packhorse_store::Store;
 
 /// Submits batches while slow blocks commit, until one of them has called `action` on a waiting transaction.
 fn stores_each_message_once(action: &str) {
-    let Some(server) = Postgres::start() else {
-        return;
-    };
+    let server = Postgres::start().expect("needs PostgreSQL");
     let mut node = Node::open(&database(&server), "a", 1);
     node.commit(batch([create(A)]));
     server.query(&format!(
@@ -41,11 +39,13 @@ fn stores_each_message_once(action: &str) {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_block_continues_the_transaction_that_has_its_first_messages() {
     stores_each_message_once("abs");
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_block_is_sent_whole_if_that_transaction_was_lost() {
     stores_each_message_once("pg_terminate_backend");
 }

@@ -34,10 +34,9 @@ fn start(server: &Postgres) -> (Node, Vec<u64>) {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_start_reads_only_the_messages_without_a_valid_summary() {
-    let Some(server) = Postgres::start() else {
-        return;
-    };
+    let server = Postgres::start().expect("needs PostgreSQL");
     let all_but =
         |gone: &[u64]| Vec::from_iter((0..MESSAGES).filter(|sequence| !gone.contains(sequence)));
     let acknowledge = |sequence| Op::Acknowledge {

@@ -37,10 +37,9 @@ fn counts<const N: usize>(server: &Postgres, tables: [&str; N]) -> [u64; N] {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn rows_show_moving_and_prepared_messages_and_damage_is_detected() {
-    let Some(server) = Postgres::start() else {
-        return;
-    };
+    let server = Postgres::start().expect("needs PostgreSQL");
     let mut node = Node::open(&database(&server), "a", 1);
     sample::write(&mut node.shards[0], || node.store.settle().unwrap());
     let special =
@@ -97,10 +96,9 @@ fn rows_show_moving_and_prepared_messages_and_damage_is_detected() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_shared_body_goes_with_its_last_message_and_deleted_queues_are_swept() {
-    let Some(server) = Postgres::start() else {
-        return;
-    };
+    let server = Postgres::start().expect("needs PostgreSQL");
     let mut node = Node::open(&database(&server), "a", 1);
     node.commit(batch([create(A), create(B)]));
     node.commit(fill(&[A, B], 0..11_000));
@@ -154,11 +152,10 @@ pub(crate) fn rows_read(server: &Postgres) -> u64 {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn pg_14_a_held_snapshot_raises_an_alarm_and_blocks_do_not_scan_its_dead_rows() {
     const BLOCKS: u64 = 200;
-    let Some(server) = Postgres::start() else {
-        return;
-    };
+    let server = Postgres::start().expect("needs PostgreSQL");
     let mut options = OpenOptions::new(1);
     options.vacuum_alarm_after = Duration::from_secs(1);
     let mut node = Node::open_with(&database(&server), "a", options);
@@ -226,11 +223,10 @@ fn pg_14_a_held_snapshot_raises_an_alarm_and_blocks_do_not_scan_its_dead_rows() 
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_block_in_steps_has_the_effect_of_a_single_statement() {
     const COUNT: u64 = 9000;
-    let Some(server) = Postgres::start() else {
-        return;
-    };
+    let server = Postgres::start().expect("needs PostgreSQL");
     let mut options = OpenOptions::new(1);
     options.page_entries = Some(1024);
     let mut node = Node::open_with(&database(&server), "a", options.clone());

@@ -8,10 +8,9 @@ use packhorse_store::contract::StoreUnderTest;
 use std::time::Duration;
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn the_time_that_a_block_waits_for_the_database_counts_for_the_next_holder() {
-    let Some(server) = Postgres::start() else {
-        return;
-    };
+    let server = Postgres::start().expect("needs PostgreSQL");
     let mut node = Node::open(&database(&server), "a", 1);
     let outage_ends_ms = node.shards[0].started_at_ms() + 1_000;
     server.stop();

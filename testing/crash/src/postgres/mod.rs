@@ -19,9 +19,7 @@ thread_local! {
 /// Runs scenarios that were written for the journal, with PostgreSQL as the store of each
 /// [`Bench`](crate::transact::Bench). They must use one bench at a time.
 pub fn run_scenarios(scenarios: &[fn()]) {
-    let Some(server) = Postgres::start() else {
-        return;
-    };
+    let server = Postgres::start().expect("needs PostgreSQL");
     SERVER.set(Some(Rc::new(server)));
     scenarios.iter().for_each(|scenario| scenario());
     SERVER.take();

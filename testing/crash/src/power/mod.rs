@@ -179,23 +179,6 @@ impl Layer {
         })
     }
 
-    /// Like [`Layer::mount`], for tests. If mounting is not possible, prints `SKIPPED` and returns `None`, or panics in
-    /// CI.
-    pub fn or_skip(at: &Path, options: Options) -> Option<Layer> {
-        match Layer::mount(at, options) {
-            Ok(layer) => Some(layer),
-            Err(why) => {
-                let ci = std::env::var_os("CI").is_some_and(|ci| ci == "true");
-                assert!(
-                    !ci,
-                    "power cannot be cut: {why}; CI runs as root and with /dev/fuse"
-                );
-                println!("SKIPPED: power cannot be cut: {why}; run as root, with /dev/fuse");
-                None
-            }
-        }
-    }
-
     /// Checks that a layer can be mounted, by mounting one.
     ///
     /// # Errors

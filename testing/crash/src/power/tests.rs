@@ -14,8 +14,8 @@ const QUICK: Options = Options {
     bytes: 64 << 20,
 };
 
-fn layer(dir: &tempfile::TempDir) -> Option<Layer> {
-    Layer::or_skip(&dir.path().join("disk"), QUICK)
+fn layer(dir: &tempfile::TempDir) -> Layer {
+    Layer::mount(&dir.path().join("disk"), QUICK).expect("needs root and FUSE")
 }
 
 fn create(path: &Path) -> File {
@@ -41,9 +41,10 @@ fn names(path: &Path) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn the_layer_supports_the_file_operations_of_the_broker() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(layer) = layer(&dir) else { return };
+    let layer = layer(&dir);
     let folder = layer.path().join("data/journal");
     fs::create_dir_all(&folder).unwrap();
     let path = folder.join("1.seg");
@@ -96,9 +97,10 @@ fn the_layer_supports_the_file_operations_of_the_broker() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn synced_data_survives_each_cut_and_unsynced_data_may_be_lost() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(mut layer) = layer(&dir) else { return };
+    let mut layer = layer(&dir);
     let path = layer.path().join("kept");
     let file = create(&path);
     file.write_all_at(&[1; 8192], 0).unwrap();
@@ -158,9 +160,10 @@ fn synced_data_survives_each_cut_and_unsynced_data_may_be_lost() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn only_an_unsynced_rename_may_be_undone() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(mut layer) = layer(&dir) else { return };
+    let mut layer = layer(&dir);
     let [a, b] = ["a", "b"].map(|name| layer.path().join(name));
     for folder in [&a, &b] {
         fs::create_dir(folder).unwrap();
@@ -200,9 +203,10 @@ fn only_an_unsynced_rename_may_be_undone() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_frozen_layer_neither_applies_nor_answers_requests() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(mut layer) = layer(&dir) else { return };
+    let mut layer = layer(&dir);
     let path = layer.path().join("file");
     // The file holds the last confirmed write, or the next one if its sync took effect without a reply.
     for (moment, side, more) in [
@@ -249,10 +253,11 @@ fn a_frozen_layer_neither_applies_nor_answers_requests() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_failing_sync_returns_eio_and_leaves_its_pages_dirty_or_drops_them() {
     for pages in [Pages::Dirty, Pages::Dropped] {
         let dir = tempfile::tempdir().unwrap();
-        let Some(layer) = layer(&dir) else { return };
+        let layer = layer(&dir);
         let path = layer.path().join("journal-1");
         let file = create(&path);
         file.write_all_at(&[1; 65536], 0).unwrap();
@@ -286,9 +291,10 @@ fn a_failing_sync_returns_eio_and_leaves_its_pages_dirty_or_drops_them() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_failing_write_writes_nothing_until_it_is_healed() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(layer) = layer(&dir) else { return };
+    let layer = layer(&dir);
     let [broken, other] = ["ckpt.A", "other"].map(|name| layer.path().join(name));
     let file = create(&broken);
     layer.fail(Fault {
@@ -312,9 +318,10 @@ fn a_failing_write_writes_nothing_until_it_is_healed() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn directory_syncs_and_directory_changes_may_fail() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(mut layer) = layer(&dir) else { return };
+    let mut layer = layer(&dir);
     let folder = layer.path().join("journal");
     fs::create_dir(&folder).unwrap();
     sync_folder(layer.path());

@@ -80,6 +80,7 @@ fn a_crash_dead_letters_nothing_in_another_queue() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_crash_dead_letters_nothing_in_another_queue_on_postgres() {
     packhorse_crash::postgres::run_scenarios(&[crash_beside_a_healthy_message]);
 }
@@ -109,6 +110,7 @@ fn shutdown_is_bounded_when_the_disk_hangs() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_message_whose_delivery_panics_is_dead_lettered_on_postgres() {
     packhorse_crash::postgres::run_scenarios(&[|| {
         let dir = tempfile::tempdir().unwrap();

@@ -483,6 +483,7 @@ fn fs_45_a_branch_over_fifty_queues_is_all_or_nothing_at_each_write() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn the_scenarios_pass_on_postgres() {
     packhorse_crash::postgres::run_scenarios(&[
         fs_26_killed_before_the_prepare_is_durable,
@@ -496,6 +497,7 @@ fn the_scenarios_pass_on_postgres() {
 /// Run by `cargo xtask test postgres`.
 mod long {
     #[test]
+    #[ignore = "needs PostgreSQL"]
     fn the_scenarios_pass_on_postgres() {
         packhorse_crash::postgres::run_scenarios(&[
             super::fs_44_killed_around_a_one_phase_commit_before_its_answer,

@@ -209,6 +209,7 @@ fn fs_40_a_suspended_branch_is_resumed_anywhere_or_ends_with_its_connection() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn the_scenarios_pass_on_postgres() {
     packhorse_crash::postgres::run_scenarios(&[
         fs_34_acknowledging_what_another_branch_holds_poisons_the_branch,

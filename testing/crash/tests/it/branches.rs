@@ -532,6 +532,7 @@ fn t12_a_branch_is_atomic_under_any_failure_at_any_step() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn the_scenarios_pass_on_postgres() {
     packhorse_crash::postgres::run_scenarios(&[
         fs_23_killed_when_prepared_then_committed,
@@ -549,6 +550,7 @@ fn the_scenarios_pass_on_postgres() {
 /// Run by `cargo xtask test postgres`.
 mod long {
     #[test]
+    #[ignore = "needs PostgreSQL"]
     fn the_scenarios_pass_on_postgres() {
         packhorse_crash::postgres::run_scenarios(&[
             super::fs_25_prepared_for_longer_than_any_timeout,

@@ -85,6 +85,7 @@ fn send_until_full(broker: &Broker, size: usize, filler: Option<&Path>) -> Produ
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_disk_allows_drain_purge_delete_decisions_and_restarts_for_ten_cycles() {
     flush_paths().iter().for_each(|path| fill_and_empty(path));
 }
@@ -94,14 +95,7 @@ fn fill_and_empty(flush_path: &str) {
     let data = dir.path().join("data");
     let given = std::env::var_os("PACKHORSE_SMALL_DISK")
         .map(|disk| std::os::unix::fs::symlink(disk, &data).unwrap());
-    let tmpfs = if given.is_some() {
-        None
-    } else {
-        SmallDisk::new(&data, 32)
-    };
-    if given.is_none() && tmpfs.is_none() {
-        return;
-    }
+    let _tmpfs = given.is_none().then(|| SmallDisk::new(&data, 32));
     let filler = data.join("filler");
     let mut bench = Bench::new(dir.path(), &["--set", flush_path]);
     for cycle in 0..10 {

@@ -41,17 +41,17 @@ struct Running {
 }
 
 impl Stage {
-    /// Returns `None` if a layer cannot be mounted.
-    fn new() -> Option<Stage> {
+    fn new() -> Stage {
         let dir = tempfile::tempdir().unwrap();
-        let layer = Layer::or_skip(&dir.path().join("disk"), Options::default())?;
+        let layer = Layer::mount(&dir.path().join("disk"), Options::default())
+            .expect("needs root and FUSE");
         let producers = vec![
             Producer::new(1, "orders", 500, 200),
             Producer::new(2, "orders", 500, 2_000),
             Producer::new(3, "orders", 3, 1_200_000),
         ];
         let consumer = Consumer::new("orders", 300);
-        Some(Stage {
+        Stage {
             dir,
             layer,
             producers,
@@ -59,7 +59,7 @@ impl Stage {
             confirmed: Arc::default(),
             orderly: Vec::new(),
             flush_path: "data.io=threads",
-        })
+        }
     }
 
     /// Returns the broker's command. Small segments and frequent checkpoints make it create, recycle and write many
@@ -223,12 +223,11 @@ impl Stage {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn power_cuts_under_load_lose_nothing_that_was_confirmed() {
     const LIVES: usize = 12;
     let (mut random, seed) = Random::from_environment(0x706f_7765);
-    let Some(mut stage) = Stage::new() else {
-        return;
-    };
+    let mut stage = Stage::new();
     println!("PACKHORSE_CRASH_SEED={seed}");
     let mut cuts = Cuts::default();
     let mut came = 0;
@@ -277,22 +276,19 @@ fn cut_start(stage: &mut Stage, random: &mut Random, n: u32) -> bool {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn power_cuts_at_each_step_of_a_start_leave_a_store_that_starts() {
     let (mut random, seed) = Random::from_environment(0x7374_6172);
     println!("PACKHORSE_CRASH_SEED={seed}");
     let mut came = 0;
     // Cut the power while a new store is being created. Nothing was confirmed, and the next start must create it.
     for n in 0..16 {
-        let Some(mut stage) = Stage::new() else {
-            return;
-        };
+        let mut stage = Stage::new();
         came += u32::from(cut_start(&mut stage, &mut random, n / 2));
         stage.start();
     }
     // Then cut the power during starts on a store that holds messages.
-    let Some(mut stage) = Stage::new() else {
-        return;
-    };
+    let mut stage = Stage::new();
     stage.live_and_lose();
     for n in 0..24 {
         came += u32::from(cut_start(&mut stage, &mut random, n / 4));
@@ -303,10 +299,9 @@ fn power_cuts_at_each_step_of_a_start_leave_a_store_that_starts() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_power_cut_right_after_a_graceful_shutdown_loses_nothing() {
-    let Some(mut stage) = Stage::new() else {
-        return;
-    };
+    let mut stage = Stage::new();
     for life in 0..3 {
         let broker = stage.start();
         let running = stage.run(&broker);
@@ -374,10 +369,9 @@ fn fault(op: Faulty, path: &str, times: u64, pages: Pages) -> Fault {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn after_a_failed_flush_nothing_is_confirmed_that_the_medium_does_not_have() {
-    let Some(mut stage) = Stage::new() else {
-        return;
-    };
+    let mut stage = Stage::new();
     // A sync that fails only once would succeed if retried, as on real systems.
     for times in [1, u64::MAX, 1, u64::MAX] {
         for pages in [Pages::Dirty, Pages::Dropped] {
@@ -389,10 +383,12 @@ fn after_a_failed_flush_nothing_is_confirmed_that_the_medium_does_not_have() {
 }
 
 #[test]
+#[ignore = "needs root, FUSE and io_uring"]
 fn small_direct_writes_survive_power_cuts_and_failures() {
-    let (Some(mut stage), &[io_uring, _]) = (Stage::new(), flush_paths()) else {
-        return println!("SKIPPED: this needs FUSE and io_uring");
+    let &[io_uring, _] = flush_paths() else {
+        panic!("needs io_uring");
     };
+    let mut stage = Stage::new();
     stage.producers = vec![
         Producer::new(1, "orders", 10, 200),
         Producer::new(2, "orders", 10, 2_000),
@@ -415,10 +411,9 @@ fn small_direct_writes_survive_power_cuts_and_failures() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_start_after_a_failed_flush_does_not_trust_the_page_cache() {
-    let Some(mut stage) = Stage::new() else {
-        return;
-    };
+    let mut stage = Stage::new();
     for (times, pages) in [
         (u64::MAX, Pages::Dropped),
         (1, Pages::Dropped),
@@ -432,10 +427,9 @@ fn a_start_after_a_failed_flush_does_not_trust_the_page_cache() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn any_disk_error_stops_the_broker_and_a_restart_recovers_everything() {
-    let Some(mut stage) = Stage::new() else {
-        return;
-    };
+    let mut stage = Stage::new();
     for (op, path) in [
         (Faulty::Write, "journal/"),
         (Faulty::Sync, "ckpt."),
@@ -461,10 +455,9 @@ fn any_disk_error_stops_the_broker_and_a_restart_recovers_everything() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_start_on_a_failing_disk_exits_with_70_and_changes_nothing() {
-    let Some(mut stage) = Stage::new() else {
-        return;
-    };
+    let mut stage = Stage::new();
     fail_under_load(
         &mut stage,
         fault(Faulty::Sync, "journal/", u64::MAX, Pages::Dropped),

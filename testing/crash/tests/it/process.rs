@@ -127,12 +127,11 @@ fn a_peer_cannot_forge_a_log_line() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_disk_under_the_log_and_the_ready_file_prevents_neither_start_nor_stop() {
     let dir = tempfile::tempdir().unwrap();
     let run = dir.path().join("run");
-    let Some(_disk) = SmallDisk::new(&run, 1) else {
-        return;
-    };
+    let _disk = SmallDisk::new(&run, 1);
     fs::write(run.join("filler"), vec![0; 2 << 20]).unwrap_err();
     // `--set` overrides the harness's ready file, so the harness gets an empty one.
     fs::write(dir.path().join("ready.json"), "{}").unwrap();

@@ -14,33 +14,19 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 pub(crate) struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// Mounts the tmpfs. If that is not permitted, prints `SKIPPED` and returns `None`, or panics in CI, as for any
-    /// missing prerequisite.
-    pub(crate) fn new(at: &Path, mib: u32) -> Option<SmallDisk> {
+    /// Mounts the tmpfs.
+    pub(crate) fn new(at: &Path, mib: u32) -> SmallDisk {
         std::fs::create_dir_all(at).unwrap();
         let size = std::ffi::CString::new(format!("size={mib}m")).unwrap();
-        match mount(
+        mount(
             "tmpfs",
             at,
             "tmpfs",
             MountFlags::empty(),
             Some(size.as_c_str()),
-        ) {
-            Ok(()) => Some(SmallDisk(at.into())),
-            Err(e) => {
-                let ci = std::env::var_os("CI").is_some_and(|ci| ci == "true");
-                assert!(
-                    !ci,
-                    "no file system can be mounted on {} ({e}); CI runs as root",
-                    at.display()
-                );
-                println!(
-                    "SKIPPED: no file system can be mounted on {} ({e}); run as root",
-                    at.display()
-                );
-                None
-            }
-        }
+        )
+        .expect("mounting a file system needs root");
+        SmallDisk(at.into())
     }
 }
 
@@ -137,12 +123,11 @@ fn a_write_that_fails_under_load_ends_the_process_with_70_and_one_sentence() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_disk_pauses_confirms_until_space_is_freed() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
-    let Some(_disk) = SmallDisk::new(&data, 32) else {
-        return;
-    };
+    let _disk = SmallDisk::new(&data, 32);
     let filler = data.join("filler");
     std::fs::write(&filler, vec![1; 16 << 20]).unwrap();
     let flags = ["--set", "data.segment_bytes=1048576"];
@@ -191,12 +176,11 @@ fn a_full_disk_pauses_confirms_until_space_is_freed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_start_on_a_full_disk_exits_with_70_and_states_the_space_needed() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
-    let Some(_disk) = SmallDisk::new(&data, 2) else {
-        return;
-    };
+    let _disk = SmallDisk::new(&data, 2);
     let ended = Broker::from_command(dir.path(), serve(dir.path(), &[]))
         .err()
         .expect("2 MiB are no room for a segment");

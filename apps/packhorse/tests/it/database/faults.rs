@@ -26,8 +26,9 @@ fn assert_nothing_is_left(site: &Site) {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn pg_13_a_kill_during_a_large_message_leaves_all_of_it_or_nothing() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let (mut broker, bytes) = (site.start(), size(4 << 20, (1 << 30) - 1024));
     let halfway = format!("NEW.start > {}", bytes / 2);
     for (table, condition, commits) in [
@@ -84,8 +85,9 @@ async fn send_in_transaction(address: String, count: u64) -> packhorse_client::R
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn pg_13_a_kill_during_a_large_commit_leaves_all_of_it_or_nothing() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let (mut broker, count) = (site.start(), size(1200, 100_000));
     for (table, commits) in [("work", true), ("ref", false), ("ref", true)] {
         let pause_at = if commits {
@@ -138,23 +140,19 @@ impl Drop for Mount {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL and root"]
 fn pg_14_confirms_wait_while_a_snapshot_has_filled_the_disk_and_then_resume() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let disk = Mount(site.server.dir().join("small"));
     std::fs::create_dir(&disk.0).unwrap();
-    if let Err(error) = mount(
+    mount(
         "tmpfs",
         &disk.0,
         "tmpfs",
         MountFlags::empty(),
         Some(c"size=2m"),
-    ) {
-        assert!(
-            std::env::var_os("CI").is_none_or(|ci| ci != "true"),
-            "CI must be able to mount: {error}"
-        );
-        return println!("SKIPPED: cannot mount a small file system ({error}); run as root");
-    }
+    )
+    .expect("mounting a file system needs root");
     std::os::unix::fs::chown(
         &disk.0,
         Some(site.server.dir().metadata().unwrap().uid()),

@@ -6,8 +6,9 @@ use super::Site;
 const VERSION_7: &str = include_str!("../../fixtures/database-7.sql");
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_dump_of_schema_version_7_opens_whole() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let dump = site.server.write("dump.sql", VERSION_7);
     let mut restore = site.server.command("psql");
     let restored = restore

@@ -41,8 +41,9 @@ fn assert_refused(serve: Command, state: &str) {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn pg_16_a_killed_migration_never_leaves_two_usable_stores_and_running_it_again_completes_it() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let [there, back] = code_blocks(GUIDE, "sh")[..] else {
         panic!("the guide has two commands")
     };
@@ -130,8 +131,9 @@ fn pg_16_a_killed_migration_never_leaves_two_usable_stores_and_running_it_again_
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn pg_16_an_upgrade_that_is_killed_at_each_step_can_be_completed() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let upgrade = code_blocks(SCHEMA, "sh")[0];
     site.server.query(concat!(
         "SET ROLE packhorse;",

@@ -27,11 +27,11 @@ struct Site {
 }
 
 impl Site {
-    fn new() -> Option<Site> {
-        Some(Site {
-            server: Postgres::start()?,
+    fn new() -> Site {
+        Site {
+            server: Postgres::start().expect("needs PostgreSQL"),
             dir: tempfile::tempdir().unwrap(),
-        })
+        }
     }
 
     /// Returns `serve` without a store and an HTTP address. The lease is long enough for any slow machine; see
@@ -214,8 +214,9 @@ fn code_blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn backup_points_to_pg_dump() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let (broker, target) = (site.start(), site.dir.path().join("backup"));
     let (code, said) =
         crate::common::refused(broker.command(&["backup", target.to_str().unwrap()]));

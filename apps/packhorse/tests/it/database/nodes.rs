@@ -54,8 +54,9 @@ fn receive(broker: &Broker, topic: &str, name: &str, count: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn the_outbox_and_publishers_reach_the_stored_subscriptions_of_a_node_that_has_not_answered() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     stop(start(&site, "a"));
     let b = start(&site, "b");
     b.done(&["subscription", "create", "s", "--topic", "prices"]);
@@ -79,8 +80,9 @@ fn the_outbox_and_publishers_reach_the_stored_subscriptions_of_a_node_that_has_n
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_plain_name_in_the_outbox_means_the_topic_of_another_node() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let (a, b) = (start(&site, "a"), start(&site, "b"));
     b.done(&["subscription", "create", "s", "--topic", "prices"]);
     b.done(&["topic", "create", "both"]);
@@ -94,8 +96,9 @@ fn a_plain_name_in_the_outbox_means_the_topic_of_another_node() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn topic_messages_between_nodes_survive_a_migration_that_renames_the_cluster() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let journal_node = |node: &str, more: &[&str]| {
         let dir = site.dir.path().join(node);
         std::fs::create_dir(&dir).unwrap();
@@ -142,8 +145,9 @@ fn topic_messages_between_nodes_survive_a_migration_that_renames_the_cluster() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn nodes_that_never_run_together_share_their_definitions_through_the_database() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let a = start(&site, "a");
     a.done(&["queue", "create", "orders", "--max-deliveries", "2"]);
     a.done(&["subscription", "create", "s", "--topic", "prices"]);
@@ -169,8 +173,9 @@ fn nodes_that_never_run_together_share_their_definitions_through_the_database() 
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_removed_node_hands_over_its_messages_subscriptions_and_the_outbox() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let (a, b) = (start(&site, "a"), start(&site, "b"));
     until("the connection", || {
         b.done(&["cluster", "status"]).contains(" up ")
@@ -187,8 +192,9 @@ fn a_removed_node_hands_over_its_messages_subscriptions_and_the_outbox() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_migrated_broker_stays_out_while_its_definitions_conflict() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let readiness = |node: &Broker| {
         crate::common::get(&format!("http://{}", node.http()), "/readyz")["code"].clone()
     };

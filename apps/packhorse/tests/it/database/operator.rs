@@ -11,8 +11,9 @@ fn offline(site: &Site, words: &[&str]) -> Command {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn the_console_shows_the_alarm_and_local_branches_while_the_database_is_down() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let broker = site.start();
     broker.done(&["send", "q", "text", "--count", "2"]);
     broker.done(&["tx", "prepare", "7:01:01", "--receive", "q"]);
@@ -53,8 +54,9 @@ fn the_console_shows_the_alarm_and_local_branches_while_the_database_is_down() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn an_adopted_node_raises_an_alarm_until_it_returns() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let lost = site.start();
     lost.done(&["send", "orders", "x", "--count", "3"]);
     lost.kill();
@@ -94,8 +96,9 @@ fn an_adopted_node_raises_an_alarm_until_it_returns() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_rewind_is_accepted_over_a_stale_lease_but_not_over_a_live_one() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let broker = site.start();
     let (code, error) = refused(offline(&site, &["store", "accept-rewind"]));
     assert!(
@@ -123,8 +126,9 @@ fn a_rewind_is_accepted_over_a_stale_lease_but_not_over_a_live_one() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_database_that_was_loaded_from_a_dump_runs_no_bridge() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let peer_dir = tempfile::tempdir().unwrap();
     let peer = crate::common::Broker::start(peer_dir.path(), &[]);
     let original = site.start();

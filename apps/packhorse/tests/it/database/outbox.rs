@@ -14,8 +14,9 @@ fn send(site: &Site, address: &str, count: u64) {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn pg_15_each_committed_row_is_enqueued_once_despite_reversed_commits_rollbacks_and_kills() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let mut broker = site.start();
     let [slow, rolled_back, fast] = ["slow", "never", "fast"]
         .map(|text| site.begin(&format!("SELECT packhorse.send('q', '{text}')")));
@@ -57,8 +58,9 @@ fn pg_15_each_committed_row_is_enqueued_once_despite_reversed_commits_rollbacks_
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_rule_copies_each_row_once_despite_a_kill() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let mut broker = site.start();
     for (queue, copy, commits) in [("q", "q-copy", true), ("r", "r-copy", false)] {
         broker.done(&["forward", "create", queue, "--from", queue, "--to", copy]);
@@ -81,8 +83,9 @@ fn a_rule_copies_each_row_once_despite_a_kill() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn the_outbox_guide_works_and_bad_sends_are_refused() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let (broker, server) = (site.start(), &site.server);
     let [grant, order, retry] =
         code_blocks(include_str!("../../../../../docs/guides/outbox.md"), "sql")[..]

@@ -16,10 +16,9 @@ fn at_holder(site: &Patroni, machine: usize, command: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL, Patroni and etcd"]
 fn messages_survive_the_loss_of_a_machine_and_then_of_the_site() {
-    let Some(mut site) = Patroni::start(BIN.as_ref()) else {
-        return;
-    };
+    let mut site = Patroni::start(BIN.as_ref()).expect("needs PostgreSQL, Patroni and etcd");
     let leader = site.await_leader();
     site.spawn(leader, "Start Packhorse");
     at_holder(&site, 0, "send first saddle");

@@ -66,8 +66,9 @@ fn assert_waits_again(site: &Site, sender: &mut Child) {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_commit_that_is_woken_by_emptying_the_setting_is_not_confirmed() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let (replica, broker) = start_replicated(&site);
     replica.stop();
     let mut sender = blocked_send(&site, &broker);
@@ -92,8 +93,9 @@ fn a_commit_that_is_woken_by_emptying_the_setting_is_not_confirmed() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_commit_is_not_confirmed_if_the_setting_was_empty_only_while_nobody_looked() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let (_replica, broker) = start_replicated(&site);
     site.server.set(NAMES, "absent");
     site.server
@@ -115,9 +117,10 @@ fn a_commit_is_not_confirmed_if_the_setting_was_empty_only_while_nobody_looked()
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn without_visible_positions_a_commit_is_not_confirmed_until_the_checkpointer_has_applied_the_setting()
  {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let (replica, broker) = start_replicated(&site);
     // The role can see the position of a replica only through its slot.
     replica.set("primary_slot_name", "");

@@ -35,12 +35,11 @@ fn commit_at_once(broker: &Broker, count: u64) {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL and PgBouncer"]
 fn a_large_commit_and_its_purge_use_small_statements_behind_a_pooler() {
     const COUNT: u64 = 20_000;
-    let Some(site) = Site::new() else { return };
-    let Some(pooler) = site.server.pgbouncer() else {
-        return;
-    };
+    let site = Site::new();
+    let pooler = site.server.pgbouncer().expect("needs PgBouncer");
     site.server
         .query("ALTER ROLE packhorse SET statement_timeout = '300ms'");
     site.server
@@ -56,8 +55,9 @@ fn a_large_commit_and_its_purge_use_small_statements_behind_a_pooler() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn the_outbox_rows_of_a_refused_address_are_marked_in_small_statements() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let _broker = site.start();
     site.server.query(COUNT_ROWS);
     site.server.query(
@@ -75,8 +75,9 @@ fn the_outbox_rows_of_a_refused_address_are_marked_in_small_statements() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn the_time_limits_of_the_role_do_not_stop_a_commit_and_a_waiting_broker_is_not_ready() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     for limit in [
         "statement_timeout",
         "lock_timeout",
@@ -108,8 +109,9 @@ fn the_time_limits_of_the_role_do_not_stop_a_commit_and_a_waiting_broker_is_not_
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_warning_of_the_server_raises_an_alarm_and_writes_go_on() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let broker = site.start();
     site.server.query(
         "CREATE FUNCTION public.warn() RETURNS trigger LANGUAGE plpgsql
@@ -130,8 +132,9 @@ fn a_warning_of_the_server_raises_an_alarm_and_writes_go_on() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn the_url_file_is_read_for_each_connection() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let link = site.dir.path().join("url");
     let publish = |password: &str| {
         let (file, staged) = (
@@ -157,8 +160,9 @@ fn the_url_file_is_read_for_each_connection() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL and root"]
 fn the_connect_timeout_applies_to_each_address_of_a_host_name() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let hosts = site.dir.path().join("hosts");
     std::fs::write(&hosts, "127.0.0.1 db.test\n127.0.0.2 db.test\n").unwrap();
     let with_hosts = |words: &[&str]| {
@@ -174,16 +178,9 @@ fn the_connect_timeout_applies_to_each_address_of_a_host_name() {
             .args(words);
         command
     };
-    if !with_hosts(&["true"])
-        .status()
-        .is_ok_and(|status| status.success())
-    {
-        assert!(
-            std::env::var_os("CI").is_none_or(|ci| ci != "true"),
-            "CI must be able to mount"
-        );
-        return println!("SKIPPED: cannot give a process its own /etc/hosts; run as root");
-    }
+    let probe = with_hosts(&["true"]).status().expect("needs unshare");
+    assert!(probe.success(), "a private /etc/hosts needs root");
+
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let (port, target) = (silent.local_addr().unwrap().port(), site.server.port());
     let working = TcpListener::bind(("127.0.0.2", port)).unwrap();
@@ -210,8 +207,9 @@ fn the_connect_timeout_applies_to_each_address_of_a_host_name() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn fsync_off_needs_an_explicit_setting_and_external_replication() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     site.server.set("fsync", "off");
     let (plain, external) = (site.server.url(), "store.replication=external");
     let allowing = format!("{plain}?allow_fsync_off=true");

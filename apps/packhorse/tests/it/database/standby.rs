@@ -56,8 +56,9 @@ impl Drop for Standby {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_standby_takes_over_with_the_rules_and_the_certificate_that_it_has_reloaded() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let (config, amqps) = (site.dir.path().join("packhorse.toml"), ReservedPort::any());
     let configure = |max_messages: u32| {
         let authority = Authority::new(site.dir.path());
@@ -98,8 +99,9 @@ fn a_standby_takes_over_with_the_rules_and_the_certificate_that_it_has_reloaded(
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_standby_without_its_database_is_not_ready_and_raises_an_alarm() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let (_holder, proxy) = (site.start(), site.server.proxy());
     let mut serve = site.command(&["--store", &proxy.url()]);
     serve.env("PGCONNECT_TIMEOUT", "10");
@@ -120,8 +122,9 @@ fn a_standby_without_its_database_is_not_ready_and_raises_an_alarm() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_standby_removes_a_ready_file_whose_process_id_is_now_its_own() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let (_holder, file) = (site.start(), site.dir.path().join("stale.json"));
     let serve = site.command(&[
         "--store",
@@ -143,8 +146,9 @@ fn a_standby_removes_a_ready_file_whose_process_id_is_now_its_own() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_drain_is_in_the_database_when_the_command_returns() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let broker = site.start();
     // The delay is longer than it takes to look.
     site.server.query(
@@ -166,8 +170,9 @@ fn a_drain_is_in_the_database_when_the_command_returns() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn status_metrics_and_console_show_standbys_replicas_and_the_outbox() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let (holder, replica) = (site.start(), site.server.replica());
     let url = format!("http://{}", holder.http());
     let shows = |line: &str| {

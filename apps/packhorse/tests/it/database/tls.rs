@@ -5,8 +5,8 @@ use crate::common::{packhorse, refused};
 use std::process::Command;
 
 /// Runs a script in the site's directory, and has the server use its `server.crt` and `server.key`.
-fn site_with_certificate(script: &str) -> Option<Site> {
-    let site = packhorse_postgres::find("openssl").and_then(|_| Site::new())?;
+fn site_with_certificate(script: &str) -> Site {
+    let site = Site::new();
     let key = "key='-nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256'";
     let output = Command::new("sh")
         .arg("-ec")
@@ -22,7 +22,7 @@ fn site_with_certificate(script: &str) -> Option<Site> {
         );
     }
     site.server.set("ssl", "on");
-    Some(site)
+    site
 }
 
 const VERSION_1: &str = "
@@ -41,10 +41,9 @@ const REVOKED: &str = r"
     $ca -gencrl -out empty.crl; $ca -revoke server.crt; $ca -gencrl -out lists/revoked.crl; openssl rehash lists";
 
 #[test]
+#[ignore = "needs PostgreSQL and openssl"]
 fn prefer_uses_tls_with_a_version_1_certificate_or_says_why_not() {
-    let Some(site) = site_with_certificate(VERSION_1) else {
-        return;
-    };
+    let site = site_with_certificate(VERSION_1);
     let encrypted = "SELECT DISTINCT ssl FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE usename = 'packhorse' \
                      AND state IS NOT NULL";
     for version in ["TLSv1.2", "TLSv1.3"] {
@@ -67,10 +66,9 @@ fn prefer_uses_tls_with_a_version_1_certificate_or_says_why_not() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL and openssl"]
 fn the_certificate_is_checked_as_the_url_and_the_variables_say() {
-    let Some(site) = site_with_certificate(REVOKED) else {
-        return;
-    };
+    let site = site_with_certificate(REVOKED);
     let (url, root) = (site.server.url(), ("PGSSLROOTCERT", "root.crt"));
     let (verified, jdbc) = (
         format!("{url}?sslmode=verify-full"),

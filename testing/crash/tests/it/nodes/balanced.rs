@@ -31,9 +31,8 @@ fn clients_use_any_node_of_a_journal_cluster_through_faults() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn clients_use_any_node_of_a_postgres_cluster_through_faults() {
-    let Some(server) = Postgres::start() else {
-        return;
-    };
+    let server = Postgres::start().expect("needs PostgreSQL");
     campaign(Some(&server));
 }

@@ -47,8 +47,9 @@ fn retry(at: &Process, mut request: impl FnMut() -> i32) -> i32 {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn pg_11_a_node_that_dies_with_moving_messages_is_adopted_and_handed_back() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let (mut a, b) = (
         site.process("a")
             .set("store.adopt_after_ms=0")
@@ -85,8 +86,9 @@ fn pg_11_a_node_that_dies_with_moving_messages_is_adopted_and_handed_back() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn pg_12_branches_are_decidable_at_any_survivor_after_their_node_and_its_adopter_die() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let [mut a, c] = ["a", "c"].map(|node| {
         site.process(node)
             .set("store.adopt_after_ms=0")
@@ -160,8 +162,9 @@ fn pg_12_branches_are_decidable_at_any_survivor_after_their_node_and_its_adopter
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_node_answers_for_the_commits_of_another_and_takes_its_outbox_when_it_drains() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let [a, b] = ["a", "b"].map(|node| site.process(node).started_as("ready"));
     let standby = site.process("a").started_as("standby");
     assert_eq!(

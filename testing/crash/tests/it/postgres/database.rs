@@ -53,12 +53,11 @@ pub(super) fn outage(site: &Site, url: &str, seconds: u64) -> bool {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL and PgBouncer"]
 fn pg_06_clients_stay_through_a_short_outage_behind_pgbouncer() {
     for _ in 0..3 {
-        let Some(site) = Site::new() else { return };
-        let Some(pooler) = site.server.pgbouncer() else {
-            return;
-        };
+        let site = Site::new();
+        let pooler = site.server.pgbouncer().expect("needs PgBouncer");
         if outage(&site, &pooler.url(), 3) {
             return;
         }
@@ -67,8 +66,9 @@ fn pg_06_clients_stay_through_a_short_outage_behind_pgbouncer() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn pg_08_nothing_is_confirmed_until_it_is_replicated() {
-    let Some(mut site) = Site::new() else { return };
+    let mut site = Site::new();
     let replica = add_replica(&mut site, "*");
     let holder = site
         .process("a")
@@ -114,8 +114,9 @@ fn pg_08_nothing_is_confirmed_until_it_is_replicated() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn pg_09_a_synchronous_failover_loses_nothing() {
-    let Some(mut site) = Site::new() else { return };
+    let mut site = Site::new();
     let replica = add_replica(&mut site, "*");
     let holder = site.process("a").started_as("ready");
     let load = site.load(&[&holder]);
@@ -133,8 +134,9 @@ fn pg_09_a_synchronous_failover_loses_nothing() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn pg_10_a_rewound_database_stops_all_nodes_until_it_is_accepted() {
-    let Some(mut site) = Site::new() else { return };
+    let mut site = Site::new();
     let replica = add_replica(&mut site, "");
     let ([mut holder, mut standby], mut other) =
         (site.pair(), site.process("b").started_as("ready"));

@@ -16,10 +16,10 @@ fn blocks(opening: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL and curl"]
 fn the_commands_of_the_guide_print_what_it_shows() {
-    let Some((site, curl)) = Site::new().zip(packhorse_postgres::find("curl")) else {
-        return;
-    };
+    let site = Site::new();
+    let curl = packhorse_postgres::find("curl").expect("needs curl");
     let (psql, broker) = (
         site.server.command("psql"),
         packhorse_crash::serve(site.dir.path(), &[]),

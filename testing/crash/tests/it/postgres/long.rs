@@ -11,16 +11,17 @@ use std::time::{Duration, Instant};
 
 const CLAIM: &str = "FROM packhorse.claim";
 
-fn site() -> Option<Site> {
-    Some(Site {
+fn site() -> Site {
+    Site {
         lease_ms: DEFAULT_LEASE_MS,
-        ..Site::new()?
-    })
+        ..Site::new()
+    }
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn pg_03_a_holder_that_is_paused_with_its_locks_is_replaced_and_writes_nothing() {
-    let Some(site) = site() else { return };
+    let site = site();
     let proxy = site.server.proxy();
     let (holder, standby) = (
         site.process_at(&proxy.url(), "a").started_as("ready"),
@@ -46,9 +47,10 @@ fn pg_03_a_holder_that_is_paused_with_its_locks_is_replaced_and_writes_nothing()
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn pg_04_a_lost_or_late_block_or_claim_is_applied_once() {
     for part in [Withheld::Request, Withheld::Sync, Withheld::Reply] {
-        let Some(site) = site() else { return };
+        let site = site();
         let proxy = site.server.proxy();
         proxy.withhold(part, CLAIM);
         let holder = site.process_at(&proxy.url(), "a").started_as("ready");
@@ -64,8 +66,9 @@ fn pg_04_a_lost_or_late_block_or_claim_is_applied_once() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn pg_05_a_holder_without_its_database_closes_its_clients_before_the_claim() {
-    let Some(site) = site() else { return };
+    let site = site();
     let proxy = site.server.proxy();
     let (holder, standby) = (
         site.process_at(&proxy.url(), "a").started_as("ready"),
@@ -88,9 +91,10 @@ fn pg_05_a_holder_without_its_database_closes_its_clients_before_the_claim() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn pg_06_the_holder_stays_through_outages() {
     for seconds in [3, 60] {
-        let Some(site) = site() else { return };
+        let site = site();
         assert!(
             outage(&site, &site.url, seconds),
             "the database restarted too slowly"
@@ -99,11 +103,10 @@ fn pg_06_the_holder_stays_through_outages() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL and PgBouncer"]
 fn pg_06_the_holder_stays_through_a_long_outage_behind_pgbouncer() {
-    let Some(site) = site() else { return };
-    let Some(pooler) = site.server.pgbouncer() else {
-        return;
-    };
+    let site = site();
+    let pooler = site.server.pgbouncer().expect("needs PgBouncer");
     assert!(
         outage(&site, &pooler.url(), 60),
         "the database restarted too slowly"
@@ -111,10 +114,10 @@ fn pg_06_the_holder_stays_through_a_long_outage_behind_pgbouncer() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL and faketime"]
 fn pg_07_steps_of_any_clock_keep_a_live_holder_and_replace_a_dead_one() {
-    let Some((site, library)) = site().zip(packhorse_postgres::libfaketime()) else {
-        return;
-    };
+    let site = site();
+    let library = packhorse_postgres::libfaketime().expect("needs faketime");
     let step = |clock: &str, offset: &str| {
         let file = site.server.dir().join(clock);
         std::fs::rename(site.server.write("offset", offset), &file).unwrap();
@@ -164,8 +167,9 @@ fn pg_07_steps_of_any_clock_keep_a_live_holder_and_replace_a_dead_one() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn pg_06_cluster_nodes_start_over_when_an_asynchronous_database_restarts() {
-    let Some(site) = site() else { return };
+    let site = site();
     let [a, b] = ["a", "b"].map(|node| site.process(node).started_as("ready"));
     a.client().send(None, "q", 1).unwrap();
     site.server.crash();
@@ -178,8 +182,9 @@ fn pg_06_cluster_nodes_start_over_when_an_asynchronous_database_restarts() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn pg_10_a_standby_notices_a_rewind_without_the_holder() {
-    let Some(mut site) = Site::new() else { return };
+    let mut site = Site::new();
     let replica = add_replica(&mut site, "");
     let mut holder = site.process("a").started_as("ready");
     await_replay(&site, &replica);
@@ -200,8 +205,9 @@ fn pg_10_a_standby_notices_a_rewind_without_the_holder() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn pg_12_the_branches_of_all_nodes_are_listed_in_pages() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let nodes = ["a", "b"].map(|node| site.process(node).started_as("ready"));
     let mut clients = nodes.each_ref().map(|node| node.client());
     let branches: Vec<_> = (0..230).map(|number| number.to_string()).collect();

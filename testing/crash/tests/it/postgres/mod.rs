@@ -32,21 +32,20 @@ struct Site {
 }
 
 impl Site {
-    fn new() -> Option<Site> {
-        let (server, lease_ms) = (
-            Postgres::start()?,
-            if is_full_size() {
-                DEFAULT_LEASE_MS
-            } else {
-                3_600_000
-            },
-        );
-        Some(Site {
+    fn new() -> Site {
+        let server = Postgres::start().expect("needs PostgreSQL");
+        let lease_ms = if is_full_size() {
+            DEFAULT_LEASE_MS
+        } else {
+            3_600_000
+        };
+
+        Site {
             url: server.url(),
             server,
             dir: tempfile::tempdir().unwrap(),
             lease_ms,
-        })
+        }
     }
 
     fn process(&self, node: &str) -> Process {

@@ -10,16 +10,17 @@ const HOLDER_SESSIONS: &str =
 /// Several times `store.session_grace_ms`.
 const LONG: Duration = Duration::from_secs(2);
 
-fn site() -> Option<Site> {
-    Some(Site {
+fn site() -> Site {
+    Site {
         lease_ms: 3_600_000,
-        ..Site::new()?
-    })
+        ..Site::new()
+    }
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_killed_holder_is_replaced_long_before_its_lease_ends() {
-    let Some(site) = site() else { return };
+    let site = site();
     let [mut holder, standby] = site.pair();
     let load = site.load(&[&holder, &standby]);
     holder.kill();
@@ -28,8 +29,9 @@ fn a_killed_holder_is_replaced_long_before_its_lease_ends() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_holder_that_only_loses_its_sessions_stays() {
-    let Some(site) = site() else { return };
+    let site = site();
     let [holder, standby] = site.pair();
     let load = site.load(&[&holder]);
     holder.signal(Signal::STOP);
@@ -46,11 +48,10 @@ fn a_holder_that_only_loses_its_sessions_stays() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL and PgBouncer"]
 fn the_sessions_of_a_pooler_say_nothing_about_the_holder() {
-    let Some(site) = site() else { return };
-    let Some(pooler) = site.server.pgbouncer() else {
-        return;
-    };
+    let site = site();
+    let pooler = site.server.pgbouncer().expect("needs PgBouncer");
     let mut holder = site.process_at(&pooler.url(), "a").started_as("ready");
     let standby = site.process("a").started_as("standby");
     assert_eq!(

@@ -18,8 +18,9 @@ fn refused(mut process: Process, code: i32, sentence: &str) {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn each_mistake_gets_a_sentence_and_its_exit_code_without_the_password() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let (url, at, closed) = (
         &site.url,
         |url: String| site.process_at(&url, "a"),
@@ -76,8 +77,9 @@ fn each_mistake_gets_a_sentence_and_its_exit_code_without_the_password() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn tls_is_verified_as_sslmode_says() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let [ours, other] =
         [(); 2].map(|()| Authority::new(tempfile::tempdir_in(&site.dir).unwrap().keep()));
     let (server, client) = (ours.server(&["localhost"]), ours.client("packhorse"));
@@ -130,8 +132,9 @@ fn tls_is_verified_as_sslmode_says() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn all_processes_share_the_users() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let passfile = site
         .server
         .write("pgpass", &format!("*:*:*:packhorse:{PASSWORD}"))

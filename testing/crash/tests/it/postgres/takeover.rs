@@ -8,8 +8,9 @@ use std::net::TcpStream;
 use std::time::Instant;
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn pg_01_one_of_three_standbys_replaces_a_killed_holder() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let mut holder = site.process("a").started_as("ready");
     let standbys = [(); 3].map(|()| site.process("a").started_as("standby"));
     holder.await_failover_list(3);
@@ -41,8 +42,9 @@ fn pg_01_one_of_three_standbys_replaces_a_killed_holder() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn pg_02_sigterm_hands_the_node_over_at_once() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let [mut holder, standby] = site.pair();
     assert_eq!(
         ["/healthz", "/readyz", "/readyz?standby=ok"].map(|path| standby.get(path).0),
@@ -79,8 +81,9 @@ fn pg_02_sigterm_hands_the_node_over_at_once() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_holder_that_was_replaced_during_a_pause_becomes_a_standby() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let [first, second] = site.pair();
     let mut client = first.client();
     client.send(None, "q", 1).unwrap();

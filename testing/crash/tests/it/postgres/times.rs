@@ -6,8 +6,9 @@ use packhorse_crash::harness::pause;
 use rustix::process::Signal;
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_delay_does_not_end_early_however_long_the_standby_has_waited() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let [holder, standby] = site.pair();
     pause(SLOW_START);
     let not_before = send_delayed(holder.amqp());
