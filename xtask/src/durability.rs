@@ -63,7 +63,7 @@ pub(crate) fn check(root: &Path) -> Result<(), String> {
         let page = read(root, path)?;
         if page != put(&page, part, &generate(root)?)? {
             return Err(format!(
-                "{path} does not match the test names and {}: run `cargo xtask durability`",
+                "{path} does not match the tests and {}: run `cargo xtask durability`",
                 runs::DATA
             ));
         }

@@ -22,8 +22,9 @@ async fn interrupted_commit(
     Ok((result, number(&*input.receive().await?)))
 }
 
+/// Fault scenario FS-94.
 #[test]
-fn fs_94_c_a_commit_that_was_synced_resolves_to_committed() {
+fn c_a_commit_that_was_synced_resolves_to_committed() {
     everywhere(async |world| {
         assert_eq!(
             interrupted_commit(
@@ -39,8 +40,9 @@ fn fs_94_c_a_commit_that_was_synced_resolves_to_committed() {
     });
 }
 
+/// Fault scenario FS-94.
 #[test]
-fn fs_94_d_a_commit_that_was_not_synced_resolves_to_rolled_back() {
+fn d_a_commit_that_was_not_synced_resolves_to_rolled_back() {
     everywhere(async |world| {
         let (result, next) =
             interrupted_commit(world, "tx.commit.before_sync", Point::BeforeSync).await?;

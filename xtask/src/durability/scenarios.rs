@@ -1,4 +1,4 @@
-//! The table of fault scenarios: which are proved, and where, told by the names of tests.
+//! The table of fault scenarios: which are proved, and where, according to the comments of tests.
 //!
 //! Titles and what is missing come from `xtask/scenarios.toml`. Must not do: believe that file about what is there.
 
@@ -103,21 +103,21 @@ fn search(root: &Path, folder: &Path, tests: &mut Tests) -> Result<(), String> {
     Ok(())
 }
 
-/// The scenario of each test that has one in its name.
+/// Returns the scenario of each test whose comment has a line such as "Fault scenario FS-47."
 fn scenarios(text: &str) -> Vec<u32> {
     let mut found = Vec::new();
-    let mut test = false;
+    let mut cited = None;
     for line in text.lines().map(str::trim) {
-        if line == "#[test]" {
-            test = true;
-        } else if let Some(name) = line.strip_prefix("fn ").filter(|_| test) {
-            let number = name
-                .strip_prefix("fs_")
-                .and_then(|rest| rest.split('_').next()?.parse::<u32>().ok());
-            found.extend(number);
-            test = false;
+        if let Some(rest) = line.strip_prefix("/// Fault scenario FS-") {
+            cited = rest.trim_end_matches('.').parse::<u32>().ok();
+        } else if line == "#[test]" {
+            found.extend(cited.take());
+        } else if let Some(rest) = line.strip_prefix("fn fs_") {
+            // Some tests under `core/` have the number in their name instead.
+            let number = rest.split('_').next().unwrap_or_default();
+            found.extend(number.parse::<u32>().ok());
         } else if !line.starts_with("#[") && !line.starts_with("//") {
-            test = false;
+            cited = None;
         }
     }
     found
@@ -181,7 +181,7 @@ fn table(titles: &Titles, tests: &Tests) -> Result<String, String> {
     }
     if let Some(number) = tests.keys().find(|number| !seen.contains(number)) {
         return Err(format!(
-            "a test is named fs_{number:02}, and there is no such scenario"
+            "a test cites FS-{number:02}, and there is no such scenario"
         ));
     }
     let sums: Vec<String> = sums
@@ -228,13 +228,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_tests_count_and_only_by_their_names() {
-        let test = concat!("#[", "test]\n");
-        let text = format!(
-            "fn fs_01_a_helper() {{}}\n{test}fn fs_47_killed() {{}}\n    {test}    // Why.\n    #[expect(x)]\n    fn fs_100_b() {{}}\n\
-             {test}fn other() {{}}\nfn fs_02_c() {{}}\n{test}fn fs_x() {{}}\n"
-        );
-        assert_eq!(scenarios(&text), [47, 100]);
+    fn only_the_comments_of_tests_count() {
+        let lines = [
+            "/// Fault scenario FS-01.",
+            "fn a_helper() {}",
+            "#[test]",
+            "fn without_a_scenario() {}",
+            "/// Fault scenario FS-47.",
+            "#[test]",
+            "fn killed() {}",
+            "    /// Fault scenario FS-100.",
+            "    // Why.",
+            "    #[expect(x)]",
+            "    #[test]",
+            "    fn nested() {}",
+        ];
+        assert_eq!(scenarios(&lines.join("\n")), [47, 100]);
     }
 
     fn titles(process: &[u32]) -> Titles {
@@ -304,7 +313,7 @@ mod tests {
         assert!(
             table(&titles(&[]), &tests)
                 .expect_err("no such scenario")
-                .contains("fs_101")
+                .contains("FS-101")
         );
         let mut few = titles(&[]);
         few.section[0].scenarios.remove("77");

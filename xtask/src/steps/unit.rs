@@ -17,7 +17,7 @@ use std::thread;
 enum Mode {
     Normal,
     LowPriority,
-    /// Only the PostgreSQL scenarios, including those in modules named `long`.
+    /// Only the tests with `on_postgres` in their names, including those in modules named `long`.
     FullSize,
     /// Only the tests in modules named `long`.
     Long,
@@ -71,7 +71,7 @@ impl Suite<'_> {
         };
         match mode {
             Mode::FullSize => test
-                .args(unless_filtered(&["pg_", "on_postgres"]))
+                .args(unless_filtered(&["on_postgres"]))
                 .env("PACKHORSE_FULL_SIZE", "1"),
             Mode::Long => test.args(unless_filtered(&["::long::"])),
             Mode::Normal | Mode::LowPriority => test.args(["--skip", "::long::"]),

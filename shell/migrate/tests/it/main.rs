@@ -71,7 +71,7 @@ fn node(server: &Postgres, name: &str) -> Location {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn pg_16_a_migration_that_stops_at_any_step_leaves_one_usable_store_and_can_be_finished() {
+fn a_migration_that_stops_at_any_step_leaves_one_usable_store_and_can_be_finished_on_postgres() {
     let _serial = SERIAL.lock();
     let server = Postgres::start().expect("needs PostgreSQL");
     let dir = tempfile::tempdir().unwrap();

@@ -80,7 +80,7 @@ fn relay(mut client: TcpStream, port: u16, trap: &Trap) -> io::Result<()> {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn pg_04_a_block_is_applied_once_when_its_request_or_reply_is_lost_or_late() {
+fn a_block_is_applied_once_when_its_request_or_reply_is_lost_or_late_on_postgres() {
     let server = Postgres::start().expect("needs PostgreSQL");
     let (listener, trap) = (TcpListener::bind("127.0.0.1:0").unwrap(), Trap::default());
     let database = Database::parse(&url_at(&[listener.local_addr().unwrap().port()])).unwrap();

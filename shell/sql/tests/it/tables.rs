@@ -153,7 +153,7 @@ pub(crate) fn rows_read(server: &Postgres) -> u64 {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn pg_14_a_held_snapshot_raises_an_alarm_and_blocks_do_not_scan_its_dead_rows() {
+fn a_held_snapshot_raises_an_alarm_and_blocks_do_not_scan_its_dead_rows_on_postgres() {
     const BLOCKS: u64 = 200;
     let server = Postgres::start().expect("needs PostgreSQL");
     let mut options = OpenOptions::new(1);

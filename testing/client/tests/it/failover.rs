@@ -41,8 +41,9 @@ async fn commit_without_reply(
     tokio::join!(session.commit(), interrupt).0
 }
 
+/// Fault scenario FS-94.
 #[test]
-fn fs_94_a_commit_with_work_done_is_rolled_back() {
+fn a_commit_with_work_done_is_rolled_back() {
     everywhere(async |world| {
         let (connection, session, consumer) = dirty(world, "first").await?;
         world.restart(&connection).await?;
@@ -63,8 +64,9 @@ fn fs_94_a_commit_with_work_done_is_rolled_back() {
     });
 }
 
+/// Fault scenario FS-94.
 #[test]
-fn fs_94_b_commit_with_nothing_done_succeeds() {
+fn b_commit_with_nothing_done_succeeds() {
     everywhere(async |world| {
         let (connection, session, consumer) = dirty(world, "first").await?;
         session.commit().await?;
@@ -75,8 +77,9 @@ fn fs_94_b_commit_with_nothing_done_succeeds() {
     });
 }
 
+/// Fault scenario FS-94.
 #[test]
-fn fs_94_e_rollback_succeeds_and_discards_no_new_message() {
+fn e_rollback_succeeds_and_discards_no_new_message() {
     everywhere(async |world| {
         let (connection, session, consumer) = dirty(world, "first").await?;
         world.restart(&connection).await?;

@@ -7,8 +7,9 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 use tokio::sync::Notify;
 
+/// Fault scenario FS-86.
 #[test]
-fn fs_86_a_listener_that_rolls_back_always_gets_the_first_message() {
+fn a_listener_that_rolls_back_always_gets_the_first_message() {
     everywhere(async |world| {
         world.fill(0..50).await?;
         let session = &world.session(AckMode::Transacted).await?;
@@ -35,8 +36,9 @@ fn fs_86_a_listener_that_rolls_back_always_gets_the_first_message() {
     });
 }
 
+/// Fault scenario FS-88.
 #[test]
-fn fs_88_close_and_stop_from_a_listener_return_or_fail_clearly() {
+fn close_and_stop_from_a_listener_return_or_fail_clearly() {
     everywhere(async |world| {
         world.fill(0..4).await?;
         for (round, mode) in (0..).zip([AckMode::Auto, AckMode::Client, AckMode::Transacted]) {
@@ -66,8 +68,9 @@ fn fs_88_close_and_stop_from_a_listener_return_or_fail_clearly() {
     });
 }
 
+/// Fault scenario FS-89.
 #[test]
-fn fs_89_a_consumer_is_closed_while_its_listener_rolls_back() {
+fn a_consumer_is_closed_while_its_listener_rolls_back() {
     everywhere(async |world| {
         world.fill(0..2).await?;
         let session = &world.session(AckMode::Transacted).await?;
@@ -93,8 +96,9 @@ fn fs_89_a_consumer_is_closed_while_its_listener_rolls_back() {
     });
 }
 
+/// Fault scenario FS-91.
 #[test]
-fn fs_91_close_from_another_task_waits_for_the_listeners_commit() {
+fn close_from_another_task_waits_for_the_listeners_commit() {
     everywhere(async |world| {
         world.fill(0..2).await?;
         let connection = world.connect().await?;
@@ -123,8 +127,9 @@ fn fs_91_close_from_another_task_waits_for_the_listeners_commit() {
     });
 }
 
+/// Fault scenario FS-95.
 #[test]
-fn fs_95_a_failing_auto_ack_listener_gets_the_message_again_until_it_is_dead_lettered() {
+fn a_failing_auto_ack_listener_gets_the_message_again_until_it_is_dead_lettered() {
     Setup {
         delivery_limit: 3,
         ..Setup::default()

@@ -39,8 +39,9 @@ async fn twenty_rollbacks(world: &World, options: ConnectOptions) -> Result<()> 
     Ok(())
 }
 
+/// Fault scenario FS-85.
 #[test]
-fn fs_85_twenty_rollbacks_keep_the_order_and_count_the_rounds() {
+fn twenty_rollbacks_keep_the_order_and_count_the_rounds() {
     everywhere(async |world| twenty_rollbacks(world, world.options("first")).await);
 }
 
@@ -63,8 +64,9 @@ fn the_standard_rollback_is_used_without_the_capability() {
     });
 }
 
+/// Fault scenario FS-93.
 #[test]
-fn fs_93_epochs_and_delivery_ids_wrap_around() {
+fn epochs_and_delivery_ids_wrap_around() {
     everywhere(async |world| {
         twenty_rollbacks(
             world,
@@ -83,8 +85,9 @@ fn fs_93_epochs_and_delivery_ids_wrap_around() {
     });
 }
 
+/// Fault scenario FS-87.
 #[test]
-fn fs_87_rollback_and_recover_restore_the_credit_at_prefetch_5_1_and_0() {
+fn rollback_and_recover_restore_the_credit_at_prefetch_5_1_and_0() {
     everywhere(async |world| {
         world.fill(0..10).await?;
         for (window, mode) in [5, 1, 0]
@@ -134,8 +137,9 @@ fn a_rollback_is_one_request_after_which_messages_flow() {
     });
 }
 
+/// Fault scenario FS-90.
 #[test]
-fn fs_90_a_closed_consumers_seen_message_stays_with_the_transaction() {
+fn a_closed_consumers_seen_message_stays_with_the_transaction() {
     everywhere(async |world| {
         for (commits, successor) in [(true, "b"), (false, "b"), (true, "a"), (false, "a")] {
             world.fill(0..2).await?;
@@ -161,8 +165,9 @@ fn fs_90_a_closed_consumers_seen_message_stays_with_the_transaction() {
     });
 }
 
+/// Fault scenario FS-92.
 #[test]
-fn fs_92_deliveries_delayed_past_the_answer_are_dropped_by_epoch() {
+fn deliveries_delayed_past_the_answer_are_dropped_by_epoch() {
     everywhere(async |world| {
         world.fill(0..100).await?;
         let session = world.session(AckMode::Transacted).await?;
@@ -193,8 +198,9 @@ fn fs_92_deliveries_delayed_past_the_answer_are_dropped_by_epoch() {
     });
 }
 
+/// Fault scenario FS-96.
 #[test]
-fn fs_96_a_rollback_or_cut_of_one_session_leaves_the_other_alone() {
+fn a_rollback_or_cut_of_one_session_leaves_the_other_alone() {
     for is_cut in [false, true] {
         Setup {
             delivery_limit: 2,
@@ -258,8 +264,9 @@ async fn twelve_crashes(world: &World, crash: impl AsyncFn() -> Result<u32>) -> 
     Ok(())
 }
 
+/// Fault scenario FS-97.
 #[test]
-fn fs_97_a_crashing_client_dead_letters_only_the_message_in_hand() {
+fn a_crashing_client_dead_letters_only_the_message_in_hand() {
     let setup = Setup {
         delivery_limit: 10,
         ..Setup::default()

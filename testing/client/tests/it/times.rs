@@ -26,8 +26,9 @@ fn a_delayed_message_waits_and_an_expired_one_moves_to_the_expiry_queue() {
     });
 }
 
+/// Fault scenario FS-59.
 #[test]
-fn fs_59_a_rollback_delays_only_what_was_received_and_the_delay_survives_a_kill() {
+fn a_rollback_delays_only_what_was_received_and_the_delay_survives_a_kill() {
     Setup::default().real(async |world| {
         let set_delay = |ms: u32| {
             let (path, body) = (

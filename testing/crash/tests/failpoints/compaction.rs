@@ -4,8 +4,9 @@ use super::*;
 
 const WAITING: &str = "waiting";
 
+/// Fault scenario FS-62.
 #[test]
-fn fs_62_killed_at_each_step_of_compaction_and_of_its_checkpoints() {
+fn killed_at_each_step_of_compaction_and_of_its_checkpoints() {
     let dir = tempfile::tempdir().unwrap();
     let (mut sender, mut consumer) = (producer(usize::MAX), Consumer::new(QUEUE, 200));
     let mut trickle = Producer {

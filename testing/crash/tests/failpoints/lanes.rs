@@ -82,8 +82,9 @@ impl Scene {
     }
 }
 
+/// Fault scenario FS-03.
 #[test]
-fn fs_03_the_source_dies_before_it_sends() {
+fn the_source_dies_before_it_sends() {
     let mut scene = Scene::new();
     scene.crash_source("src.before_leave_sync");
     assert_eq!(scene.a.count(QUEUE, "ready"), MESSAGES);
@@ -93,8 +94,9 @@ fn fs_03_the_source_dies_before_it_sends() {
     scene.assert_exactly_once();
 }
 
+/// Fault scenario FS-04.
 #[test]
-fn fs_04_a_local_consumer_gets_only_what_was_never_sent() {
+fn a_local_consumer_gets_only_what_was_never_sent() {
     let mut scene = Scene::new();
     arm(&scene.a, "src.after_send", "pause");
     scene.b.heal();
@@ -114,8 +116,9 @@ fn fs_04_a_local_consumer_gets_only_what_was_never_sent() {
     );
 }
 
+/// Fault scenario FS-05.
 #[test]
-fn fs_05_the_target_dies_before_it_stores() {
+fn the_target_dies_before_it_stores() {
     let mut scene = Scene::new();
     scene.crash_target("attach.after_fence_sync");
     scene.crash_target("dst.before_store_sync");
@@ -123,8 +126,9 @@ fn fs_05_the_target_dies_before_it_stores() {
     scene.assert_exactly_once();
 }
 
+/// Fault scenario FS-06.
 #[test]
-fn fs_06_messages_that_the_target_has_stored_are_not_sent_again() {
+fn messages_that_the_target_has_stored_are_not_sent_again() {
     let mut scene = Scene::new();
     scene.crash_target("dst.after_store_sync");
     let sent_total = || scene.a.get("bridges/link")["sent_total"].as_u64().unwrap();
@@ -137,8 +141,9 @@ fn fs_06_messages_that_the_target_has_stored_are_not_sent_again() {
     assert_eq!(sent_total() - before, MESSAGES - stored);
 }
 
+/// Fault scenario FS-07.
 #[test]
-fn fs_07_the_floor_outlives_consumed_messages() {
+fn the_floor_outlives_consumed_messages() {
     let mut scene = Scene::new();
     scene.crash_target("dst.after_store_sync");
     let early = scene.b.take(QUEUE, scene.b.count(QUEUE, "depth"));
@@ -151,8 +156,9 @@ fn fs_07_the_floor_outlives_consumed_messages() {
     );
 }
 
+/// Fault scenario FS-08.
 #[test]
-fn fs_08_the_source_dies_after_the_confirm_and_after_two_reconciles() {
+fn the_source_dies_after_the_confirm_and_after_two_reconciles() {
     let mut scene = Scene::new();
     for _ in 0..3 {
         scene.crash_source("src.after_confirm_recv");
@@ -161,8 +167,9 @@ fn fs_08_the_source_dies_after_the_confirm_and_after_two_reconciles() {
     scene.assert_exactly_once();
 }
 
+/// Fault scenario FS-72.
 #[test]
-fn fs_72_both_die_between_store_and_removal() {
+fn both_die_between_store_and_removal() {
     let mut scene = Scene::new();
     scene.crash_target("dst.after_store_sync");
     scene.crash_source("src.after_confirm_recv");
@@ -208,8 +215,9 @@ fn cluster_with_lost_node() -> (Scene, u64) {
     (scene, moving)
 }
 
+/// Fault scenario FS-11.
 #[test]
-fn fs_11_messages_in_doubt_go_to_no_other_node() {
+fn messages_in_doubt_go_to_no_other_node() {
     let (mut scene, moving) = cluster_with_lost_node();
     let c = Node::new(scene.a.dir.parent().unwrap(), "c")
         .member(Some(&scene.a))
@@ -227,8 +235,9 @@ fn fs_11_messages_in_doubt_go_to_no_other_node() {
     );
 }
 
+/// Fault scenario FS-12.
 #[test]
-fn fs_12_abandoning_a_peer_returns_its_messages_flagged_and_in_order() {
+fn abandoning_a_peer_returns_its_messages_flagged_and_in_order() {
     let (mut scene, moving) = cluster_with_lost_node();
     assert!(
         scene

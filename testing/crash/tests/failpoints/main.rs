@@ -162,8 +162,9 @@ fn times(books: &Books) -> Vec<usize> {
     times
 }
 
+/// Fault scenario FS-47.
 #[test]
-fn fs_47_killed_around_an_enqueue() {
+fn killed_around_an_enqueue() {
     // An unconfirmed message may be absent, but never partly present. The consumer verifies every body.
     for (point, kept) in [
         ("entry.enqueue.before_sync", false),
@@ -190,8 +191,9 @@ fn fs_47_killed_around_an_enqueue() {
     }
 }
 
+/// Fault scenario FS-47.
 #[test]
-fn fs_47_a_message_resent_with_the_same_duplicate_id_is_stored_once() {
+fn a_message_resent_with_the_same_duplicate_id_is_stored_once() {
     for (point, stored) in [
         ("entry.enqueue.before_sync", 2),
         ("entry.enqueue.after_sync_before_visible", 3),
@@ -248,8 +250,9 @@ fn fs_47_a_message_resent_with_the_same_duplicate_id_is_stored_once() {
     }
 }
 
+/// Fault scenario FS-47.
 #[test]
-fn fs_47_a_message_resent_with_the_same_number_is_stored_once() {
+fn a_message_resent_with_the_same_number_is_stored_once() {
     for (point, stored) in [
         ("entry.enqueue.before_sync", 0),
         ("entry.enqueue.after_sync_before_visible", 1),
@@ -284,8 +287,9 @@ fn fs_47_a_message_resent_with_the_same_number_is_stored_once() {
     }
 }
 
+/// Fault scenario FS-48.
 #[test]
-fn fs_48_killed_with_a_hundred_in_flight_all_come_back_in_order_and_flagged() {
+fn killed_with_a_hundred_in_flight_all_come_back_in_order_and_flagged() {
     let dir = tempfile::tempdir().unwrap();
     let broker = start(dir.path(), "entry.ack.before_sync=crash", &SMALL);
     let (sent, end) = produce(&broker, producer(300)).end();
@@ -314,8 +318,9 @@ fn fs_48_killed_with_a_hundred_in_flight_all_come_back_in_order_and_flagged() {
     );
 }
 
+/// Fault scenario FS-49.
 #[test]
-fn fs_49_killed_around_an_acknowledgement_that_wants_a_reply() {
+fn killed_around_an_acknowledgement_that_wants_a_reply() {
     for (point, gone) in [
         ("entry.ack.before_sync", false),
         ("entry.ack.after_sync_before_reply", true),
@@ -386,8 +391,9 @@ fn fail_until_broker_dies(to: SocketAddr) -> usize {
     }
 }
 
+/// Fault scenario FS-56.
 #[test]
-fn fs_56_a_kill_around_dead_lettering_leaves_the_message_in_one_queue() {
+fn a_kill_around_dead_lettering_leaves_the_message_in_one_queue() {
     let limit = format!("queues.delivery_limit={DELIVERY_LIMIT}");
     let flags = [&SMALL[..], &["--set", &limit]].concat();
     for (point, moved) in [
@@ -441,8 +447,9 @@ fn fs_56_a_kill_around_dead_lettering_leaves_the_message_in_one_queue() {
     }
 }
 
+/// Fault scenario FS-63.
 #[test]
-fn fs_63_a_torn_or_flipped_unconfirmed_last_block_is_discarded() {
+fn a_torn_or_flipped_unconfirmed_last_block_is_discarded() {
     for torn in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         // With one message in flight, the third is stored but never confirmed.
@@ -481,8 +488,9 @@ fn fs_63_a_torn_or_flipped_unconfirmed_last_block_is_discarded() {
     }
 }
 
+/// Fault scenario FS-62.
 #[test]
-fn fs_62_killed_at_each_step_of_a_checkpoint_under_load() {
+fn killed_at_each_step_of_a_checkpoint_under_load() {
     for point in [
         "begin",
         "mid",
@@ -525,8 +533,9 @@ fn fs_62_killed_at_each_step_of_a_checkpoint_under_load() {
     }
 }
 
+/// Fault scenario FS-64.
 #[test]
-fn fs_64_one_failed_flush_stops_the_broker_and_loses_no_confirmed_message() {
+fn one_failed_flush_stops_the_broker_and_loses_no_confirmed_message() {
     for action in [
         "disk.sync=error@1",
         "disk.write=error@1",

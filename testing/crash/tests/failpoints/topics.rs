@@ -46,8 +46,9 @@ fn depths(broker: &Broker) -> [Vec<u64>; 2] {
     })
 }
 
+/// Fault scenario FS-45.
 #[test]
-fn fs_45_a_branch_over_queues_and_durable_subscriptions_is_all_or_nothing_at_each_write() {
+fn a_branch_over_queues_and_durable_subscriptions_is_all_or_nothing_at_each_write() {
     let dir = tempfile::tempdir().unwrap();
     let mut bench = Bench::new(dir.path(), &SMALL);
     for nth in 0..HALF {

@@ -32,8 +32,9 @@ fn numbers(taken: &[(u64, u32)]) -> Vec<u64> {
     taken.iter().map(|(number, _)| *number).collect()
 }
 
+/// Fault scenario FS-26.
 #[test]
-fn fs_26_killed_before_the_prepare_is_durable() {
+fn killed_before_the_prepare_is_durable() {
     let (_dir, mut bench) = armed("xa.prepare.before_sync=crash");
     let mut manager = bench.client("application");
     worked(&mut manager);
@@ -51,8 +52,9 @@ fn fs_26_killed_before_the_prepare_is_durable() {
     );
 }
 
+/// Fault scenario FS-27.
 #[test]
-fn fs_27_killed_when_the_prepare_is_durable_but_unanswered() {
+fn killed_when_the_prepare_is_durable_but_unanswered() {
     let (_dir, mut bench) = armed("xa.prepare.after_sync_before_reply=crash");
     let mut manager = bench.client("application");
     worked(&mut manager);
@@ -71,8 +73,9 @@ fn fs_27_killed_when_the_prepare_is_durable_but_unanswered() {
     );
 }
 
+/// Fault scenario FS-28.
 #[test]
-fn fs_28_killed_before_the_decision_is_durable() {
+fn killed_before_the_decision_is_durable() {
     for commit in [true, false] {
         let (_dir, mut bench) = armed("xa.decide.before_sync=crash");
         let mut manager = prepared(&mut bench);
@@ -115,8 +118,9 @@ fn fs_28_killed_before_the_decision_is_durable() {
     }
 }
 
+/// Fault scenario FS-29.
 #[test]
-fn fs_29_killed_when_the_decision_is_durable_and_not_applied() {
+fn killed_when_the_decision_is_durable_and_not_applied() {
     for point in [
         "xa.decide.after_sync_before_apply",
         "xa.decide.after_apply_before_reply",
@@ -166,8 +170,9 @@ fn request_without_response(broker: &Broker, path: &str, body: &str) {
     assert_eq!(answer, b"", "{}", String::from_utf8_lossy(&answer));
 }
 
+/// Fault scenario FS-41.
 #[test]
-fn fs_41_killed_when_an_operators_decision_is_durable() {
+fn killed_when_an_operators_decision_is_durable() {
     for (act, code, after) in [("commit", 7, [2, 3, 10, 11]), ("rollback", 6, [0, 1, 2, 3])] {
         let (_dir, mut bench) = armed("xa.heuristic.after_sync=crash");
         drop(prepared(&mut bench));
@@ -205,8 +210,9 @@ fn local(manager: &mut Manager) -> Vec<u8> {
     txn
 }
 
+/// Fault scenario FS-44.
 #[test]
-fn fs_44_killed_around_a_one_phase_commit_before_its_answer() {
+fn killed_around_a_one_phase_commit_before_its_answer() {
     let session = |next| {
         Some(Commits {
             session: [7; 16],
@@ -243,8 +249,9 @@ fn fs_44_killed_around_a_one_phase_commit_before_its_answer() {
     }
 }
 
+/// Fault scenario FS-44.
 #[test]
-fn fs_44_outcomes_other_than_accepted_are_atomic_with_the_commit() {
+fn outcomes_other_than_accepted_are_atomic_with_the_commit() {
     for (point, done) in [
         ("tx.commit.before_sync", false),
         ("tx.commit.after_sync_before_apply", true),
@@ -284,8 +291,9 @@ fn fs_44_outcomes_other_than_accepted_are_atomic_with_the_commit() {
     }
 }
 
+/// Fault scenario FS-44.
 #[test]
-fn fs_44_after_a_kill_in_a_later_commit_its_outcome_is_known_and_a_retry_duplicates_nothing() {
+fn after_a_kill_in_a_later_commit_its_outcome_is_known_and_a_retry_duplicates_nothing() {
     let (_dir, mut bench) = armed("tx.commit.before_sync=crash@2");
     let session = |next| {
         Some(Commits {
@@ -320,8 +328,9 @@ fn fs_44_after_a_kill_in_a_later_commit_its_outcome_is_known_and_a_retry_duplica
     assert_eq!(numbers(&take(&bench)), [10, 11]);
 }
 
+/// Fault scenario FS-44.
 #[test]
-fn fs_44_a_retried_one_phase_commit_reports_the_earlier_outcome() {
+fn a_retried_one_phase_commit_reports_the_earlier_outcome() {
     for (point, code, after) in [
         ("tx.commit.before_sync", -4, [0, 1, 2, 3]),
         ("tx.commit.after_sync_before_apply", 0, [2, 3, 10, 11]),
@@ -402,8 +411,9 @@ fn commit_over_fifty_queues(
     Ok(())
 }
 
+/// Fault scenario FS-45.
 #[test]
-fn fs_45_a_branch_over_fifty_queues_is_all_or_nothing_at_each_write() {
+fn a_branch_over_fifty_queues_is_all_or_nothing_at_each_write() {
     const ALL: u64 = HALF as u64;
     let dir = tempfile::tempdir().expect("a folder");
     // Small segments, but no frequent checkpoints: their writes would shift the count.
@@ -486,11 +496,11 @@ fn fs_45_a_branch_over_fifty_queues_is_all_or_nothing_at_each_write() {
 #[ignore = "needs PostgreSQL"]
 fn the_scenarios_pass_on_postgres() {
     packhorse_crash::postgres::run_scenarios(&[
-        fs_26_killed_before_the_prepare_is_durable,
-        fs_27_killed_when_the_prepare_is_durable_but_unanswered,
-        fs_28_killed_before_the_decision_is_durable,
-        fs_29_killed_when_the_decision_is_durable_and_not_applied,
-        fs_41_killed_when_an_operators_decision_is_durable,
+        killed_before_the_prepare_is_durable,
+        killed_when_the_prepare_is_durable_but_unanswered,
+        killed_before_the_decision_is_durable,
+        killed_when_the_decision_is_durable_and_not_applied,
+        killed_when_an_operators_decision_is_durable,
     ]);
 }
 
@@ -500,11 +510,11 @@ mod long {
     #[ignore = "needs PostgreSQL"]
     fn the_scenarios_pass_on_postgres() {
         packhorse_crash::postgres::run_scenarios(&[
-            super::fs_44_killed_around_a_one_phase_commit_before_its_answer,
-            super::fs_44_outcomes_other_than_accepted_are_atomic_with_the_commit,
-            super::fs_44_after_a_kill_in_a_later_commit_its_outcome_is_known_and_a_retry_duplicates_nothing,
-            super::fs_44_a_retried_one_phase_commit_reports_the_earlier_outcome,
-            super::fs_45_a_branch_over_fifty_queues_is_all_or_nothing_at_each_write,
+            super::killed_around_a_one_phase_commit_before_its_answer,
+            super::outcomes_other_than_accepted_are_atomic_with_the_commit,
+            super::after_a_kill_in_a_later_commit_its_outcome_is_known_and_a_retry_duplicates_nothing,
+            super::a_retried_one_phase_commit_reports_the_earlier_outcome,
+            super::a_branch_over_fifty_queues_is_all_or_nothing_at_each_write,
         ]);
     }
 }

@@ -290,8 +290,9 @@ fn refused(command: Command, dir: &Path) -> (Option<i32>, String) {
     (ended.code, ended.last().to_string())
 }
 
+/// Fault scenario FS-63.
 #[test]
-fn fs_63_a_damaged_journal_exits_with_65_names_file_and_offset_and_is_unchanged() {
+fn a_damaged_journal_exits_with_65_names_file_and_offset_and_is_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     let data = with_messages(dir.path());
     let segment = segments(&data).pop().unwrap();

@@ -40,8 +40,9 @@ fn working(bench: &Bench, branch: &str) -> (Manager, Vec<u8>) {
     (manager, txn)
 }
 
+/// Fault scenario FS-34.
 #[test]
-fn fs_34_acknowledging_what_another_branch_holds_poisons_the_branch() {
+fn acknowledging_what_another_branch_holds_poisons_the_branch() {
     let (_dir, mut bench) = bench(&[]);
     let mut manager = prepared(&mut bench);
     let txn = manager.begin("Y").unwrap();
@@ -54,8 +55,9 @@ fn fs_34_acknowledging_what_another_branch_holds_poisons_the_branch() {
     );
 }
 
+/// Fault scenario FS-35.
 #[test]
-fn fs_35_a_failed_send_rolls_back_the_whole_branch() {
+fn a_failed_send_rolls_back_the_whole_branch() {
     let (_dir, mut bench) = bench(&["--set", "transactions.max_staged_bytes=64KiB"]);
     let (mut manager, txn) = working(&bench, X);
     manager
@@ -69,8 +71,9 @@ fn fs_35_a_failed_send_rolls_back_the_whole_branch() {
     assert_eq!(bench.counts(), [0; 4]);
 }
 
+/// Fault scenario FS-36.
 #[test]
-fn fs_36_failed_work_cannot_be_prepared() {
+fn failed_work_cannot_be_prepared() {
     let (_dir, mut bench) = bench(&[]);
     let (mut manager, txn) = working(&bench, X);
     fill(&mut manager, 0..1);
@@ -85,8 +88,9 @@ fn fs_36_failed_work_cannot_be_prepared() {
     assert_eq!(bench.manager().browse(QUEUE).unwrap(), [0]);
 }
 
+/// Fault scenario FS-39.
 #[test]
-fn fs_39_each_verb_in_each_state_has_its_code() {
+fn each_verb_in_each_state_has_its_code() {
     let (join, one_phase) = (
         Verb::Start {
             flags: flags::JOIN,
@@ -192,8 +196,9 @@ fn fs_39_each_verb_in_each_state_has_its_code() {
     }
 }
 
+/// Fault scenario FS-40.
 #[test]
-fn fs_40_a_suspended_branch_is_resumed_anywhere_or_ends_with_its_connection() {
+fn a_suspended_branch_is_resumed_anywhere_or_ends_with_its_connection() {
     let (_dir, bench) = bench(&[]);
     let ((mut first, _), mut second) = (working(&bench, X), bench.client("second"));
     assert_eq!(
@@ -212,10 +217,10 @@ fn fs_40_a_suspended_branch_is_resumed_anywhere_or_ends_with_its_connection() {
 #[ignore = "needs PostgreSQL"]
 fn the_scenarios_pass_on_postgres() {
     packhorse_crash::postgres::run_scenarios(&[
-        fs_34_acknowledging_what_another_branch_holds_poisons_the_branch,
-        fs_35_a_failed_send_rolls_back_the_whole_branch,
-        fs_36_failed_work_cannot_be_prepared,
-        fs_39_each_verb_in_each_state_has_its_code,
-        fs_40_a_suspended_branch_is_resumed_anywhere_or_ends_with_its_connection,
+        acknowledging_what_another_branch_holds_poisons_the_branch,
+        a_failed_send_rolls_back_the_whole_branch,
+        failed_work_cannot_be_prepared,
+        each_verb_in_each_state_has_its_code,
+        a_suspended_branch_is_resumed_anywhere_or_ends_with_its_connection,
     ]);
 }

@@ -40,8 +40,9 @@ fn left(bench: &Bench) -> Vec<u64> {
         .collect()
 }
 
+/// Fault scenario FS-23.
 #[test]
-fn fs_23_killed_when_prepared_then_committed() {
+fn killed_when_prepared_then_committed() {
     let (_dir, mut bench) = bench(&[]);
     prepared(&mut bench);
     bench.kill();
@@ -61,8 +62,9 @@ fn fs_23_killed_when_prepared_then_committed() {
     assert_eq!(left(&bench), [2, 3, 10, 11], "0 and 1 are gone for good");
 }
 
+/// Fault scenario FS-24.
 #[test]
-fn fs_24_killed_when_prepared_then_rolled_back() {
+fn killed_when_prepared_then_rolled_back() {
     let (_dir, mut bench) = bench(&[]);
     prepared(&mut bench);
     bench.kill();
@@ -93,8 +95,9 @@ fn fs_24_killed_when_prepared_then_rolled_back() {
     assert_eq!(manager.rollback(X).unwrap(), 0, "remembered");
 }
 
+/// Fault scenario FS-25.
 #[test]
-fn fs_25_prepared_for_longer_than_any_timeout() {
+fn prepared_for_longer_than_any_timeout() {
     const TIMEOUT_MS: u64 = 300;
     let timeout = format!("transactions.branch_timeout_ms={TIMEOUT_MS}");
     let (_dir, mut bench) = bench(&["--set", &timeout]);
@@ -212,8 +215,9 @@ fn other_outcomes_of_a_prepared_branch_survive_starts_and_happen_with_its_commit
     }
 }
 
+/// Fault scenario FS-30.
 #[test]
-fn fs_30_the_managers_connection_is_cut_after_and_before_the_prepare() {
+fn the_managers_connection_is_cut_after_and_before_the_prepare() {
     let (_dir, mut bench) = bench(&[]);
     drop(prepared(&mut bench));
     let mut manager = bench.manager();
@@ -271,8 +275,9 @@ fn force_compaction(bench: &Bench) {
         });
 }
 
+/// Fault scenario FS-31.
 #[test]
-fn fs_31_killed_again_and_again_while_recovering() {
+fn killed_again_and_again_while_recovering() {
     let (_dir, mut bench) = bench(&SMALL);
     drop(prepared(&mut bench));
     force_compaction(&bench);
@@ -306,8 +311,9 @@ fn fs_31_killed_again_and_again_while_recovering() {
     );
 }
 
+/// Fault scenario FS-32.
 #[test]
-fn fs_32_rolled_back_among_messages_that_came_later() {
+fn rolled_back_among_messages_that_came_later() {
     let (_dir, mut bench) = bench(&[]);
     drop(prepared(&mut bench));
     fill(&mut bench.client("later"), 100..120);
@@ -318,8 +324,9 @@ fn fs_32_rolled_back_among_messages_that_came_later() {
     assert_eq!(left(&bench), expected);
 }
 
+/// Fault scenario FS-33.
 #[test]
-fn fs_33_two_branches_interleaved_on_a_queue() {
+fn two_branches_interleaved_on_a_queue() {
     let (_dir, mut bench) = bench(&[]);
     let mut manager = bench.client("application");
     fill(&mut manager, 0..4);
@@ -347,8 +354,9 @@ fn fs_33_two_branches_interleaved_on_a_queue() {
     assert_eq!(bench.client("k").take(QUEUE).unwrap(), [(0, 1), (2, 1)]);
 }
 
+/// Fault scenario FS-37.
 #[test]
-fn fs_37_a_branch_that_runs_into_its_timeout() {
+fn a_branch_that_runs_into_its_timeout() {
     let (_dir, bench) = bench(&[]);
     let mut manager = bench.client("application");
     fill(&mut manager, 0..1);
@@ -369,8 +377,9 @@ fn fs_37_a_branch_that_runs_into_its_timeout() {
     bench.nothing_in_doubt();
 }
 
+/// Fault scenario FS-38.
 #[test]
-fn fs_38_prepared_without_work_and_with_volatile_work_only() {
+fn prepared_without_work_and_with_volatile_work_only() {
     let (_dir, mut bench) = bench(&[]);
     let mut manager = bench.client("application");
     manager.begin(X).unwrap();
@@ -397,8 +406,9 @@ fn fs_38_prepared_without_work_and_with_volatile_work_only() {
     bench.broker().logged(&["without 2 of its operations"]);
 }
 
+/// Fault scenario FS-41.
 #[test]
-fn fs_41_an_operator_decides_a_prepared_branch() {
+fn an_operator_decides_a_prepared_branch() {
     for (act, code, after) in [
         ("commit", 7, vec![2, 3, 10, 11]),
         ("rollback", 6, vec![0, 1, 2, 3]),
@@ -430,8 +440,9 @@ fn fs_41_an_operator_decides_a_prepared_branch() {
     }
 }
 
+/// Fault scenario FS-42.
 #[test]
-fn fs_42_two_connections_join_one_branch() {
+fn two_connections_join_one_branch() {
     let (_dir, mut bench) = bench(&[]);
     let (mut one, mut two) = (bench.client("one"), bench.client("two"));
     assert_eq!(one.broker(), two.broker(), "isSameRM");
@@ -458,8 +469,9 @@ fn fs_42_two_connections_join_one_branch() {
     assert_eq!(bench.client("k").take("out").unwrap(), [(10, 0)]);
 }
 
+/// Fault scenario FS-43.
 #[test]
-fn fs_43_a_queue_with_prepared_entries_is_deleted() {
+fn a_queue_with_prepared_entries_is_deleted() {
     for others in [false, true] {
         let (_dir, mut bench) = bench(&[]);
         let mut manager = bench.client("application");
@@ -507,8 +519,9 @@ fn fs_43_a_queue_with_prepared_entries_is_deleted() {
     }
 }
 
+/// Fault scenario FS-46.
 #[test]
-fn fs_46_a_pipeline_with_an_external_decision_log() {
+fn a_pipeline_with_an_external_decision_log() {
     // The full run has 1,000 crashes: `cargo xtask crash --pipeline 1000`.
     let dir = tempfile::tempdir().expect("a folder");
     let (_, seed) = Random::from_environment(46);
@@ -522,7 +535,7 @@ fn fs_46_a_pipeline_with_an_external_decision_log() {
 }
 
 #[test]
-fn t12_a_branch_is_atomic_under_any_failure_at_any_step() {
+fn a_branch_is_atomic_under_any_failure_at_any_step() {
     // The full run repeats each cell: `cargo xtask crash --xa 20`.
     let dir = tempfile::tempdir().expect("a folder");
     let (_, seed) = Random::from_environment(12);
@@ -535,15 +548,15 @@ fn t12_a_branch_is_atomic_under_any_failure_at_any_step() {
 #[ignore = "needs PostgreSQL"]
 fn the_scenarios_pass_on_postgres() {
     packhorse_crash::postgres::run_scenarios(&[
-        fs_23_killed_when_prepared_then_committed,
-        fs_24_killed_when_prepared_then_rolled_back,
-        fs_30_the_managers_connection_is_cut_after_and_before_the_prepare,
-        fs_32_rolled_back_among_messages_that_came_later,
-        fs_33_two_branches_interleaved_on_a_queue,
-        fs_38_prepared_without_work_and_with_volatile_work_only,
-        fs_41_an_operator_decides_a_prepared_branch,
-        fs_42_two_connections_join_one_branch,
-        fs_43_a_queue_with_prepared_entries_is_deleted,
+        killed_when_prepared_then_committed,
+        killed_when_prepared_then_rolled_back,
+        the_managers_connection_is_cut_after_and_before_the_prepare,
+        rolled_back_among_messages_that_came_later,
+        two_branches_interleaved_on_a_queue,
+        prepared_without_work_and_with_volatile_work_only,
+        an_operator_decides_a_prepared_branch,
+        two_connections_join_one_branch,
+        a_queue_with_prepared_entries_is_deleted,
     ]);
 }
 
@@ -553,10 +566,10 @@ mod long {
     #[ignore = "needs PostgreSQL"]
     fn the_scenarios_pass_on_postgres() {
         packhorse_crash::postgres::run_scenarios(&[
-            super::fs_25_prepared_for_longer_than_any_timeout,
-            super::fs_31_killed_again_and_again_while_recovering,
-            super::fs_37_a_branch_that_runs_into_its_timeout,
-            super::fs_46_a_pipeline_with_an_external_decision_log,
+            super::prepared_for_longer_than_any_timeout,
+            super::killed_again_and_again_while_recovering,
+            super::a_branch_that_runs_into_its_timeout,
+            super::a_pipeline_with_an_external_decision_log,
         ]);
     }
 }

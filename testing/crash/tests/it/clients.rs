@@ -41,8 +41,9 @@ fn only_dead_letter(broker: &Broker, number: u64) {
     );
 }
 
+/// Fault scenario FS-57.
 #[test]
-fn fs_57_only_what_the_application_saw_counts_towards_the_limit() {
+fn only_what_the_application_saw_counts_towards_the_limit() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let broker = filled(dir.path(), 3, 10);
     let mut reader = Reader::open(&broker, QUEUE, 10).expect("the broker lives");
@@ -78,8 +79,9 @@ fn fs_57_only_what_the_application_saw_counts_towards_the_limit() {
     only_dead_letter(&broker, 0);
 }
 
+/// Fault scenario FS-97.
 #[test]
-fn fs_97_a_client_that_dies_on_its_oldest_message_loses_only_that_one() {
+fn a_client_that_dies_on_its_oldest_message_loses_only_that_one() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let broker = filled(dir.path(), 10, 150);
     for life in 1..=12 {

@@ -29,8 +29,9 @@ fn numbers(read: &[Read]) -> Vec<u64> {
     read.iter().map(|one| one.number).collect()
 }
 
+/// Fault scenario FS-63.
 #[test]
-fn fs_63_a_flip_in_a_body_damages_that_message_alone_and_is_never_silent() {
+fn a_flip_in_a_body_damages_that_message_alone_and_is_never_silent() {
     for number in [0, 7, 20] {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let segments = filled(dir.path());
@@ -65,8 +66,9 @@ fn fs_63_a_flip_in_a_body_damages_that_message_alone_and_is_never_silent() {
     }
 }
 
+/// Fault scenario FS-63.
 #[test]
-fn fs_63_a_flip_in_a_header_or_in_metadata_refuses_the_start_with_a_report() {
+fn a_flip_in_a_header_or_in_metadata_refuses_the_start_with_a_report() {
     // These offsets hit the block's magic, its number, its two lengths and its operations.
     for place in [0, 9, 41, 45, 70, 90] {
         let dir = tempfile::tempdir().expect("a temporary directory");

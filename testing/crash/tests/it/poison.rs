@@ -104,8 +104,9 @@ fn life(dir: &Path, credit: u32, crash: Crash) -> Vec<Read> {
     seen
 }
 
+/// Fault scenario FS-58.
 #[test]
-fn fs_58_a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_start() {
+fn a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_start() {
     // With a credit of 1, messages are delivered one by one, and with 100 all at once.
     for (credit, crash) in [
         (1, Crash::CountedAbort),

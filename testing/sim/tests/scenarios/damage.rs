@@ -3,8 +3,9 @@
 use crate::{Q, filled, numbers, restarted, worlds};
 use packhorse_sim::{BatchKind, Death, Point, Shape};
 
+/// Fault scenario FS-63.
 #[test]
-fn fs_63_a_torn_or_flipped_unconfirmed_last_block_is_discarded() {
+fn a_torn_or_flipped_unconfirmed_last_block_is_discarded() {
     let hits = std::cell::Cell::new(0);
     worlds(6_300, 10, |script| {
         let who = script.client();
@@ -44,8 +45,9 @@ fn fs_63_a_torn_or_flipped_unconfirmed_last_block_is_discarded() {
     assert!(hits.get() >= 15, "{} of 20 were cut off", hits.get());
 }
 
+/// Fault scenario FS-63.
 #[test]
-fn fs_63_a_flip_in_a_header_or_in_metadata_refuses_the_start_with_a_report() {
+fn a_flip_in_a_header_or_in_metadata_refuses_the_start_with_a_report() {
     worlds(6_320, 10, |script| {
         filled(script, Q, 30);
         let starts = script.machine().starts();
@@ -71,8 +73,9 @@ fn fs_63_a_flip_in_a_header_or_in_metadata_refuses_the_start_with_a_report() {
     });
 }
 
+/// Fault scenario FS-63.
 #[test]
-fn fs_63_a_flip_in_a_body_damages_that_message_alone_and_is_never_silent() {
+fn a_flip_in_a_body_damages_that_message_alone_and_is_never_silent() {
     worlds(6_340, 10, |script| {
         // Write several blocks, so that the later ones prove the earlier ones durable.
         let who = script.client();

@@ -7,8 +7,9 @@ use packhorse_journal::sim::{Effect, Verb, When};
 use packhorse_journal::{DiskOp, FileName};
 use packhorse_sim::{BatchKind, Death, Script, Shape};
 
+/// Fault scenario FS-47.
 #[test]
-fn fs_47_an_unconfirmed_message_is_recovered_whole_or_not_at_all() {
+fn an_unconfirmed_message_is_recovered_whole_or_not_at_all() {
     let sizes = [60, 900, 6_000, 100_000, 1_200_000];
     let mut torn = [0; 2];
     for (number, (point, death)) in crash_points().enumerate() {
@@ -67,8 +68,9 @@ fn fs_47_an_unconfirmed_message_is_recovered_whole_or_not_at_all() {
     );
 }
 
+/// Fault scenario FS-48.
 #[test]
-fn fs_48_a_hundred_in_flight_come_back_in_order_and_flagged_only_in_marked_ranges() {
+fn a_hundred_in_flight_come_back_in_order_and_flagged_only_in_marked_ranges() {
     for (number, death) in Death::ALL.into_iter().enumerate() {
         worlds(4_800 + 10 * number as u64, 2, |script| {
             filled(script, Q, 600);
@@ -97,8 +99,9 @@ fn fs_48_a_hundred_in_flight_come_back_in_order_and_flagged_only_in_marked_range
     }
 }
 
+/// Fault scenario FS-49.
 #[test]
-fn fs_49_an_unconfirmed_acknowledgement_is_applied_or_the_message_is_redelivered() {
+fn an_unconfirmed_acknowledgement_is_applied_or_the_message_is_redelivered() {
     for (number, (point, death)) in crash_points().enumerate() {
         worlds(4_900 + 10 * number as u64, 1, |script| {
             filled(script, Q, 2);
@@ -132,8 +135,9 @@ fn fs_49_an_unconfirmed_acknowledgement_is_applied_or_the_message_is_redelivered
     }
 }
 
+/// Fault scenario FS-56.
 #[test]
-fn fs_56_the_third_failed_delivery_leads_to_the_dead_letter_queue_once() {
+fn the_third_failed_delivery_leads_to_the_dead_letter_queue_once() {
     let ends = crash_points().map(Some).chain([None]);
     for (number, end) in ends.enumerate() {
         worlds(5_600 + 10 * number as u64, 1, |script| {
@@ -179,8 +183,9 @@ fn fs_56_the_third_failed_delivery_leads_to_the_dead_letter_queue_once() {
     }
 }
 
+/// Fault scenario FS-58.
 #[test]
-fn fs_58_a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_start() {
+fn a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_start() {
     const POISON: u64 = 9;
     for (number, death) in Death::ALL.into_iter().enumerate() {
         for credit in [1, 100] {
@@ -367,8 +372,9 @@ fn crash_under_load(seed: u64, load: Load, n: u64, when: When, death: Death) -> 
     died
 }
 
+/// Fault scenario FS-62.
 #[test]
-fn fs_62_a_crash_at_each_operation_of_a_checkpoint_under_load() {
+fn a_crash_at_each_operation_of_a_checkpoint_under_load() {
     let mut most = 0;
     for (number, when) in [When::Before, When::During, When::After]
         .into_iter()
@@ -399,8 +405,9 @@ fn fs_62_a_crash_at_each_operation_of_a_checkpoint_under_load() {
     assert!(most >= 12, "more than one checkpoint: {most}");
 }
 
+/// Fault scenario FS-62.
 #[test]
-fn fs_62_a_crash_at_each_write_of_compaction_and_in_the_checkpoints_after_it() {
+fn a_crash_at_each_write_of_compaction_and_in_the_checkpoints_after_it() {
     for (number, when) in [When::Before, When::During, When::After]
         .into_iter()
         .enumerate()
@@ -433,8 +440,9 @@ fn fs_62_a_crash_at_each_write_of_compaction_and_in_the_checkpoints_after_it() {
     }
 }
 
+/// Fault scenario FS-64.
 #[test]
-fn fs_64_one_failed_sync_stops_the_broker_and_loses_no_confirmed_message() {
+fn one_failed_sync_stops_the_broker_and_loses_no_confirmed_message() {
     // After a failed sync, some systems mark the pages clean and lose them, while others keep them dirty.
     let faults = [
         (Verb::Sync, Effect::Error),

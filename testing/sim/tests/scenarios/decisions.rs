@@ -13,8 +13,9 @@ use packhorse_sim::{BatchKind, Branch, Control, Death, Heard, Script, Sender, Sh
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
+/// Fault scenario FS-41.
 #[test]
-fn fs_41_an_operator_decides_a_prepared_branch() {
+fn an_operator_decides_a_prepared_branch() {
     for (number, end) in crash_points().map(Some).chain([None]).enumerate() {
         for commit in [true, false] {
             worlds(4_100 + 2 * number as u64 + u64::from(commit), 1, |script| {
@@ -71,8 +72,9 @@ fn fs_41_an_operator_decides_a_prepared_branch() {
     }
 }
 
+/// Fault scenario FS-41.
 #[test]
-fn fs_41_killed_around_a_forget() {
+fn killed_around_a_forget() {
     for (number, (point, death)) in crash_points().enumerate() {
         worlds(4_160 + number as u64, 1, |script| {
             let fixture = prepared(script);
@@ -100,8 +102,9 @@ fn fs_41_killed_around_a_forget() {
     }
 }
 
+/// Fault scenario FS-42.
 #[test]
-fn fs_42_two_connections_join_one_branch() {
+fn two_connections_join_one_branch() {
     deaths(4_200, |script, death| {
         filled(script, Q, 1);
         let (one, two) = (script.client(), script.client());
@@ -145,8 +148,9 @@ fn fs_42_two_connections_join_one_branch() {
     });
 }
 
+/// Fault scenario FS-42.
 #[test]
-fn fs_42_losing_either_joined_connection_rolls_back_the_work_of_both() {
+fn losing_either_joined_connection_rolls_back_the_work_of_both() {
     for (number, at) in [0, 1].into_iter().enumerate() {
         worlds(4_210 + number as u64, 2, |script| {
             filled(script, Q, 1);
@@ -185,8 +189,9 @@ fn fs_42_losing_either_joined_connection_rolls_back_the_work_of_both() {
     }
 }
 
+/// Fault scenario FS-43.
 #[test]
-fn fs_43_a_queue_with_prepared_entries_is_deleted() {
+fn a_queue_with_prepared_entries_is_deleted() {
     for others in [false, true] {
         deaths(4_300 + 10 * u64::from(others), |script, death| {
             filled(script, Q, 1);
@@ -226,8 +231,9 @@ fn fs_43_a_queue_with_prepared_entries_is_deleted() {
     }
 }
 
+/// Fault scenario FS-44.
 #[test]
-fn fs_44_after_a_kill_around_a_commit_its_outcome_is_known_and_a_retry_duplicates_nothing() {
+fn after_a_kill_around_a_commit_its_outcome_is_known_and_a_retry_duplicates_nothing() {
     for (number, (point, death)) in crash_points().enumerate() {
         worlds(4_400 + number as u64, 1, |script| {
             filled(script, Q, 2);
@@ -292,8 +298,9 @@ fn fs_44_after_a_kill_around_a_commit_its_outcome_is_known_and_a_retry_duplicate
     }
 }
 
+/// Fault scenario FS-44.
 #[test]
-fn fs_44_a_retried_one_phase_commit_reports_the_earlier_outcome() {
+fn a_retried_one_phase_commit_reports_the_earlier_outcome() {
     for (number, (point, death)) in crash_points().enumerate() {
         worlds(4_430 + number as u64, 1, |script| {
             let fixture = worked(script);
@@ -398,8 +405,9 @@ fn commit_over_fifty_queues(
         && script.coordinator(control).commit(x) == Some(0)
 }
 
+/// Fault scenario FS-45.
 #[test]
-fn fs_45_a_branch_over_fifty_queues_is_all_or_nothing_at_each_record() {
+fn a_branch_over_fifty_queues_is_all_or_nothing_at_each_record() {
     const ENDS: [(When, Death); 5] = [
         (When::Before, Death::Kill),
         (When::During, Death::Power(CrashMode::Torn(512))),
@@ -500,8 +508,9 @@ fn prepare_transfer(script: &mut Script, control: Control, x: &Branch) -> u64 {
     got.number
 }
 
+/// Fault scenario FS-46.
 #[test]
-fn fs_46_a_pipeline_with_an_external_decision_log_survives_a_thousand_crashes() {
+fn a_pipeline_with_an_external_decision_log_survives_a_thousand_crashes() {
     const DEATHS: u64 = 100;
     let (committed, with_broker) = (Cell::new(0), Cell::new(0));
     worlds(4_600, 5, |script| {

@@ -99,8 +99,9 @@ fn after(commit: bool) -> [&'static str; 4] {
     if commit { COMMITTED } else { ROLLED_BACK }
 }
 
+/// Fault scenario FS-23.
 #[test]
-fn fs_23_killed_when_prepared_then_committed() {
+fn killed_when_prepared_then_committed() {
     deaths(2_300, |script, death| {
         let fixture = prepared(script);
         script.kill(death);
@@ -134,8 +135,9 @@ fn fs_23_killed_when_prepared_then_committed() {
     });
 }
 
+/// Fault scenario FS-24.
 #[test]
-fn fs_24_killed_when_prepared_then_rolled_back() {
+fn killed_when_prepared_then_rolled_back() {
     for (number, gives_back) in [false, true].into_iter().enumerate() {
         deaths(2_400 + 10 * number as u64, |script, death| {
             let fixture = prepared(script);
@@ -181,8 +183,9 @@ fn fs_24_killed_when_prepared_then_rolled_back() {
     }
 }
 
+/// Fault scenario FS-25.
 #[test]
-fn fs_25_prepared_for_longer_than_any_timeout() {
+fn prepared_for_longer_than_any_timeout() {
     const TIMEOUT_US: u64 = 300_000_000;
     worlds(2_500, 1, |script| {
         let fixture = prepared(script);
@@ -196,8 +199,9 @@ fn fs_25_prepared_for_longer_than_any_timeout() {
     });
 }
 
+/// Fault scenario FS-26.
 #[test]
-fn fs_26_killed_before_the_prepare_is_durable() {
+fn killed_before_the_prepare_is_durable() {
     for (number, (point, death)) in crash_points()
         .filter(|(p, d)| is_kept(*p, *d) == Some(false))
         .enumerate()
@@ -231,8 +235,9 @@ fn fs_26_killed_before_the_prepare_is_durable() {
     }
 }
 
+/// Fault scenario FS-27.
 #[test]
-fn fs_27_killed_when_the_prepare_is_durable_but_unanswered() {
+fn killed_when_the_prepare_is_durable_but_unanswered() {
     let mut either = [0; 2];
     for (number, (point, death)) in crash_points()
         .filter(|(p, d)| is_kept(*p, *d) != Some(false))
@@ -321,8 +326,9 @@ fn decided(
     (fixture, manager, kept)
 }
 
+/// Fault scenario FS-28.
 #[test]
-fn fs_28_killed_before_the_decision_is_durable() {
+fn killed_before_the_decision_is_durable() {
     let crash_points = crash_points().filter(|(p, d)| is_kept(*p, *d) == Some(false));
     for (number, (point, death)) in crash_points.enumerate() {
         for commit in [true, false] {
@@ -339,8 +345,9 @@ fn fs_28_killed_before_the_decision_is_durable() {
     }
 }
 
+/// Fault scenario FS-29.
 #[test]
-fn fs_29_killed_when_the_decision_is_durable_and_not_applied() {
+fn killed_when_the_decision_is_durable_and_not_applied() {
     let mut either = [0; 2];
     let crash_points = crash_points().filter(|(p, d)| is_kept(*p, *d) != Some(false));
     for (number, (point, death)) in crash_points.enumerate() {
@@ -382,8 +389,9 @@ fn fs_29_killed_when_the_decision_is_durable_and_not_applied() {
     );
 }
 
+/// Fault scenario FS-29.
 #[test]
-fn fs_29_a_completed_branch_is_forgotten_after_the_retention_time() {
+fn a_completed_branch_is_forgotten_after_the_retention_time() {
     // Twice the retention time, because the branch's home remembers an outcome for longer than the store does.
     const REMEMBERED_US: u64 = 2 * 600_000_000;
     worlds(2_999, 1, |script| {
@@ -400,8 +408,9 @@ fn fs_29_a_completed_branch_is_forgotten_after_the_retention_time() {
     });
 }
 
+/// Fault scenario FS-30.
 #[test]
-fn fs_30_the_managers_connection_is_cut_after_and_before_the_prepare() {
+fn the_managers_connection_is_cut_after_and_before_the_prepare() {
     let ends: [fn(&mut Script, Control); 3] = [
         |script, control| script.cut(control.client()),
         |script, control| script.kill_client(control.client()),
@@ -463,8 +472,9 @@ fn force_compaction(script: &mut Script) {
     );
 }
 
+/// Fault scenario FS-31.
 #[test]
-fn fs_31_killed_again_and_again_while_recovering() {
+fn killed_again_and_again_while_recovering() {
     for (number, death) in Death::ALL.into_iter().enumerate() {
         let mut hits = 0;
         for seed in 3_100 + 10 * number as u64..3_103 + 10 * number as u64 {
@@ -519,8 +529,9 @@ fn fs_31_killed_again_and_again_while_recovering() {
     }
 }
 
+/// Fault scenario FS-32.
 #[test]
-fn fs_32_rolled_back_among_messages_that_came_later() {
+fn rolled_back_among_messages_that_came_later() {
     for (number, death) in Death::ALL.map(Some).into_iter().chain([None]).enumerate() {
         worlds(3_200 + number as u64, 1, |script| {
             let fixture = prepared(script);
@@ -541,8 +552,9 @@ fn fs_32_rolled_back_among_messages_that_came_later() {
     }
 }
 
+/// Fault scenario FS-33.
 #[test]
-fn fs_33_two_branches_interleaved_on_a_queue() {
+fn two_branches_interleaved_on_a_queue() {
     deaths(3_300, |script, death| {
         crate::filled(script, Q, 4);
         let who = script.client();

@@ -4,8 +4,9 @@
 //! Scenarios that call for millions of operations run at that size on a single queue, in
 //! `core/queue/tests/it/scenarios.rs`. Here they run through whole brokers, scaled down to about a second each.
 //!
-//! FS-23 to FS-46 (`in_doubt`, `verbs`, `decisions`) and `t12` cover XA branches. After a crash, `recover` compares the
-//! broker's in-doubt branches with the transaction managers' log.
+//! FS-23 to FS-46 (`in_doubt`, `verbs`, `decisions`) and `xa_crash_matrix` cover XA branches.
+//! After a crash, `recover` compares the broker's in-doubt branches with the transaction
+//! managers' log.
 
 mod damage;
 mod deaths;
@@ -15,9 +16,9 @@ mod lanes;
 mod limits;
 mod order;
 mod races;
-mod t12;
 mod verbs;
 mod worlds;
+mod xa_crash_matrix;
 
 use packhorse_client_core::Verdict;
 use packhorse_journal::sim::CrashMode;

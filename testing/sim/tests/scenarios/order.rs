@@ -6,8 +6,9 @@ use packhorse_client_core::Verdict;
 use packhorse_client_core::transaction::flags;
 use packhorse_sim::{Branch, Control, Got, Receiver, Script, Sender, Shape};
 
+/// Fault scenario FS-53.
 #[test]
-fn fs_53_messages_returned_in_random_order_regain_their_positions() {
+fn messages_returned_in_random_order_regain_their_positions() {
     // Returns 500 of 2,000 messages in a broker that evicts bodies from memory. The module `long` runs the full size.
     worlds(5_300, 2, |script| {
         filled(script, Q, 2_000);
@@ -49,8 +50,9 @@ fn fs_53_messages_returned_in_random_order_regain_their_positions() {
     });
 }
 
+/// Fault scenario FS-54.
 #[test]
-fn fs_54_three_consumers_return_messages_concurrently_and_a_fourth_reads_in_order() {
+fn three_consumers_return_messages_concurrently_and_a_fourth_reads_in_order() {
     worlds(5_400, 6, |script| {
         filled(script, Q, 100);
         let clients = [(); 3].map(|()| script.client());
@@ -101,8 +103,9 @@ fn fs_54_three_consumers_return_messages_concurrently_and_a_fourth_reads_in_orde
     });
 }
 
+/// Fault scenario FS-57.
 #[test]
-fn fs_57_only_what_the_application_saw_counts_towards_the_limit() {
+fn only_what_the_application_saw_counts_towards_the_limit() {
     worlds(5_700, 6, |script| {
         script.create(Q, 3);
         filled(script, Q, 10);
@@ -140,8 +143,9 @@ fn fs_57_only_what_the_application_saw_counts_towards_the_limit() {
     });
 }
 
+/// Fault scenario FS-60.
 #[test]
-fn fs_60_returned_messages_are_ordered_by_priority_and_then_by_sequence() {
+fn returned_messages_are_ordered_by_priority_and_then_by_sequence() {
     worlds(6_000, 4, |script| {
         let writer = script.client();
         let sender = script.producer(writer, Q);
@@ -186,8 +190,9 @@ fn fs_60_returned_messages_are_ordered_by_priority_and_then_by_sequence() {
     });
 }
 
+/// Fault scenario FS-96.
 #[test]
-fn fs_96_a_cut_connection_flags_all_that_it_held_and_counts_the_oldest_alone() {
+fn a_cut_connection_flags_all_that_it_held_and_counts_the_oldest_alone() {
     worlds(9_600, 6, |script| {
         script.create(Q, 2);
         filled(script, Q, 20);
@@ -223,8 +228,9 @@ fn fs_96_a_cut_connection_flags_all_that_it_held_and_counts_the_oldest_alone() {
     });
 }
 
+/// Fault scenario FS-97.
 #[test]
-fn fs_97_a_client_that_dies_on_its_oldest_message_loses_only_that_one() {
+fn a_client_that_dies_on_its_oldest_message_loses_only_that_one() {
     worlds(9_700, 4, |script| {
         script.create(Q, 10);
         filled(script, Q, 150);
@@ -268,8 +274,9 @@ fn flows_meanwhile(script: &mut Script, sender: Sender, receiver: Receiver) {
     }
 }
 
+/// Fault scenario FS-55.
 #[test]
-fn fs_55_a_cut_connection_with_thousands_of_deliveries_leaves_other_queues_alone() {
+fn a_cut_connection_with_thousands_of_deliveries_leaves_other_queues_alone() {
     // This test uses 4,000 deliveries. The tests of `core/queue` use a million.
     worlds(5_550, 2, |script| {
         filled(script, Q, 4_000);
@@ -287,8 +294,9 @@ fn fs_55_a_cut_connection_with_thousands_of_deliveries_leaves_other_queues_alone
     });
 }
 
+/// Fault scenario FS-55.
 #[test]
-fn fs_55_the_end_of_a_transaction_of_thousands_leaves_other_queues_alone() {
+fn the_end_of_a_transaction_of_thousands_leaves_other_queues_alone() {
     // This test uses 4,000 operations. `core/queue/tests/it/transactions/slices.rs` uses a million of each kind.
     const HALF: u64 = 2_000;
     let ends: [fn(&mut Script, Control, &Branch); 2] = [
@@ -336,8 +344,9 @@ fn fs_55_the_end_of_a_transaction_of_thousands_leaves_other_queues_alone() {
 mod long {
     use super::*;
 
+    /// Fault scenario FS-53.
     #[test]
-    fn fs_53_ten_thousand_returns_among_a_million_are_browsed_in_order() {
+    fn ten_thousand_returns_among_a_million_are_browsed_in_order() {
         const MESSAGES: u64 = 1_000_000;
         const RETURNS: usize = 10_000;
         let mut script = Script::new(5_310, 1, &[Q]);

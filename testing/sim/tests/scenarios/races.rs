@@ -5,8 +5,9 @@ use packhorse_client_core::Verdict;
 use packhorse_sim::{Got, Shape};
 use std::collections::BTreeSet;
 
+/// Fault scenario FS-50.
 #[test]
-fn fs_50_acknowledgements_that_come_before_a_dispatch_is_over_leave_nothing_in_flight() {
+fn acknowledgements_that_come_before_a_dispatch_is_over_leave_nothing_in_flight() {
     // This test runs 4,000 turns with acknowledgements. The tests of `core/queue` run 10^6.
     worlds(5_000, 20, |script| {
         let writer = script.client();
@@ -75,8 +76,9 @@ fn fs_50_acknowledgements_that_come_before_a_dispatch_is_over_leave_nothing_in_f
     });
 }
 
+/// Fault scenario FS-51.
 #[test]
-fn fs_51_a_cancel_before_a_dispatch_is_over_leaves_each_message_there_once() {
+fn a_cancel_before_a_dispatch_is_over_leaves_each_message_there_once() {
     worlds(5_100, 10, |script| {
         let writer = script.client();
         let sender = script.producer(writer, Q);
@@ -130,8 +132,9 @@ fn fs_51_a_cancel_before_a_dispatch_is_over_leaves_each_message_there_once() {
     });
 }
 
+/// Fault scenario FS-52.
 #[test]
-fn fs_52_an_acknowledgement_and_a_disconnect_race_to_one_result() {
+fn an_acknowledgement_and_a_disconnect_race_to_one_result() {
     // This test runs 1,200 races. The tests of `core/queue` run 10^5.
     worlds(5_200, 20, |script| {
         let writer = script.client();
@@ -227,8 +230,9 @@ fn fs_52_an_acknowledgement_and_a_disconnect_race_to_one_result() {
     });
 }
 
+/// Fault scenario FS-61.
 #[test]
-fn fs_61_late_duplicate_and_unknown_dispositions_are_ignored_and_the_session_survives() {
+fn late_duplicate_and_unknown_dispositions_are_ignored_and_the_session_survives() {
     worlds(6_100, 6, |script| {
         filled(script, Q, 6);
         let who = script.client();

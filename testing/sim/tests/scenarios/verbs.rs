@@ -8,8 +8,9 @@ use packhorse_sim::{Branch, Control, Death, Script, Shape, Tx};
 
 const PROTO: Option<i32> = Some(-6);
 
+/// Fault scenario FS-34.
 #[test]
-fn fs_34_a_branch_acknowledges_a_delivery_that_another_branch_holds() {
+fn a_branch_acknowledges_a_delivery_that_another_branch_holds() {
     deaths(3_400, |script, death| {
         let fixture = prepared(script);
         let (who, m0) = (fixture.app.client(), fixture.got[0].delivery);
@@ -56,8 +57,9 @@ fn assert_prepare_rolls_back(script: &mut Script, control: Control, x: &Branch, 
     assert_eq!(script.coordinator(manager).commit(x), Some(-4));
 }
 
+/// Fault scenario FS-35.
 #[test]
-fn fs_35_an_error_inside_a_branch_rolls_back_the_whole_branch() {
+fn an_error_inside_a_branch_rolls_back_the_whole_branch() {
     deaths(3_500, |script, death| {
         let who = script.client();
         let control = script.control(who);
@@ -71,8 +73,9 @@ fn fs_35_an_error_inside_a_branch_rolls_back_the_whole_branch() {
     });
 }
 
+/// Fault scenario FS-35.
 #[test]
-fn fs_35_a_full_disk_at_the_second_of_three_sends_rolls_back_the_branch() {
+fn a_full_disk_at_the_second_of_three_sends_rolls_back_the_branch() {
     const VOLUME_BYTES: u64 = 32 << 20;
     let is_disk_full = |script: &mut Script| {
         script.wait(10_000);
@@ -114,8 +117,9 @@ fn fs_35_a_full_disk_at_the_second_of_three_sends_rolls_back_the_branch() {
     });
 }
 
+/// Fault scenario FS-36.
 #[test]
-fn fs_36_a_branch_that_ended_in_failure_cannot_be_prepared() {
+fn a_branch_that_ended_in_failure_cannot_be_prepared() {
     worlds(3_600, 3, |script| {
         filled(script, Q, 2);
         let who = script.client();
@@ -146,8 +150,9 @@ fn fs_36_a_branch_that_ended_in_failure_cannot_be_prepared() {
     });
 }
 
+/// Fault scenario FS-37.
 #[test]
-fn fs_37_a_branch_that_runs_into_its_timeout() {
+fn a_branch_that_runs_into_its_timeout() {
     worlds(3_700, 3, |script| {
         filled(script, Q, 1);
         let who = script.client();
@@ -183,8 +188,9 @@ fn fs_37_a_branch_that_runs_into_its_timeout() {
     });
 }
 
+/// Fault scenario FS-38.
 #[test]
-fn fs_38_prepared_without_work_and_with_volatile_work_only() {
+fn prepared_without_work_and_with_volatile_work_only() {
     deaths(3_800, |script, death| {
         let who = script.client();
         let control = script.control(who);
@@ -387,8 +393,9 @@ fn clear(script: &mut Script, controls: [Control; 2], branch: &Branch) {
     script.rest();
 }
 
+/// Fault scenario FS-39.
 #[test]
-fn fs_39_each_verb_in_each_state() {
+fn each_verb_in_each_state() {
     worlds(3_900, 1, |script| {
         let mut lines = CELLS
             .trim_start_matches('\n')
@@ -441,8 +448,9 @@ fn fs_39_each_verb_in_each_state() {
     });
 }
 
+/// Fault scenario FS-39.
 #[test]
-fn fs_39_xids_differ_by_format_and_have_length_limits() {
+fn xids_differ_by_format_and_have_length_limits() {
     worlds(3_910, 2, |script| {
         let (one, two) = (script.manager(), script.manager());
         let names = [
@@ -496,8 +504,9 @@ fn fs_39_xids_differ_by_format_and_have_length_limits() {
     });
 }
 
+/// Fault scenario FS-40.
 #[test]
-fn fs_40_suspended_and_resumed_here_and_from_elsewhere() {
+fn suspended_and_resumed_here_and_from_elsewhere() {
     for elsewhere in [false, true] {
         worlds(4_000 + 10 * u64::from(elsewhere), 2, |script| {
             filled(script, Q, 2);
@@ -545,8 +554,9 @@ fn fs_40_suspended_and_resumed_here_and_from_elsewhere() {
     }
 }
 
+/// Fault scenario FS-40.
 #[test]
-fn fs_40_a_suspended_branch_is_rolled_back_when_its_session_or_connection_ends() {
+fn a_suspended_branch_is_rolled_back_when_its_session_or_connection_ends() {
     let ends: [fn(&mut Script, Control); 4] = [
         |script, control| script.end_session(control.client()),
         |script, control| script.close(control.client()),

@@ -27,7 +27,7 @@ fn assert_nothing_is_left(site: &Site) {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn pg_13_a_kill_during_a_large_message_leaves_all_of_it_or_nothing() {
+fn a_kill_during_a_large_message_leaves_all_of_it_or_nothing_on_postgres() {
     let site = Site::new();
     let (mut broker, bytes) = (site.start(), size(4 << 20, (1 << 30) - 1024));
     let halfway = format!("NEW.start > {}", bytes / 2);
@@ -86,7 +86,7 @@ async fn send_in_transaction(address: String, count: u64) -> packhorse_client::R
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn pg_13_a_kill_during_a_large_commit_leaves_all_of_it_or_nothing() {
+fn a_kill_during_a_large_commit_leaves_all_of_it_or_nothing_on_postgres() {
     let site = Site::new();
     let (mut broker, count) = (site.start(), size(1200, 100_000));
     for (table, commits) in [("work", true), ("ref", false), ("ref", true)] {
@@ -141,7 +141,7 @@ impl Drop for Mount {
 
 #[test]
 #[ignore = "needs PostgreSQL and root"]
-fn pg_14_confirms_wait_while_a_snapshot_has_filled_the_disk_and_then_resume() {
+fn confirms_wait_while_a_snapshot_has_filled_the_disk_and_then_resume_on_postgres() {
     let site = Site::new();
     let disk = Mount(site.server.dir().join("small"));
     std::fs::create_dir(&disk.0).unwrap();

@@ -42,7 +42,8 @@ fn assert_refused(serve: Command, state: &str) {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn pg_16_a_killed_migration_never_leaves_two_usable_stores_and_running_it_again_completes_it() {
+fn a_killed_migration_never_leaves_two_usable_stores_and_running_it_again_completes_it_on_postgres()
+{
     let site = Site::new();
     let [there, back] = code_blocks(GUIDE, "sh")[..] else {
         panic!("the guide has two commands")
@@ -132,7 +133,7 @@ fn pg_16_a_killed_migration_never_leaves_two_usable_stores_and_running_it_again_
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn pg_16_an_upgrade_that_is_killed_at_each_step_can_be_completed() {
+fn an_upgrade_that_is_killed_at_each_step_can_be_completed_on_postgres() {
     let site = Site::new();
     let upgrade = code_blocks(SCHEMA, "sh")[0];
     site.server.query(concat!(

@@ -15,7 +15,7 @@ fn send(site: &Site, address: &str, count: u64) {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn pg_15_each_committed_row_is_enqueued_once_despite_reversed_commits_rollbacks_and_kills() {
+fn each_committed_row_is_enqueued_once_despite_reversed_commits_rollbacks_and_kills_on_postgres() {
     let site = Site::new();
     let mut broker = site.start();
     let [slow, rolled_back, fast] = ["slow", "never", "fast"]

@@ -93,8 +93,9 @@ fn a_reload_applies_the_bridges_of_the_file() {
     }
 }
 
+/// Fault scenario FS-75.
 #[test]
-fn fs_75_messages_follow_the_consumer_back_over_one_connection() {
+fn messages_follow_the_consumer_back_over_one_connection() {
     let (_dir, a, b) = pair();
     a.bridge_to(&b, "--include # --mode dynamic --direction both");
     a.fill("q", 10);
@@ -128,8 +129,9 @@ fn a_reversed_migration_keeps_a_message_with_a_duplicate_id() {
     );
 }
 
+/// Fault scenario FS-65.
 #[test]
-fn fs_65_a_full_queue_stalls_only_its_own_lane() {
+fn a_full_queue_stalls_only_its_own_lane() {
     let (_dir, a, b) = pair();
     b.cli("queue create full --max-messages 500 --full reject");
     a.bridge_to(&b, "--include # --window 50");
@@ -144,8 +146,9 @@ fn fs_65_a_full_queue_stalls_only_its_own_lane() {
     assert_eq!(judge([&full], b.take("full", 1000)), NONE);
 }
 
+/// Fault scenario FS-71.
 #[test]
-fn fs_71_cuts_lose_and_double_nothing() {
+fn cuts_lose_and_double_nothing() {
     let (_dir, a, b) = pair();
     let sent = a.fill("q", 5000);
     a.cli("send volatile x --count 2000 --durable=false");
@@ -173,8 +176,9 @@ fn fs_71_cuts_lose_and_double_nothing() {
     );
 }
 
+/// Fault scenario FS-79.
 #[test]
-fn fs_79_a_peer_that_fails_the_handshake_is_reported_and_retried() {
+fn a_peer_that_fails_the_handshake_is_reported_and_retried() {
     let (_dir, a, b) = pair();
     let other = TcpListener::bind("127.0.0.1:0").unwrap();
     b.proxy.redirect(other.local_addr().ok());
@@ -218,8 +222,9 @@ fn an_unreachable_peer_and_a_bridge_to_itself_are_reported() {
     assert_eq!(judge([&sent], a.take("q", 20)), NONE);
 }
 
+/// Fault scenario FS-21.
 #[test]
-fn fs_21_a_copied_data_directory_is_refused() {
+fn a_copied_data_directory_is_refused() {
     let (dir, mut a, b) = pair();
     b.isolate();
     a.bridge_to(&b, "--include q");

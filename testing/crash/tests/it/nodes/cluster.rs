@@ -106,8 +106,9 @@ fn leaving_the_cluster_by_reload_ends_a_drain() {
     a.await_output("cluster status --json", r#""draining":false"#);
 }
 
+/// Fault scenario FS-19.
 #[test]
-fn fs_19_a_million_messages_move_in_order_from_a_node_with_memory_for_50_000() {
+fn a_million_messages_move_in_order_from_a_node_with_memory_for_50_000() {
     const COUNT: usize = 1_000_000;
     // The bodies alone are 190 MiB.
     const MAX_RESIDENT_KIB: u64 = 160 << 10;
@@ -135,8 +136,9 @@ fn fs_19_a_million_messages_move_in_order_from_a_node_with_memory_for_50_000() {
     }
 }
 
+/// Fault scenario FS-100.
 #[test]
-fn fs_100_returned_messages_keep_their_position_over_a_restart() {
+fn returned_messages_keep_their_position_over_a_restart() {
     let (_dir, mut a, b) = cluster();
     for number in 0..10 {
         a.cli(&format!("send q {number}"));

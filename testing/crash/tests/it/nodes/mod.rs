@@ -38,8 +38,9 @@ fn campaign(topology: Topology, nodes: usize) {
     );
 }
 
+/// Fault scenario FS-09.
 #[test]
-fn fs_09_bridged_brokers_are_killed_at_random_points() {
+fn bridged_brokers_are_killed_at_random_points() {
     campaign(Topology::Bridges, 2);
 }
 

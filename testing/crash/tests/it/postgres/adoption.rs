@@ -48,7 +48,7 @@ fn retry(at: &Process, mut request: impl FnMut() -> i32) -> i32 {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn pg_11_a_node_that_dies_with_moving_messages_is_adopted_and_handed_back() {
+fn a_node_that_dies_with_moving_messages_is_adopted_and_handed_back_on_postgres() {
     let site = Site::new();
     let (mut a, b) = (
         site.process("a")
@@ -87,7 +87,7 @@ fn pg_11_a_node_that_dies_with_moving_messages_is_adopted_and_handed_back() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn pg_12_branches_are_decidable_at_any_survivor_after_their_node_and_its_adopter_die() {
+fn branches_are_decidable_at_any_survivor_after_their_node_and_its_adopter_die_on_postgres() {
     let site = Site::new();
     let [mut a, c] = ["a", "c"].map(|node| {
         site.process(node)

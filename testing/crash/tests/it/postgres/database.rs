@@ -54,7 +54,7 @@ pub(super) fn outage(site: &Site, url: &str, seconds: u64) -> bool {
 
 #[test]
 #[ignore = "needs PostgreSQL and PgBouncer"]
-fn pg_06_clients_stay_through_a_short_outage_behind_pgbouncer() {
+fn clients_stay_through_a_short_outage_behind_pgbouncer_on_postgres() {
     for _ in 0..3 {
         let site = Site::new();
         let pooler = site.server.pgbouncer().expect("needs PgBouncer");
@@ -67,7 +67,7 @@ fn pg_06_clients_stay_through_a_short_outage_behind_pgbouncer() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn pg_08_nothing_is_confirmed_until_it_is_replicated() {
+fn nothing_is_confirmed_until_it_is_replicated_on_postgres() {
     let mut site = Site::new();
     let replica = add_replica(&mut site, "*");
     let holder = site
@@ -115,7 +115,7 @@ fn pg_08_nothing_is_confirmed_until_it_is_replicated() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn pg_09_a_synchronous_failover_loses_nothing() {
+fn a_synchronous_failover_loses_nothing_on_postgres() {
     let mut site = Site::new();
     let replica = add_replica(&mut site, "*");
     let holder = site.process("a").started_as("ready");
@@ -135,7 +135,7 @@ fn pg_09_a_synchronous_failover_loses_nothing() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn pg_10_a_rewound_database_stops_all_nodes_until_it_is_accepted() {
+fn a_rewound_database_stops_all_nodes_until_it_is_accepted_on_postgres() {
     let mut site = Site::new();
     let replica = add_replica(&mut site, "");
     let ([mut holder, mut standby], mut other) =

@@ -20,7 +20,7 @@ fn site() -> Site {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn pg_03_a_holder_that_is_paused_with_its_locks_is_replaced_and_writes_nothing() {
+fn a_holder_that_is_paused_with_its_locks_is_replaced_and_writes_nothing_on_postgres() {
     let site = site();
     let proxy = site.server.proxy();
     let (holder, standby) = (
@@ -48,7 +48,7 @@ fn pg_03_a_holder_that_is_paused_with_its_locks_is_replaced_and_writes_nothing()
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn pg_04_a_lost_or_late_block_or_claim_is_applied_once() {
+fn a_lost_or_late_block_or_claim_is_applied_once_on_postgres() {
     for part in [Withheld::Request, Withheld::Sync, Withheld::Reply] {
         let site = site();
         let proxy = site.server.proxy();
@@ -67,7 +67,7 @@ fn pg_04_a_lost_or_late_block_or_claim_is_applied_once() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn pg_05_a_holder_without_its_database_closes_its_clients_before_the_claim() {
+fn a_holder_without_its_database_closes_its_clients_before_the_claim_on_postgres() {
     let site = site();
     let proxy = site.server.proxy();
     let (holder, standby) = (
@@ -92,7 +92,7 @@ fn pg_05_a_holder_without_its_database_closes_its_clients_before_the_claim() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn pg_06_the_holder_stays_through_outages() {
+fn the_holder_stays_through_outages_on_postgres() {
     for seconds in [3, 60] {
         let site = site();
         assert!(
@@ -104,7 +104,7 @@ fn pg_06_the_holder_stays_through_outages() {
 
 #[test]
 #[ignore = "needs PostgreSQL and PgBouncer"]
-fn pg_06_the_holder_stays_through_a_long_outage_behind_pgbouncer() {
+fn the_holder_stays_through_a_long_outage_behind_pgbouncer_on_postgres() {
     let site = site();
     let pooler = site.server.pgbouncer().expect("needs PgBouncer");
     assert!(
@@ -115,7 +115,7 @@ fn pg_06_the_holder_stays_through_a_long_outage_behind_pgbouncer() {
 
 #[test]
 #[ignore = "needs PostgreSQL and faketime"]
-fn pg_07_steps_of_any_clock_keep_a_live_holder_and_replace_a_dead_one() {
+fn steps_of_any_clock_keep_a_live_holder_and_replace_a_dead_one_on_postgres() {
     let site = site();
     let library = packhorse_postgres::libfaketime().expect("needs faketime");
     let step = |clock: &str, offset: &str| {
@@ -168,7 +168,7 @@ fn pg_07_steps_of_any_clock_keep_a_live_holder_and_replace_a_dead_one() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn pg_06_cluster_nodes_start_over_when_an_asynchronous_database_restarts() {
+fn cluster_nodes_start_over_when_an_asynchronous_database_restarts_on_postgres() {
     let site = site();
     let [a, b] = ["a", "b"].map(|node| site.process(node).started_as("ready"));
     a.client().send(None, "q", 1).unwrap();
@@ -183,7 +183,7 @@ fn pg_06_cluster_nodes_start_over_when_an_asynchronous_database_restarts() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn pg_10_a_standby_notices_a_rewind_without_the_holder() {
+fn a_standby_notices_a_rewind_without_the_holder_on_postgres() {
     let mut site = Site::new();
     let replica = add_replica(&mut site, "");
     let mut holder = site.process("a").started_as("ready");
@@ -206,7 +206,7 @@ fn pg_10_a_standby_notices_a_rewind_without_the_holder() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn pg_12_the_branches_of_all_nodes_are_listed_in_pages() {
+fn the_branches_of_all_nodes_are_listed_in_pages_on_postgres() {
     let site = Site::new();
     let nodes = ["a", "b"].map(|node| site.process(node).started_as("ready"));
     let mut clients = nodes.each_ref().map(|node| node.client());

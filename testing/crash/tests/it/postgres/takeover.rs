@@ -9,7 +9,7 @@ use std::time::Instant;
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn pg_01_one_of_three_standbys_replaces_a_killed_holder() {
+fn one_of_three_standbys_replaces_a_killed_holder_on_postgres() {
     let site = Site::new();
     let mut holder = site.process("a").started_as("ready");
     let standbys = [(); 3].map(|()| site.process("a").started_as("standby"));
@@ -43,7 +43,7 @@ fn pg_01_one_of_three_standbys_replaces_a_killed_holder() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn pg_02_sigterm_hands_the_node_over_at_once() {
+fn sigterm_hands_the_node_over_at_once_on_postgres() {
     let site = Site::new();
     let [mut holder, standby] = site.pair();
     assert_eq!(

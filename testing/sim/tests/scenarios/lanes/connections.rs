@@ -5,8 +5,9 @@ use packhorse_broker::LinkState;
 use packhorse_journal::sim::SimDisk;
 use packhorse_sim::Death;
 
+/// Fault scenario FS-10.
 #[test]
-fn fs_10_a_transfer_from_an_old_connection_is_refused() {
+fn a_transfer_from_an_old_connection_is_refused() {
     run(10, &[node([on_demand(B, 8)]), node([])], |script| {
         let (sender, _, remote) = open_lane(script, 10);
         let held = script.hold(A, B);
@@ -33,8 +34,9 @@ fn strand_fifty(script: &mut Script) -> Receiver {
     receiver
 }
 
+/// Fault scenario FS-11.
 #[test]
-fn fs_11_messages_moving_to_a_lost_node_go_to_no_other() {
+fn messages_moving_to_a_lost_node_go_to_no_other() {
     run(11, &cluster(3), |script| {
         let at_b = strand_fifty(script);
         script.partition(B, C);
@@ -52,8 +54,9 @@ fn fs_11_messages_moving_to_a_lost_node_go_to_no_other() {
     });
 }
 
+/// Fault scenario FS-12.
 #[test]
-fn fs_12_abandoning_a_peer_returns_its_messages_in_place_and_flagged() {
+fn abandoning_a_peer_returns_its_messages_in_place_and_flagged() {
     run(12, &cluster(2), |script| {
         strand_fifty(script);
         script.at(B).replace_disk(SimDisk::new(12));
@@ -98,8 +101,9 @@ fn a_copy_that_was_reclaimed_after_a_timeout_is_removed_when_the_peer_has_it() {
     });
 }
 
+/// Fault scenario FS-21.
 #[test]
-fn fs_21_a_copied_data_directory_is_refused() {
+fn a_copied_data_directory_is_refused() {
     run(
         21,
         &[node([bridge_to(B)]), node([]), node([bridge_to(B)])],
@@ -168,14 +172,16 @@ fn cut_during_transfers(seed: u64, cuts: u64, persistent: bool) {
     });
 }
 
+/// Fault scenario FS-71.
 #[test]
-fn fs_71_a_hundred_cuts_lose_and_double_no_message() {
+fn a_hundred_cuts_lose_and_double_no_message() {
     cut_during_transfers(71, 200, true);
     cut_during_transfers(710, 200, false);
 }
 
+/// Fault scenario FS-79.
 #[test]
-fn fs_79_a_bridge_retries_a_peer_that_is_silent_sends_garbage_or_closes() {
+fn a_bridge_retries_a_peer_that_is_silent_sends_garbage_or_closes() {
     run(79, &bridged(10), |script| {
         script.partition(A, B);
         fill(script, Q, 5);
@@ -200,8 +206,9 @@ fn fs_79_a_bridge_retries_a_peer_that_is_silent_sends_garbage_or_closes() {
     });
 }
 
+/// Fault scenario FS-80.
 #[test]
-fn fs_80_a_stopped_bridge_waits_for_confirms_and_doubles_nothing() {
+fn a_stopped_bridge_waits_for_confirms_and_doubles_nothing() {
     let enable = |script: &mut Script, enabled| {
         script.at(A).network_command(NetworkCommand::BridgeEnable {
             name: bridge_to(B).name,
@@ -230,13 +237,15 @@ fn fs_80_a_stopped_bridge_waits_for_confirms_and_doubles_nothing() {
 }
 
 mod long {
+    /// Fault scenario FS-71.
     #[test]
-    fn fs_71_a_thousand_cuts_lose_and_double_no_persistent_message() {
+    fn a_thousand_cuts_lose_and_double_no_persistent_message() {
         super::cut_during_transfers(71, 2_000, true);
     }
 
+    /// Fault scenario FS-71.
     #[test]
-    fn fs_71_a_thousand_cuts_lose_and_double_no_non_persistent_message() {
+    fn a_thousand_cuts_lose_and_double_no_non_persistent_message() {
         super::cut_during_transfers(710, 2_000, false);
     }
 }

@@ -36,8 +36,9 @@ fn each_death(seed: u64, nodes: &[NodeSetup], scenario: impl Fn(&mut Script, Dea
     }
 }
 
+/// Fault scenario FS-03.
 #[test]
-fn fs_03_a_source_that_dies_before_sending_holds_its_messages_until_the_reconcile() {
+fn a_source_that_dies_before_sending_holds_its_messages_until_the_reconcile() {
     each_death(30, &bridged(20), |script, death| {
         backlog(script, 50);
         crash_at(script.at(A), BatchKind::Leave, Point::AfterSync, death);
@@ -50,8 +51,9 @@ fn fs_03_a_source_that_dies_before_sending_holds_its_messages_until_the_reconcil
     });
 }
 
+/// Fault scenario FS-04.
 #[test]
-fn fs_04_a_local_consumer_gets_only_what_was_never_sent() {
+fn a_local_consumer_gets_only_what_was_never_sent() {
     each_death(40, &cluster(2), |script, death| {
         let (sender, _, remote) = open_lane(script, 20);
         script.hold(B, A);
@@ -68,8 +70,9 @@ fn fs_04_a_local_consumer_gets_only_what_was_never_sent() {
     });
 }
 
+/// Fault scenario FS-05.
 #[test]
-fn fs_05_messages_that_the_target_had_not_stored_are_sent_again() {
+fn messages_that_the_target_had_not_stored_are_sent_again() {
     each_death(50, &bridged(20), |script, death| {
         backlog(script, 50);
         crash_at(script.at(B), BatchKind::Arrive, Point::BeforeSync, death);
@@ -78,8 +81,9 @@ fn fs_05_messages_that_the_target_had_not_stored_are_sent_again() {
     });
 }
 
+/// Fault scenario FS-06.
 #[test]
-fn fs_06_messages_that_the_target_had_stored_are_not_sent_again() {
+fn messages_that_the_target_had_stored_are_not_sent_again() {
     each_death(60, &bridged(1), |script, death| {
         backlog(script, 10);
         crash_at(script.at(B), BatchKind::Arrive, Point::AfterSync, death);
@@ -92,8 +96,9 @@ fn fs_06_messages_that_the_target_had_stored_are_not_sent_again() {
     });
 }
 
+/// Fault scenario FS-07.
 #[test]
-fn fs_07_the_floor_outlives_the_messages_and_their_segments() {
+fn the_floor_outlives_the_messages_and_their_segments() {
     each_death(70, &bridged(100), |script, death| {
         let (sender, _, receiver) = open_lane(script, 50);
         script.hold(B, A);
@@ -119,8 +124,9 @@ fn fs_07_the_floor_outlives_the_messages_and_their_segments() {
     });
 }
 
+/// Fault scenario FS-08.
 #[test]
-fn fs_08_a_source_that_dies_before_deleting_is_answered_again() {
+fn a_source_that_dies_before_deleting_is_answered_again() {
     each_death(80, &bridged(20), |script, death| {
         backlog(script, 50);
         // The first crash follows B's confirm. The other two follow B's reply to a new epoch.
@@ -132,8 +138,9 @@ fn fs_08_a_source_that_dies_before_deleting_is_answered_again() {
     });
 }
 
+/// Fault scenario FS-09.
 #[test]
-fn fs_09_both_brokers_die_at_two_hundred_random_points() {
+fn both_brokers_die_at_two_hundred_random_points() {
     run(9, &bridged(2), |script| {
         backlog(script, 1_500);
         script.reconnect(A, B);
@@ -154,8 +161,9 @@ fn fs_09_both_brokers_die_at_two_hundred_random_points() {
     });
 }
 
+/// Fault scenario FS-72.
 #[test]
-fn fs_72_either_broker_or_both_die_at_each_durable_step() {
+fn either_broker_or_both_die_at_each_durable_step() {
     let steps = [
         (A, BatchKind::Epoch),
         (B, BatchKind::Epoch),

@@ -21,8 +21,9 @@ fn browse(script: &mut Script) -> Vec<u64> {
         .collect()
 }
 
+/// Fault scenario FS-13.
 #[test]
-fn fs_13_messages_return_when_the_consumer_changes_brokers_during_a_transfer() {
+fn messages_return_when_the_consumer_changes_brokers_during_a_transfer() {
     run_on_demand(13, |script| {
         let (sender, who, remote) = open_lane(script, 100);
         script.hold(B, A);
@@ -44,8 +45,9 @@ fn fs_13_messages_return_when_the_consumer_changes_brokers_during_a_transfer() {
     });
 }
 
+/// Fault scenario FS-14.
 #[test]
-fn fs_14_a_consumer_that_alternates_between_nodes_causes_no_ping_pong() {
+fn a_consumer_that_alternates_between_nodes_causes_no_ping_pong() {
     const BACKLOG: usize = 10_000;
     const PER_STAY: usize = BACKLOG / 100;
     const STAYS: usize = 1_200;
@@ -107,8 +109,9 @@ fn fs_14_a_consumer_that_alternates_between_nodes_causes_no_ping_pong() {
     });
 }
 
+/// Fault scenario FS-14.
 #[test]
-fn fs_14_a_message_that_has_bounced_too_often_waits_longer_but_still_moves() {
+fn a_message_that_has_bounced_too_often_waits_longer_but_still_moves() {
     let mut nodes = cluster(2);
     nodes
         .iter_mut()
@@ -128,8 +131,9 @@ fn fs_14_a_message_that_has_bounced_too_often_waits_longer_but_still_moves() {
     });
 }
 
+/// Fault scenario FS-15.
 #[test]
-fn fs_15_demand_does_not_outlive_its_consumer() {
+fn demand_does_not_outlive_its_consumer() {
     run_on_demand(15, |script| {
         let (sender, ..) = open_lane(script, 100);
         // The consumer is lost with its broker, so its demand is never withdrawn.
@@ -144,8 +148,9 @@ fn fs_15_demand_does_not_outlive_its_consumer() {
     });
 }
 
+/// Fault scenario FS-20.
 #[test]
-fn fs_20_delivery_counts_and_attempts_travel_with_the_message() {
+fn delivery_counts_and_attempts_travel_with_the_message() {
     run_on_demand(20, |script| {
         [B, A]
             .into_iter()
@@ -168,8 +173,9 @@ fn fs_20_delivery_counts_and_attempts_travel_with_the_message() {
     });
 }
 
+/// Fault scenario FS-75.
 #[test]
-fn fs_75_messages_return_to_a_consumer_but_respect_the_hop_limit() {
+fn messages_return_to_a_consumer_but_respect_the_hop_limit() {
     run(
         75,
         &[node([on_demand(B, 1)]), node([on_demand(C, 1)]), node([])],
@@ -187,8 +193,9 @@ fn fs_75_messages_return_to_a_consumer_but_respect_the_hop_limit() {
     );
 }
 
+/// Fault scenario FS-76.
 #[test]
-fn fs_76_a_ring_delivers_once_and_only_directly_with_one_hop() {
+fn a_ring_delivers_once_and_only_directly_with_one_hop() {
     for max_hops in [1, 8] {
         run(
             76,
@@ -208,8 +215,9 @@ fn fs_76_a_ring_delivers_once_and_only_directly_with_one_hop() {
     }
 }
 
+/// Fault scenario FS-77.
 #[test]
-fn fs_77_demand_converges_after_a_storm_of_consumers() {
+fn demand_converges_after_a_storm_of_consumers() {
     const STORM_MS: u64 = 3_000;
     const CONSUMERS_PER_MS: usize = 10;
     let tables = |script: &mut Script| {
@@ -273,8 +281,9 @@ fn fs_77_demand_converges_after_a_storm_of_consumers() {
     });
 }
 
+/// Fault scenario FS-78.
 #[test]
-fn fs_78_lost_changes_of_demand_are_repaired_by_the_next_connection() {
+fn lost_changes_of_demand_are_repaired_by_the_next_connection() {
     run_on_demand(78, |script| {
         let (sender, who, _) = open_lane(script, 50);
         script.hold(B, A);
@@ -305,8 +314,9 @@ fn a_local_consumer_that_takes_nothing_does_not_keep_messages_from_others() {
     });
 }
 
+/// Fault scenario FS-99.
 #[test]
-fn fs_99_a_message_that_has_moved_before_blocks_no_fresh_ones() {
+fn a_message_that_has_moved_before_blocks_no_fresh_ones() {
     run(99, &cluster(3), |script| {
         let first = fill(script, Q, 5);
         pull(script.at(B), 5, 0);
@@ -321,8 +331,9 @@ fn fs_99_a_message_that_has_moved_before_blocks_no_fresh_ones() {
     });
 }
 
+/// Fault scenario FS-100.
 #[test]
-fn fs_100_returned_messages_regain_their_positions_and_keep_them_across_a_restart() {
+fn returned_messages_regain_their_positions_and_keep_them_across_a_restart() {
     run_on_demand(100, |script| {
         fill(script, Q, 10);
         pull(script.at(B), 5, 2);

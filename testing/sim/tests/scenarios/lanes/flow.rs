@@ -102,8 +102,9 @@ fn half_are_full(
     assert_half_are_full(script, queues, count, window);
 }
 
+/// Fault scenario FS-65.
 #[test]
-fn fs_65_a_full_queue_does_not_block_the_bridge() {
+fn a_full_queue_does_not_block_the_bridge() {
     run(65, &bridged(1), |script| {
         half_are_full(script, &[Q, OTHER], 1_000, 1, KINDS[0])
     });
@@ -121,8 +122,9 @@ fn for_each_setting(mut scenario: impl FnMut(u64, &[&str], (bool, bool), u32)) {
         .for_each(|((kind, window), seed)| scenario(seed, &queues, kind, window));
 }
 
+/// Fault scenario FS-66.
 #[test]
-fn fs_66_fifty_full_queues_block_no_other_for_any_kind_of_message_or_window() {
+fn fifty_full_queues_block_no_other_for_any_kind_of_message_or_window() {
     for_each_setting(|seed, queues, kind, window| {
         let mut script = Script::network(seed, 1 + (seed % 2) as u16, queues, &bridged(window));
         half_are_full(&mut script, queues, 12, window, kind);
@@ -130,8 +132,9 @@ fn fs_66_fifty_full_queues_block_no_other_for_any_kind_of_message_or_window() {
     });
 }
 
+/// Fault scenario FS-67.
 #[test]
-fn fs_67_a_slow_consumer_does_not_slow_another_queue() {
+fn a_slow_consumer_does_not_slow_another_queue() {
     for kind in KINDS {
         run(67, &bridged(1), |script| {
             limit(script.at(B), OTHER, max_messages(5));
@@ -153,8 +156,9 @@ fn fs_67_a_slow_consumer_does_not_slow_another_queue() {
     }
 }
 
+/// Fault scenario FS-68.
 #[test]
-fn fs_68_a_queue_that_toggles_between_full_and_free_keeps_the_order() {
+fn a_queue_that_toggles_between_full_and_free_keeps_the_order() {
     run(68, &bridged(1_000), |script| {
         let sender = fill(script, Q, 1);
         await_counts(script.at(B), Q, (1, 0));
@@ -180,8 +184,9 @@ fn fs_68_a_queue_that_toggles_between_full_and_free_keeps_the_order() {
     });
 }
 
+/// Fault scenario FS-69.
 #[test]
-fn fs_69_the_reject_policy_applies_to_clients_and_not_to_bridges() {
+fn the_reject_policy_applies_to_clients_and_not_to_bridges() {
     run(69, &bridged(10), |script| {
         limit(
             script.at(B),
@@ -205,8 +210,9 @@ fn fs_69_the_reject_policy_applies_to_clients_and_not_to_bridges() {
     });
 }
 
+/// Fault scenario FS-70.
 #[test]
-fn fs_70_producers_are_blocked_only_by_their_own_broker() {
+fn producers_are_blocked_only_by_their_own_broker() {
     run(70, &bridged(1), |script| {
         limit(script.at(B), Q, max_messages(10));
         limit(script.at(A), Q, max_messages(100));
@@ -226,8 +232,9 @@ fn fs_70_producers_are_blocked_only_by_their_own_broker() {
     });
 }
 
+/// Fault scenario FS-17.
 #[test]
-fn fs_17_a_full_target_leaves_the_rest_ready_at_the_source() {
+fn a_full_target_leaves_the_rest_ready_at_the_source() {
     run_on_demand(17, |script| {
         // In a cluster the limit applies to A too, so the backlog comes first.
         fill(script.at(A), Q, 100);
@@ -252,8 +259,9 @@ fn fs_17_a_full_target_leaves_the_rest_ready_at_the_source() {
     });
 }
 
+/// Fault scenario FS-19.
 #[test]
-fn fs_19_a_backlog_twenty_times_the_memory_moves_in_order() {
+fn a_backlog_twenty_times_the_memory_moves_in_order() {
     // These brokers have no more than 1 MiB for bodies, and the checker enforces that.
     run(19, &cluster(2), |script| {
         let sender = producer(script, Q);
@@ -272,8 +280,9 @@ fn fs_19_a_backlog_twenty_times_the_memory_moves_in_order() {
     });
 }
 
+/// Fault scenario FS-82.
 #[test]
-fn fs_82_data_flows_within_its_credit_while_control_frames_are_not_read() {
+fn data_flows_within_its_credit_while_control_frames_are_not_read() {
     run(82, &bridged(1_000), |script| {
         let (sender, _, receiver) = open_lane(script, 200);
         let (held, began_us) = (script.hold(B, A), script.now_us());
@@ -331,8 +340,9 @@ mod long {
         script.now_us() - began_us
     }
 
+    /// Fault scenario FS-66.
     #[test]
-    fn fs_66_fast_lanes_keep_ninety_percent_of_their_throughput_beside_fifty_full_queues() {
+    fn fast_lanes_keep_ninety_percent_of_their_throughput_beside_fifty_full_queues() {
         let mut percentages = Vec::new();
         for_each_setting(|seed, queues, kind, window| {
             let (mut alone_us, mut beside_full_us, mut nodes) = (0, 0, bridged(window));

@@ -18,8 +18,9 @@ fn sent(script: &mut Script) -> [u64; 2] {
     [A, B].map(|host| traffic(script.at(host)).sent_total)
 }
 
+/// Fault scenario FS-16.
 #[test]
-fn fs_16_each_broker_gets_the_half_that_its_consumer_selects() {
+fn each_broker_gets_the_half_that_its_consumer_selects() {
     run_on_demand(16, |script| {
         script.color_messages(false);
         let (remote, local) = (
@@ -36,8 +37,9 @@ fn fs_16_each_broker_gets_the_half_that_its_consumer_selects() {
     });
 }
 
+/// Fault scenario FS-83.
 #[test]
-fn fs_83_the_half_that_nobody_selects_never_leaves() {
+fn the_half_that_nobody_selects_never_leaves() {
     run_on_demand(83, |script| {
         script.color_messages(false);
         let remote = selecting(script.at(B), "green");
@@ -51,8 +53,9 @@ fn fs_83_the_half_that_nobody_selects_never_leaves() {
     });
 }
 
+/// Fault scenario FS-98.
 #[test]
-fn fs_98_a_local_consumer_whose_selector_does_not_match_keeps_nothing() {
+fn a_local_consumer_whose_selector_does_not_match_keeps_nothing() {
     run_on_demand(98, |script| {
         script.color_messages(false);
         let local = selecting(script, "green");
@@ -65,8 +68,9 @@ fn fs_98_a_local_consumer_whose_selector_does_not_match_keeps_nothing() {
     });
 }
 
+/// Fault scenario FS-22.
 #[test]
-fn fs_22_a_group_stays_with_its_owner_and_then_moves_whole() {
+fn a_group_stays_with_its_owner_and_then_moves_whole() {
     run_on_demand(22, |script| {
         script.color_messages(true);
         let (owner, local) = consumer(script, Q, 5);

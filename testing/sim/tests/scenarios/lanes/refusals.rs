@@ -12,8 +12,9 @@ fn mixed(count: u64, is_big: impl Fn(u64) -> bool) -> impl Iterator<Item = Shape
     })
 }
 
+/// Fault scenario FS-01.
 #[test]
-fn fs_01_a_busy_target_gets_every_message_in_order_without_a_reconnect() {
+fn a_busy_target_gets_every_message_in_order_without_a_reconnect() {
     run_on_demand(1, |script| {
         let sender = producer(script.at(A), Q);
         send_all(script, sender, mixed(300, |n| n % 5 == 4));
@@ -38,8 +39,9 @@ fn fs_01_a_busy_target_gets_every_message_in_order_without_a_reconnect() {
     });
 }
 
+/// Fault scenario FS-02.
 #[test]
-fn fs_02_a_message_that_the_target_never_takes_stays_and_delays_no_other() {
+fn a_message_that_the_target_never_takes_stays_and_delays_no_other() {
     let mut nodes = cluster(2);
     nodes[B].max_message_bytes = 10_000;
     run(2, &nodes, |script| {
@@ -56,8 +58,9 @@ fn fs_02_a_message_that_the_target_never_takes_stays_and_delays_no_other() {
     });
 }
 
+/// Fault scenario FS-73.
 #[test]
-fn fs_73_a_static_bridge_dead_letters_a_message_that_is_too_large() {
+fn a_static_bridge_dead_letters_a_message_that_is_too_large() {
     let mut nodes = bridged(1);
     nodes[B].max_message_bytes = 10_000;
     run(73, &nodes, |script| {
@@ -78,8 +81,9 @@ fn fs_73_a_static_bridge_dead_letters_a_message_that_is_too_large() {
     });
 }
 
+/// Fault scenario FS-73.
 #[test]
-fn fs_73_a_refused_lane_keeps_its_messages_while_others_go_on() {
+fn a_refused_lane_keeps_its_messages_while_others_go_on() {
     let mut nodes = bridged(1);
     nodes[B].auto_create = false;
     run(73, &nodes, |script| {
@@ -100,8 +104,9 @@ fn fs_73_a_refused_lane_keeps_its_messages_while_others_go_on() {
     });
 }
 
+/// Fault scenario FS-74.
 #[test]
-fn fs_74_the_tombstone_of_a_deleted_queue_reports_which_messages_it_had_stored() {
+fn the_tombstone_of_a_deleted_queue_reports_which_messages_it_had_stored() {
     let mut nodes = bridged(100);
     nodes[B].auto_create = false;
     run(74, &nodes, |script| {

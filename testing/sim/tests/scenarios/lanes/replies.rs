@@ -6,8 +6,9 @@ use packhorse_sim::bridge_to;
 
 const REQUESTS: &str = "requests";
 
+/// Fault scenario FS-81.
 #[test]
-fn fs_81_a_thousand_requesters_two_hops_away_get_their_replies_or_leave_nothing_behind() {
+fn a_thousand_requesters_two_hops_away_get_their_replies_or_leave_nothing_behind() {
     let chain = [B, C].map(|next| {
         let mut bridge = bridge_to(next);
         bridge.include = vec![REQUESTS.into()];

@@ -12,8 +12,9 @@ fn expired(script: &mut Script) -> [u64; 2] {
     })
 }
 
+/// Fault scenario FS-18.
 #[test]
-fn fs_18_a_message_that_expires_while_it_moves_expires_exactly_once() {
+fn a_message_that_expires_while_it_moves_expires_exactly_once() {
     // The connection is cut either before B stores the message, or before A receives B's confirm.
     for (expires_at, other) in [(A, B), (B, A)] {
         run(18, &bridged(100), |script| {
@@ -64,8 +65,9 @@ fn a_delayed_message_waits_at_its_first_broker_and_is_delayed_only_once() {
     }
 }
 
+/// Fault scenario FS-59.
 #[test]
-fn fs_59_a_rolled_back_message_returns_to_its_position_after_the_delay() {
+fn a_rolled_back_message_returns_to_its_position_after_the_delay() {
     let mut setup = NodeSetup::default();
     setup.addresses.push(backoff_rule(500));
     for death in Death::ALL.map(Some).into_iter().chain([None]) {

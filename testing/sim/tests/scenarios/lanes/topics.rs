@@ -5,8 +5,9 @@ use packhorse_broker::{Command, Reply, TopicCommand, TopicReply};
 use packhorse_journal::sim::CrashMode;
 use packhorse_sim::{Death, Script};
 
+/// Fault scenario FS-76.
 #[test]
-fn fs_76_a_ring_gives_each_topic_subscriber_every_message_once() {
+fn a_ring_gives_each_topic_subscriber_every_message_once() {
     for max_hops in [1, 8] {
         run(
             76,
@@ -29,8 +30,9 @@ fn fs_76_a_ring_gives_each_topic_subscriber_every_message_once() {
     }
 }
 
+/// Fault scenario FS-84.
 #[test]
-fn fs_84_a_durable_subscription_gets_remote_messages_across_restarts_until_it_is_removed() {
+fn a_durable_subscription_gets_remote_messages_across_restarts_until_it_is_removed() {
     for (nodes, order) in [cluster(2), vec![node([on_demand(B, 8)]), node([])]]
         .iter()
         .flat_map(|n| [(n, [A, B]), (n, [B, A])])

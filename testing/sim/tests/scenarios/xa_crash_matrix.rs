@@ -1,4 +1,4 @@
-//! The XA crash matrix (T12). A branch is started, used, ended, prepared and decided. At each step the transaction
+//! The XA crash matrix. A branch is started, used, ended, prepared and decided. At each step the transaction
 //! manager dies, or the broker, or both, or their connection. A new connection then resolves the branch from the
 //! manager's log, and the branch must have taken effect completely or not at all.
 
@@ -283,7 +283,7 @@ fn heuristic(commits: bool) -> i32 {
 }
 
 #[test]
-fn t12_a_branch_is_atomic_under_any_failure_at_any_step() {
+fn a_branch_is_atomic_under_any_failure_at_any_step() {
     const TIMES: u64 = 20;
     let (mut cells, mut found) = (0, Found::default());
     for time in 0..TIMES {
