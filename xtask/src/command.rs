@@ -54,6 +54,16 @@ pub(crate) fn cargo(root: &Path) -> Command {
     let mut command =
         Command::new(std::env::var_os("CARGO").unwrap_or_else(|| OsStr::new("cargo").to_owned()));
     command.current_dir(root);
+
+    // `cargo run` describes this package in the environment. Build scripts such as ring's watch
+    // those variables, and would run again after each build that was started from a shell.
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            command.env_remove(&name);
+        }
+    }
+
     // Huge pages in rustc's allocator save about a tenth of its time. Other systems would warn about the options.
     if Path::new("/sys/kernel/mm/transparent_hugepage").exists()
         && std::env::var_os("MALLOC_CONF").is_none()

@@ -46,6 +46,7 @@ cargo xtask TASK
   sim ARGS…              simulate brokers, clients and faults deterministically
   mutants [SUBJECT…]     change one line at a time and check that a test fails
   bench KIND [ARGS…]     measure throughput, latency or instruction counts
+  wrapper                print the RUSTC_WORKSPACE_WRAPPER with which cargo shares the build of `test`
 
 `cargo xtask TASK --help` describes the arguments of a task.
 ";
@@ -67,6 +68,8 @@ fn main() -> ExitCode {
     };
     match run(task, rest) {
         Ok(()) => ExitCode::SUCCESS,
+        // The counts must stay the last line.
+        Err(text) if text == test::STEPS_FAILED => ExitCode::FAILURE,
         Err(text) => {
             eprintln!("xtask: {text}");
             ExitCode::FAILURE
@@ -89,6 +92,7 @@ fn run_task(task: &str, rest: &[String]) -> Result<(), String> {
         "sim" => sim::run(rest),
         "mutants" => mutants::run(rest),
         "bench" => bench::run(rest),
+        "wrapper" => rustc_wrapper::print_path(),
         "help" | "--help" | "-h" => {
             print!("{USAGE}");
             Ok(())

@@ -4,6 +4,7 @@
 //! it saves, but cargo profiles cannot distinguish the targets of a package. The test steps therefore make cargo call the
 //! compiler through a copy of this program.
 
+use crate::workspace::{self, Metadata};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -25,19 +26,29 @@ const OPTIMIZED: [&str; 5] = [
 
 /// Makes `cargo` use the wrapper for the members of the workspace.
 pub(crate) fn enable(cargo: &mut Command, target: &Path) -> Result<(), String> {
+    cargo.env("RUSTC_WORKSPACE_WRAPPER", path(target)?);
+    Ok(())
+}
+
+/// `cargo xtask wrapper`: prints the wrapper's path, so that a plain cargo can share the test build.
+pub(crate) fn print_path() -> Result<(), String> {
+    let target = Metadata::read(&workspace::root())?.target;
+    println!("{}", path(&target)?.display());
+    Ok(())
+}
+
+fn path(target: &Path) -> Result<&'static Path, String> {
     // Copied once, before a build of the workspace replaces the running executable.
     static WRAPPER: OnceLock<io::Result<PathBuf>> = OnceLock::new();
     let wrapper = WRAPPER
         .get_or_init(|| install(&target.join("xtask")))
-        .as_ref();
-    let wrapper = wrapper.map_err(|error| {
+        .as_deref();
+    wrapper.map_err(|error| {
         format!(
             "cannot install the compiler wrapper under {}: {error}",
             target.display()
         )
-    })?;
-    cargo.env("RUSTC_WORKSPACE_WRAPPER", wrapper);
-    Ok(())
+    })
 }
 
 /// Returns whether clippy is installed. Without it, rustup still has a program of this name, which fails.

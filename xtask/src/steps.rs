@@ -31,6 +31,14 @@ pub(crate) struct Step {
     pub(crate) run: fn(&mut Context) -> Result<Outcome, String>,
 }
 
+/// The first step of a run that follows a plain `cargo test`.
+pub(crate) const CARGO_TEST: Step = Step {
+    name: "cargo test",
+    what: "the results of the README's test command",
+    quick: true,
+    run: unit::count_cargo_test,
+};
+
 /// The steps of a complete run, in order.
 pub(crate) const STEPS: &[Step] = &[
     Step {
@@ -256,6 +264,8 @@ pub(crate) struct Context {
     pub(crate) include_ignored: bool,
     /// The packages whose tests run; `None` selects all.
     pub(crate) packages: Option<BTreeSet<String>>,
+    /// The output of an earlier `cargo test`, whose tests are not repeated. Empty if none has run.
+    pub(crate) cargo_test_output: String,
     /// What has run so far.
     pub(crate) record: Record,
 }
@@ -275,6 +285,7 @@ impl Context {
             needs_clients: false,
             include_ignored: true,
             packages: None,
+            cargo_test_output: String::new(),
             record: Record::default(),
         }
     }

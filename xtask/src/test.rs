@@ -1,14 +1,16 @@
-//! `cargo xtask test`: the test command of the README. Runs the steps, prints their seconds, ends with one line of counts.
+//! `cargo xtask test`: runs the steps, prints their seconds, and ends with one line of counts.
 //!
 //! Must not do: know how a step works. That is `steps`.
 
-use crate::steps::{self, Context, ON_REQUEST, Outcome, STEPS, Step};
+use crate::command;
+use crate::steps::{self, CARGO_TEST, Context, ON_REQUEST, Outcome, STEPS, Step};
 use crate::workspace::{self, Metadata};
+use std::fs;
 use std::time::{Duration, Instant};
 
 /// A step that is over.
 pub(crate) struct Done {
-    name: &'static str,
+    name: String,
     took: Duration,
     result: Result<Outcome, String>,
 }
@@ -22,7 +24,15 @@ Without STEP, runs every test and a short sample of each harness. A named step r
   --quick   stop after crash-points
   --list    list the steps
   ARGS      arguments for the program of a single named step, such as a test filter for `unit`
+
+For CI, so that the last line counts everything:
+
+  --after LOG     count the results in this output of `cargo test`, and do not repeat its tests
+  --failed NAME   count an earlier step as failed; may be repeated
 ";
+
+/// The error of a run whose failures have been printed already.
+pub(crate) const STEPS_FAILED: &str = "the run failed; see the failed steps above";
 
 /// Runs all steps, or those that are named.
 pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
@@ -35,7 +45,19 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
             .for_each(|step| println!("{:<14}{} (only when named)", step.name, step.what));
         return Ok(());
     }
-    let plan = Plan::parse(arguments)?;
+
+    let mut arguments = arguments.to_vec();
+    let cargo_test_log = command::take(&mut arguments, "--after")?;
+    let mut done = Vec::new();
+    while let Some(name) = command::take(&mut arguments, "--failed")? {
+        done.push(Done {
+            name,
+            took: Duration::ZERO,
+            result: Err("see its output above".to_owned()),
+        });
+    }
+    let mut plan = Plan::parse(&arguments)?;
+
     let root = workspace::root();
     let metadata = Metadata::read(&root)?;
     let target = metadata.target.clone();
@@ -43,18 +65,22 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     let mut context = Context::new(root, metadata, plan.passed_on);
     context.sample = !plan.named;
     context.needs_clients = complete;
+    if let Some(log) = cargo_test_log {
+        let output = fs::read(&log).map_err(|error| format!("cannot read {log}: {error}"))?;
+        context.cargo_test_output = String::from_utf8_lossy(&output).into_owned();
+        plan.steps.insert(0, &CARGO_TEST);
+    }
 
-    let mut done: Vec<Done> = plan
-        .steps
-        .iter()
-        .map(|step| timed(step.name, step.what, || context.run(step)))
-        .collect();
+    for step in plan.steps {
+        done.push(timed(step.name, step.what, || context.run(step)));
+    }
+
     if complete {
         context.record.write(&target)?;
         if let Err(text) = steps::coverage(&context) {
             println!("{text}");
             done.push(Done {
-                name: "coverage",
+                name: "coverage".to_owned(),
                 took: Duration::ZERO,
                 result: Err(text),
             });
@@ -85,7 +111,11 @@ pub(crate) fn timed(
         ),
         Err(text) => println!("{text}\n   {:.1} s: FAILED", took.as_secs_f64()),
     }
-    Done { name, took, result }
+    Done {
+        name: name.to_owned(),
+        took,
+        result,
+    }
 }
 
 /// Prints the closing table. Fails if any step failed.
@@ -102,7 +132,7 @@ pub(crate) fn conclude(done: &[Done]) -> Result<(), String> {
     if failed == 0 {
         Ok(())
     } else {
-        Err("the run failed; see the failed steps above".to_owned())
+        Err(STEPS_FAILED.to_owned())
     }
 }
 
@@ -260,7 +290,7 @@ mod tests {
             ..Outcome::default()
         };
         let step = |result| Done {
-            name: "x",
+            name: "x".to_owned(),
             took: Duration::ZERO,
             result,
         };

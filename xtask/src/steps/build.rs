@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The main build. The libraries have their test hooks, but the `packhorse` binary has no way to activate them.
+///
+/// `testing/failures` must turn on the same features of the core, or `cargo test` cannot share it.
 pub(super) const WORKSPACE: [&str; 3] = [
     "--workspace",
     "--features",

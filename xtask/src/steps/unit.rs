@@ -44,6 +44,13 @@ impl Suite<'_> {
         self.target() == "failpoints"
     }
 
+    /// Returns whether this output of `cargo test` names the executable. The file name contains a
+    /// hash of the features, so a suite that was built differently does not match.
+    fn is_named_in(&self, output: &str) -> bool {
+        let file = self.path.file_name().unwrap_or_default();
+        output.contains(&format!("/{})", file.display()))
+    }
+
     fn uses_virtual_time(&self) -> bool {
         self.package.folder.starts_with("core/") || self.package.folder == "testing/sim"
     }
@@ -111,12 +118,29 @@ fn suites<'a>(context: &'a Context, built: &'a Built) -> impl Iterator<Item = Su
     })
 }
 
-/// Runs every test that works with the ordinary broker.
+/// Counts the results of an earlier `cargo test`.
+pub(super) fn count_cargo_test(context: &mut Context) -> Result<Outcome, String> {
+    let built = context.built()?;
+    let owner = |executable: &str| {
+        let file = Path::new(executable).file_name();
+        let suite = suites(context, built).find(|suite| suite.path.file_name() == file);
+        if suite.is_none() {
+            println!("   warning: {executable} is built and run twice, as its features differ");
+        }
+        suite.map(|suite| suite.package.name.clone())
+    };
+
+    let counts = count_by_package(context, &context.cargo_test_output, owner);
+    sum(context, vec![Ok(counts)])
+}
+
+/// Runs every test that works with the ordinary broker, unless `cargo test` has run it.
 pub(super) fn unit(context: &mut Context) -> Result<Outcome, String> {
     let built = context.built()?;
     let broker = built.program("packhorse")?.0;
     let (virtual_time, real_time): (Vec<_>, Vec<_>) = suites(context, built)
         .filter(|suite| !suite.needs_failpoints())
+        .filter(|suite| !suite.is_named_in(&context.cargo_test_output))
         .partition(Suite::uses_virtual_time);
     let results = thread::scope(|scope| {
         let run_real_time = || {
@@ -197,6 +221,16 @@ fn doc_tests(context: &Context) -> Result<TestCounts, String> {
         .args(WORKSPACE)
         .arg("--")
         .args(&context.passed_on);
+
+    // Excluding a package would change the features of the build, so its tests are skipped by name.
+    // The name of a documentation test begins with the path of its file.
+    for package in context.metadata.members() {
+        let heading = format!("Doc-tests {}\n", package.name.replace('-', "_"));
+        if context.cargo_test_output.contains(&heading) {
+            cargo.arg("--skip").arg(format!("{}/", package.folder));
+        }
+    }
+
     count(
         context,
         &command::run(&mut cargo, &context.logs.join("unit"), "doc")?,
@@ -210,18 +244,26 @@ fn count(
     finished: &Finished,
     owner: impl Fn(&str) -> Option<String>,
 ) -> Result<TestCounts, String> {
-    let counts = TestCounts::parse(&finished.output, |binary| match binary {
+    let counts = count_by_package(context, &finished.output, owner);
+    if !finished.ok && counts.outcome.failed == 0 {
+        return Err(format!("{}\n{}", finished.tail(), finished.status));
+    }
+    Ok(counts)
+}
+
+fn count_by_package(
+    context: &Context,
+    output: &str,
+    owner: impl Fn(&str) -> Option<String>,
+) -> TestCounts {
+    TestCounts::parse(output, |binary| match binary {
         Binary::Executable(path) => owner(path),
         Binary::Documentation(library) => context
             .metadata
             .members()
             .map(|package| package.name.clone())
             .find(|name| name.replace('-', "_") == library),
-    });
-    if !finished.ok && counts.outcome.failed == 0 {
-        return Err(format!("{}\n{}", finished.tail(), finished.status));
-    }
-    Ok(counts)
+    })
 }
 
 /// Prints the skipped tests, records which packages took part, and adds up the results.
@@ -331,6 +373,7 @@ impl TestCounts {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::workspace::{self, Metadata};
 
     const OUTPUT: &str = "\
      Running unittests src/lib.rs (target/debug/deps/packhorse_model-0a1b)
@@ -391,6 +434,20 @@ test result: ok. 4 passed; 0 failed; 0 ignored; 0 measured; 0 filtered out; fini
                 && !text.contains("Doc-tests"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn only_the_same_executable_counts_as_run() {
+        let metadata = Metadata::read(&workspace::root()).expect("this workspace");
+        let suite = |path: &'static str| Suite {
+            path: Path::new(path),
+            package: &metadata.packages[0],
+        };
+
+        assert!(suite("/repository/target/debug/deps/kill-77").is_named_in(OUTPUT));
+        for other in ["deps/kill-78", "deps/kill-7", "deps/model-0a1b"] {
+            assert!(!suite(other).is_named_in(OUTPUT), "{other}");
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Every member of the workspace and every interop client took part in the README's test command.
+//! Every member of the workspace and every interop client took part in `cargo xtask test`.
 //!
 //! A member took part if one of its tests passed or one of its programs was a step of the run.
 

@@ -1,8 +1,8 @@
-//! The README's two commands: tests are passed by one of them, `.ci/run` calls just that, and this crate needs no other.
+//! The README's two commands: tests are passed by one of them, `.ci/run` calls it, and this crate needs no other.
 
 use super::{Finding, Tree};
 
-const COMMAND: &str = "cargo xtask test";
+const COMMAND: &str = "cargo test";
 const BROKER: &str = "cargo run --release -- serve";
 
 /// Compares README.md, `.ci/run`, the alias and this crate's own dependencies.
@@ -56,10 +56,10 @@ mod tests {
     #[test]
     fn the_command_stands_on_a_line_of_its_own() {
         assert!(has_line(
-            "```sh\ncargo xtask test          # passes the tests\n```\n",
+            "```sh\ncargo test          # passes the tests\n```\n",
             COMMAND
         ));
-        assert!(!has_line("cargo xtask test --quick\n", COMMAND));
-        assert!(!has_line("use `cargo xtask test`\n", COMMAND));
+        assert!(!has_line("cargo test --quick\n", COMMAND));
+        assert!(!has_line("use `cargo test`\n", COMMAND));
     }
 }
