@@ -1,0 +1,174 @@
+//! Compares the deliveries of one message: duplicates (I3, I4) and delivery counts (I10).
+
+use super::Judge;
+use crate::checker::messages::{End, NONE, Place, Receipt};
+use crate::report::{Invariant, Report};
+
+/// How many preceding deliveries of the same message each delivery is compared with.
+const NEIGHBORS: usize = 32;
+
+impl Judge<'_, '_> {
+    /// Checks I3, I4 and I10 by comparing the message's deliveries with each other.
+    pub(super) fn check_duplicates(&self, report: &mut Report) {
+        let receipts = self.case.receipts;
+        let confirmed = |receipt: &&Receipt| {
+            receipt.is_confirmed() && receipt.end == End::Acknowledged && receipt.tx == NONE
+        };
+        if let Some(acknowledged) = receipts.iter().find(confirmed)
+            && let Some(fate) = self.case.fates.first()
+        {
+            self.after_acknowledgement(
+                acknowledged,
+                fate.place,
+                "it was found in another queue",
+                report,
+            );
+            return;
+        }
+        if receipts.len() < 2 {
+            return;
+        }
+        for first in receipts.iter().filter(confirmed) {
+            let again = receipts.iter().find(|again| {
+                let both = again.is_confirmed()
+                    && again.end == End::Acknowledged
+                    && again.place > first.place;
+                again.place != first.place
+                    && (both || (first.confirm_at <= again.at && self.sent_after(first, again)))
+            });
+            if let Some(again) = again {
+                self.after_acknowledgement(first, again.place, "it was received again", report);
+                return;
+            }
+        }
+        if !self.check_unflagged_duplicates(report) {
+            self.check_counts(report);
+        }
+    }
+
+    fn after_acknowledgement(
+        &self,
+        first: &Receipt,
+        again: Place,
+        what: &str,
+        report: &mut Report,
+    ) {
+        let events = [
+            ("received", first.place),
+            ("acknowledged", first.end_place),
+            ("confirmed", first.confirm_place),
+            ("again", again),
+        ];
+        self.add(
+            report,
+            Invariant::Duplicate,
+            &events,
+            &format!("its acknowledgement was confirmed, and {what}"),
+        );
+    }
+
+    /// Returns whether the broker must have sent `later` after `first`, unless it violated another invariant.
+    pub(super) fn sent_after(&self, first: &Receipt, later: &Receipt) -> bool {
+        if self.certainly_after(first, later) || later.count > first.count {
+            return true;
+        }
+        // With equal counts, `later` can have been sent first only in two cases. Its consumer released it in between,
+        // which it does only after recording it, unless it was in flight when the link closed. Or the broker died in
+        // between, so that both counts may derive from the state on disk.
+        let closed = self.record.consumers.get(later.consumer).detached;
+        let unread =
+            closed.is_some_and(|closed| closed.orderly && closed.at <= first.at + self.slack());
+        let broker = self.record.queues.get(first.queue).broker;
+        let died = self.record.ended_between(broker, later.from, first.at);
+        // A lost link need not raise a count that is above 0, and its client may read its last deliveries much later.
+        // The client may even ask for a detach before it notices the loss.
+        let was_lost = later.count > 0 && closed.is_some_and(|closed| !closed.answered);
+        later.count == first.count
+            && first.at + self.slack() < later.at
+            && !unread
+            && !died
+            && !was_lost
+    }
+
+    /// Returns whether `later` was sent after `first`, judging only by links and times.
+    fn certainly_after(&self, first: &Receipt, later: &Receipt) -> bool {
+        if first.consumer == later.consumer {
+            return first.place < later.place;
+        }
+        first.at + self.slack() <= later.from
+    }
+
+    /// Checks I4: two unflagged deliveries are a violation unless one was released before the other. Returns whether it
+    /// reported one.
+    fn check_unflagged_duplicates(&self, report: &mut Report) -> bool {
+        let mut before: Option<&Receipt> = None;
+        for receipt in self
+            .case
+            .receipts
+            .iter()
+            .filter(|receipt| receipt.is_unflagged())
+        {
+            if let Some(first) = before
+                && !self.returned_unseen(first, receipt.at)
+                && !self.returned_unseen(receipt, first.at)
+            {
+                let events = [
+                    ("received", first.place),
+                    ("ended", first.end_place),
+                    ("received again", receipt.place),
+                ];
+                let what =
+                    "delivered again without the redelivered flag, and not released in between";
+                self.add(report, Invariant::SilentDuplicate, &events, what);
+                return true;
+            }
+            before = Some(receipt);
+        }
+        false
+    }
+
+    /// Returns whether the delivery was released, with its count unchanged, before `at`.
+    fn returned_unseen(&self, receipt: &Receipt, at: u64) -> bool {
+        let latest = at + self.slack();
+        match receipt.end {
+            End::GivenBack | End::Declined => receipt.end_at <= latest,
+            End::Open => {
+                let closed = self.record.consumers.get(receipt.consumer).detached;
+                closed.is_some_and(|closed| closed.orderly && closed.at <= latest)
+            }
+            End::Acknowledged
+            | End::AcknowledgedInTx
+            | End::RolledBack
+            | End::Failed
+            | End::Rejected => false,
+        }
+    }
+
+    /// Checks I10: a delivery that was certainly sent later must not have a lower count or lose the redelivered flag.
+    fn check_counts(&self, report: &mut Report) {
+        let receipts = self.case.receipts;
+        for (index, later) in receipts.iter().enumerate() {
+            for first in receipts[index.saturating_sub(NEIGHBORS)..index]
+                .iter()
+                .rev()
+            {
+                let lower = later.count < first.count || (first.redelivered && !later.redelivered);
+                if lower && self.certainly_after(first, later) {
+                    let events = [("received", first.place), ("received again", later.place)];
+                    let flag = |one: &Receipt| {
+                        if one.redelivered {
+                            "redelivered"
+                        } else {
+                            "not redelivered"
+                        }
+                    };
+                    let [before, after] =
+                        [first, later].map(|one| format!("{} ({})", one.count, flag(one)));
+                    let what = format!("its delivery count was {before} and later {after}");
+                    self.add(report, Invariant::Counts, &events, &what);
+                    return;
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Finds messages that were ready while a consumer with credit received nothing (I9).
+
+use super::{Case, Judge};
+use crate::checker::messages::{Answer, End, Place, Receipt};
+use crate::report::{Invariant, Report};
+
+impl Judge<'_, '_> {
+    /// Checks I9: the message must not have been ready throughout one of its queue's delivery gaps.
+    pub(super) fn stuck(&self, used: &mut [bool], report: &mut Report) {
+        let Case {
+            sent,
+            receipts,
+            misrouted,
+            fates,
+            ..
+        } = self.case;
+        let queue = self.record.queues.get(sent.queue);
+        // Consider a moved message only while it was in its original queue.
+        let receipts = &receipts[..receipts
+            .iter()
+            .position(|one| one.queue != sent.queue)
+            .unwrap_or(receipts.len())];
+        if queue.gaps.is_empty() || sent.answer != Answer::Confirmed || sent.ttl || sent.delayed {
+            return;
+        }
+        if *misrouted || !fates.is_empty() || !queue.presettled_lost.is_empty() {
+            return;
+        }
+        // The time since which the message is certainly ready, and the earliest time at which an operator can have
+        // removed it. These differ for two reasons. A link can end before its consumer notices, so a released message
+        // may have been removable ever since it was sent to that link. And a producer does not know when its message
+        // entered the queue, and may learn of a commit much later.
+        let mut ready = Some((sent.answer_at, sent.at));
+        // An acknowledged message may be gone even if a later receipt exists, because that receipt may have been read
+        // late from a link whose broker had already died.
+        let mut gone = false;
+        for receipt in receipts.iter() {
+            if let Some(ready) = ready {
+                self.stuck_between(ready, receipt.at, Some(receipt), used, report);
+            }
+            gone |= matches!(
+                receipt.end,
+                End::Acknowledged | End::AcknowledgedInTx | End::Rejected
+            );
+            ready =
+                (receipt.end == End::GivenBack && !gone).then_some((receipt.end_at, receipt.from));
+        }
+        if let Some(ready) = ready {
+            self.stuck_between(ready, u64::MAX, None, used, report);
+        }
+    }
+
+    fn stuck_between(
+        &self,
+        (ready, takeable): (u64, u64),
+        until: u64,
+        then: Option<&Receipt>,
+        used: &mut [bool],
+        report: &mut Report,
+    ) {
+        let sent = self.case.sent;
+        let queue = self.record.queues.get(sent.queue);
+        if !sent.persistent && self.record.ended_between(queue.broker, sent.at, until) {
+            return;
+        }
+        // An operator may have removed the message.
+        let taken = self
+            .record
+            .operations
+            .first_on(sent.queue, takeable.saturating_sub(self.slack()));
+        let until = until.min(taken.unwrap_or(u64::MAX));
+        let first = queue.gaps.partition_point(|gap| gap.to <= ready);
+        for (gap, used) in queue
+            .gaps
+            .iter()
+            .zip(used)
+            .skip(first)
+            .take_while(|(gap, _)| gap.from < until)
+        {
+            let (from, to) = (gap.from.max(ready + self.slack()), gap.to.min(until));
+            if *used || to.saturating_sub(from) < self.record.options.stuck_ns {
+                continue;
+            }
+            // Report each gap once, because all other waiting messages would report the same.
+            *used = true;
+            let consumer = self.record.consumers.get(gap.consumer);
+            let events = [
+                ("confirmed", sent.answer_place),
+                ("credit", consumer.credit_place),
+                (
+                    "received",
+                    then.map_or(Place::default(), |receipt| receipt.place),
+                ),
+            ];
+            let gap_ms = (to - from) / 1_000_000;
+            let what = format!(
+                "ready while a consumer had credit, but nothing was delivered for {gap_ms} ms"
+            );
+            self.add(report, Invariant::Stuck, &events, &what);
+        }
+    }
+}
