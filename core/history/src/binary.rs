@@ -1,8 +1,8 @@
-//! The binary encoding of a history: the same objects as in JSON lines, with numbers for field names, event kinds and
-//! queue names.
+//! The binary encoding of a history: the same objects as in JSON lines, with numbers for field
+//! names, event kinds and queue names.
 //!
-//! This module has both the writer and the decoder. A file is `phHIST1\n` followed by records, each a length and then
-//! fields. Neither direction may allocate per event.
+//! This module has both the writer and the decoder. A file is `phHIST1\n` followed by records, each
+//! a length and then fields. Neither direction may allocate per event.
 
 use crate::encode::{self, Encoder};
 use crate::event::{Event, Header};
@@ -37,7 +37,8 @@ impl<W: Write> BinaryWriter<W> {
         let record = Record {
             bytes: Vec::with_capacity(4 << 10),
             names: Seed::fixed(7).map(),
-            last: (String::with_capacity(NAME_BYTES), 0),
+            last_name: String::with_capacity(NAME_BYTES),
+            last_number: 0,
         };
         let buffer = Vec::with_capacity(BUFFER_BYTES + (4 << 10));
         let mut writer = BinaryWriter {
@@ -53,7 +54,8 @@ impl<W: Write> BinaryWriter<W> {
         Ok(writer)
     }
 
-    /// Appends an event that happened at monotonic time `at_ns`. It reaches the file by the next `flush`.
+    /// Appends an event that happened at monotonic time `at_ns`. It reaches the file by the next
+    /// `flush`.
     pub fn put(&mut self, at_ns: u64, event: &Event<'_>) -> io::Result<()> {
         let bytes = &mut self.record.bytes;
         bytes.push(encode::kind(event) as u8);
@@ -103,7 +105,9 @@ impl<W: Write> BinaryWriter<W> {
 struct Record {
     bytes: Vec<u8>,
     names: Map<String, u64>,
-    last: (String, u64),
+    /// The queue name that was looked up last, which usually saves the next lookup.
+    last_name: String,
+    last_number: u64,
 }
 
 impl Encoder for Record {
@@ -125,16 +129,17 @@ impl Encoder for Record {
     fn text(&mut self, key: Key, text: &str) {
         self.bytes.push(key as u8);
         if key == Key::Queue {
-            if self.last.0 == text && !text.is_empty() {
-                return put_number(&mut self.bytes, self.last.1);
+            if self.last_name == text && !text.is_empty() {
+                return put_number(&mut self.bytes, self.last_number);
             }
             if let Some(number) = self.names.get(text) {
                 put_number(&mut self.bytes, *number);
-                self.last.0.clear();
-                self.last.0.push_str(text);
-                self.last.1 = *number;
+                self.last_name.clear();
+                self.last_name.push_str(text);
+                self.last_number = *number;
                 return;
             }
+
             // On first use, write the next free number followed by the name.
             let number = self.names.len() as u64;
             self.names.insert(text.to_owned(), number);
@@ -216,7 +221,8 @@ impl Decoder {
         mut at: usize,
         fields: &mut Fields,
     ) -> Result<(), String> {
-        // Known queue names are appended to the record, so that every string field can refer to this one buffer.
+        // Known queue names are appended to the record, so that every string field can refer to
+        // this one buffer.
         let end = record.len();
         while at < end {
             let byte = record[at];
@@ -256,6 +262,7 @@ impl Decoder {
             }
             return Ok(value);
         }
+
         let name = usize::try_from(number)
             .ok()
             .and_then(|number| self.names.get(number));

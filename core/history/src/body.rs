@@ -1,8 +1,9 @@
-//! Self-identifying message bodies. Each carries its run, producer, sequence number and a checksum, so the checker
-//! needs no information from the broker.
+//! Self-identifying message bodies. Each carries its run, producer, sequence number and a checksum,
+//! so the checker needs no information from the broker.
 //!
-//! There are two little-endian layouts (`docs/formats/history.md`): a 40-byte header before the filler, or a 16-byte
-//! header for bodies below 40 bytes. Only the creation of a [`Template`] may allocate.
+//! There are two little-endian layouts (`docs/formats/history.md`): a 40-byte header before the
+//! filler, or a 16-byte header for bodies below 40 bytes. Only the creation of a [`Template`] may
+//! allocate.
 
 use crate::event::MessageId;
 
@@ -49,7 +50,8 @@ impl Checked {
     }
 }
 
-/// Fills `body` with the header of `message` and a filler that differs between messages. Returns the CRC of the filler.
+/// Fills `body` with the header of `message` and a filler that differs between messages. Returns
+/// the CRC of the filler.
 pub fn fill(run: u64, message: MessageId, body: &mut [u8]) -> Result<u32, BodyError> {
     let head = body.len().min(LONG);
     if head < LONG {
@@ -61,8 +63,8 @@ pub fn fill(run: u64, message: MessageId, body: &mut [u8]) -> Result<u32, BodyEr
     Ok(crc)
 }
 
-/// A reusable body for load generators. Its filler and checksum are computed once, and only its header is rewritten for
-/// each message.
+/// A reusable body for load generators. Its filler and checksum are computed once, and only its
+/// header is rewritten for each message.
 #[derive(Clone, Debug)]
 pub struct Template {
     run: u64,
@@ -94,14 +96,17 @@ pub fn check(run: u64, body: &[u8]) -> Checked {
     if body.len() < LONG {
         return check_short(run, body);
     }
+
     let (head, filler) = body.split_at(LONG);
     if head[..4] != LONG_MAGIC || crc32c::crc32c(&head[8..]) != u32_at(head, 4) {
         return Checked::Unreadable;
     }
+
     let of_run = u64_at(head, 8);
     if of_run != run {
         return Checked::OtherRun(of_run);
     }
+
     let message = MessageId::new(u32_at(head, 16), u64_at(head, 20));
     let intact =
         filler.len() as u64 == u64_at(head, 28) && crc32c::crc32c(filler) == u32_at(head, 36);
@@ -124,7 +129,8 @@ fn stamp_long(run: u64, message: MessageId, crc: u32, body: &mut [u8]) {
     body[4..8].copy_from_slice(&head.to_le_bytes());
 }
 
-/// Writes the short layout: `b5`, run (3 bytes), producer (4), sequence (5), checksum of everything else (3), filler.
+/// Writes the short layout: `b5`, run (3 bytes), producer (4), sequence (5), checksum of everything
+/// else (3), filler.
 fn stamp_short(run: u64, message: MessageId, body: &mut [u8]) -> Result<u32, BodyError> {
     if body.len() < LEAST_BYTES {
         return Err(BodyError::TooShort(body.len()));
@@ -161,8 +167,8 @@ fn short_sum(body: &[u8]) -> [u8; 3] {
     [sum[0], sum[1], sum[2]]
 }
 
-/// Generates the filler eight bytes at a time with a linear congruential generator, which is fast and seeded by the
-/// message id.
+/// Generates the filler eight bytes at a time with a linear congruential generator, which is fast
+/// and seeded by the message id.
 fn fill_filler(message: MessageId, filler: &mut [u8]) {
     let mut word = (message.sequence << 20) ^ u64::from(message.producer) ^ 0x9e37_79b9_7f4a_7c15;
     let mut chunks = filler.chunks_exact_mut(8);
@@ -207,6 +213,7 @@ mod tests {
                 );
                 body[at] ^= 0x10;
             }
+
             for shorter in 0..size {
                 assert_ne!(
                     check(RUN, &body[..shorter]),

@@ -1,7 +1,8 @@
-//! The oracle for the rules that make a cluster one broker: single owners, group order, bounded waiting and equal
-//! catalogs.
+//! The oracle for the rules that make a cluster one broker: single owners, group order, bounded
+//! waiting and equal catalogs.
 //!
-//! Messages are numbered in the order of sending. Times are in microseconds, and all clients share one clock.
+//! Messages are numbered in the order of sending. Times are in microseconds, and all clients share
+//! one clock.
 
 use packhorse_model::{SortedMap, SortedSet, sort_by};
 use std::ops::Range;
@@ -64,8 +65,9 @@ pub struct ClusterOracle {
 }
 
 impl ClusterOracle {
-    /// Returns the number of a message that is about to be sent. A group has one consumer at a time and keeps its
-    /// order; an exclusive queue is one group. A message without a group has a bounded wait instead.
+    /// Returns the number of a message that is about to be sent. A group has one consumer at a time
+    /// and keeps its order; an exclusive queue is one group. A message without a group has a
+    /// bounded wait instead.
     pub fn send(&mut self, queue: &'static str, group: Option<&str>, sender: u32) -> u64 {
         let group = group.map(|group| format!("group {group} of {queue}"));
         self.messages.push(Message {
@@ -96,17 +98,21 @@ impl ClusterOracle {
             ));
             return false;
         }
+
         self.check_wait(number, now);
         let message = &mut self.messages[number as usize];
         let is_first = !std::mem::replace(&mut message.is_delivered, true);
         let Some(group) = &message.group else {
             return true;
         };
+
         let progress = self
             .progress
             .entry((message.sender, group.clone()))
             .or_default();
-        // A new owner may get messages again, beginning with the oldest one that is not acknowledged.
+
+        // A new owner may get messages again, beginning with the oldest one that is not
+        // acknowledged.
         let ahead = [
             progress.by_consumer.insert(consumer, number),
             is_first.then_some(progress.delivered),
@@ -122,7 +128,8 @@ impl ClusterOracle {
         true
     }
 
-    /// Records that an acknowledgement is about to be sent. Consumers must acknowledge in the order of delivery.
+    /// Records that an acknowledgement is about to be sent. Consumers must acknowledge in the order
+    /// of delivery.
     pub fn acknowledge(&mut self, number: u64) {
         let message = &mut self.messages[number as usize];
         message.is_acknowledged = true;
@@ -135,8 +142,8 @@ impl ClusterOracle {
         }
     }
 
-    /// Records the confirm of an acknowledgement. It proves that the consumer owned the message's group during `held`,
-    /// from the delivery until it sent the acknowledgement.
+    /// Records the confirm of an acknowledgement. It proves that the consumer owned the message's
+    /// group during `held`, from the delivery until it sent the acknowledgement.
     pub fn consume(&mut self, number: u64, consumer: u32, held: Range<u64>) {
         let message = &mut self.messages[number as usize];
         if std::mem::replace(&mut message.is_consumed, true) {
@@ -153,7 +160,8 @@ impl ClusterOracle {
         }
     }
 
-    /// Records that a connection had an exclusive client id, from its login until it sent a request that succeeded.
+    /// Records that a connection had an exclusive client id, from its login until it sent a request
+    /// that succeeded.
     pub fn use_client_id(&mut self, id: &str, connection: u32, period: Range<u64>) {
         self.owners
             .entry(format!("client id {id}"))
@@ -181,6 +189,7 @@ impl ClusterOracle {
         let Some(Calm { since, limit }) = self.calm else {
             return;
         };
+
         let Message {
             queue,
             group: None,
@@ -191,6 +200,7 @@ impl ClusterOracle {
         else {
             return;
         };
+
         // A delivery can overtake the confirm.
         let from = confirmed_at.map_or(now, |at| at.max(since));
         let wait = now.saturating_sub(from);
@@ -237,9 +247,12 @@ impl ClusterOracle {
             .messages
             .iter()
             .enumerate()
-            .filter(|(_, one)| one.confirmed_at.is_some() && !one.is_acknowledged);
-        let lost = lost.map(|(number, one)| {
-            format!("loss: message {number} of {} was never consumed", one.queue)
+            .filter(|(_, message)| message.confirmed_at.is_some() && !message.is_acknowledged);
+        let lost = lost.map(|(number, message)| {
+            format!(
+                "loss: message {number} of {} was never consumed",
+                message.queue
+            )
         });
         self.violations
             .iter()
@@ -251,18 +264,21 @@ impl ClusterOracle {
     }
 }
 
+/// Describes the first time at which two connections owned `name` at once.
 fn find_rivals(name: &str, mut periods: Vec<(Range<u64>, u32)>) -> Option<String> {
     sort_by(&mut periods, |a, b| {
         (a.0.start, a.0.end).cmp(&(b.0.start, b.0.end))
     });
-    let (mut owner, mut until) = (0, 0);
+    let mut owner = 0;
+    let mut until = 0;
     for (Range { start, end }, connection) in periods {
         if connection != owner && start < until {
             return Some(format!(
                 "owner: connections {owner} and {connection} both had {name} at {start} µs"
             ));
         }
-        (owner, until) = (connection, until.max(end));
+        owner = connection;
+        until = until.max(end);
     }
     None
 }

@@ -1,4 +1,5 @@
-//! Errors in a history itself. They say nothing about the broker, because an unreadable history is not checked.
+//! Errors in a history itself. They say nothing about the broker, because an unreadable history is
+//! not checked.
 
 /// A history file is malformed or inconsistent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,10 +1,13 @@
-//! The events that a client process records. `docs/formats/history.md` specifies when to record each one.
+//! The events that a client process records. `docs/formats/history.md` specifies when to record
+//! each one.
 //!
-//! This module only defines the events. It must not know how they are written (`jsonl`) or checked (`checker`).
+//! This module only defines the events. It must not know how they are written (`jsonl`) or checked
+//! (`checker`).
 //!
-//! Every event is an *action* of the client (`Send`, an unconfirmed `Ack`, `Release`, `Detach`, …) or an *observation*
-//! (`SentOk`, `Recv`, a confirmed `Ack`, …). The clock is read **before** an action and **after** an observation, so
-//! each timestamp is a bound. An action must be in the file before its bytes are written to the socket.
+//! Every event is an *action* of the client (`Send`, an unconfirmed `Ack`, `Release`, `Detach`, …)
+//! or an *observation* (`SentOk`, `Recv`, a confirmed `Ack`, …). The clock is read **before** an
+//! action and **after** an observation, so each timestamp is a bound. An action must be in the file
+//! before its bytes are written to the socket.
 
 use std::fmt;
 
@@ -43,7 +46,8 @@ impl fmt::Display for MessageId {
 /// The header of a history file, which covers one incarnation of one client process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// The run id. It is the same in all files that are checked together, and in the message bodies.
+    /// The run id. It is the same in all files that are checked together, and in the message
+    /// bodies.
     pub run: u64,
     /// The name of the process, which stays the same across restarts.
     pub process: String,
@@ -51,8 +55,8 @@ pub struct Header {
     pub pid: u32,
     /// How often the process has been restarted.
     pub incarnation: u32,
-    /// Identifies the monotonic clock by the machine's boot id. It must be the same in all files that are checked
-    /// together.
+    /// Identifies the monotonic clock by the machine's boot id. It must be the same in all files
+    /// that are checked together.
     pub clock: String,
     /// The monotonic time at which the file was started, in nanoseconds.
     pub mono_ns: u64,
@@ -67,13 +71,13 @@ pub enum BrokerChange {
     Start,
     /// Action: the broker is about to be killed.
     Kill,
-    /// The broker exited or is about to be asked to, with the exit code if known. A requested exit is an action.
-    /// Otherwise it is recorded at the earliest time at which it is certain.
+    /// The broker exited or is about to be asked to, with the exit code if known. A requested exit
+    /// is an action. Otherwise it is recorded at the earliest time at which it is certain.
     Exit(Option<i32>),
 }
 
-/// A broker's counters for one queue. `None` means that a counter was not read. Values are signed so that an underflow
-/// can be detected.
+/// A broker's counters for one queue. `None` means that a counter was not read. Values are signed
+/// so that an underflow can be detected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Whether all clients were idle and nothing was in flight for the whole query.
@@ -145,21 +149,24 @@ pub enum Event<'a> {
         /// The broker's error.
         reason: &'a str,
     },
-    /// Observation: the connection was lost before the send was answered. This is equivalent to recording no reply.
+    /// Observation: the connection was lost before the send was answered. This is equivalent to
+    /// recording no reply.
     SentUnknown {
         /// The message.
         message: MessageId,
     },
-    /// Action: a consumer link attaches. Without this event, the checker has weaker time bounds for the link's
-    /// deliveries.
+    /// Action: a consumer link attaches. Without this event, the checker has weaker time bounds for
+    /// the link's deliveries.
     Attach {
         /// A new number for each link, unique over all processes of the run.
         consumer: u32,
         /// The source queue.
         queue: &'a str,
-        /// Whether deliveries are pre-settled, so that the broker removes each message as it sends it.
+        /// Whether deliveries are pre-settled, so that the broker removes each message as it sends
+        /// it.
         presettled: bool,
-        /// Whether the link has a selector, so that the checker cannot tell which messages it should receive.
+        /// Whether the link has a selector, so that the checker cannot tell which messages it
+        /// should receive.
         filtered: bool,
     },
     /// Action: the link's credit is set. After a drain, it is 0.
@@ -186,8 +193,8 @@ pub enum Event<'a> {
         /// The transaction that the message is received in.
         tx: Option<u64>,
     },
-    /// Action, if `confirmed` is false: a delivery is accepted. Observation, if it is true: the broker replied, so the
-    /// acknowledgement is durable.
+    /// Action, if `confirmed` is false: a delivery is accepted. Observation, if it is true: the
+    /// broker replied, so the acknowledgement is durable.
     Ack {
         /// The message.
         message: MessageId,
@@ -229,19 +236,21 @@ pub enum Event<'a> {
         /// The transaction whose commit applies the outcome.
         tx: Option<u64>,
     },
-    /// A link ends. If `orderly`, this is an action: the client closes the link, and unsettled deliveries are released.
-    /// Otherwise it is the observation that the connection was lost.
+    /// A link ends. If `orderly`, this is an action: the client closes the link, and unsettled
+    /// deliveries are released. Otherwise it is the observation that the connection was lost.
     Detach {
         /// The link.
         consumer: u32,
         /// Whether the client requested the detach.
         orderly: bool,
-        /// Marks the observation that follows the action: the broker replied, and all earlier deliveries are recorded.
-        /// Without it, deliveries in flight are unknown, and I5 excuses messages that may have been released unread.
+        /// Marks the observation that follows the action: the broker replied, and all earlier
+        /// deliveries are recorded. Without it, deliveries in flight are unknown, and I5 excuses
+        /// messages that may have been released unread.
         confirmed: bool,
     },
-    /// Observation, after an orderly `Detach`: the broker answered the detach or the end of the session or connection,
-    /// but earlier deliveries were not recorded. No message sent after this event can be among those deliveries.
+    /// Observation, after an orderly `Detach`: the broker answered the detach or the end of the
+    /// session or connection, but earlier deliveries were not recorded. No message sent after this
+    /// event can be among those deliveries.
     Detached {
         /// The link.
         consumer: u32,
@@ -289,13 +298,14 @@ pub enum Event<'a> {
         /// The broker's name.
         broker: &'a str,
     },
-    /// Action of the fault injector: a message's stored body is corrupted or made unreadable. From now on the message
-    /// may go missing, but it must never be delivered with a wrong body.
+    /// Action of the fault injector: a message's stored body is corrupted or made unreadable. From
+    /// now on the message may go missing, but it must never be delivered with a wrong body.
     Damaged {
         /// The message.
         message: MessageId,
     },
-    /// Starts (an action) or completes a survey: an inspection of all queues of all brokers while nothing is in flight.
+    /// Starts (an action) or completes a survey: an inspection of all queues of all brokers while
+    /// nothing is in flight.
     Survey {
         /// True at the start of the survey, false at its end.
         start: bool,
@@ -318,9 +328,9 @@ pub enum Event<'a> {
         /// The limit.
         most: u64,
     },
-    /// Action, without `messages`: an operator purges all messages that no consumer holds or, with `deletes`, deletes
-    /// the queue and all its messages. Observation, with `messages`: the broker's reply. Without a reply, the outcome
-    /// is unknown.
+    /// Action, without `messages`: an operator purges all messages that no consumer holds or, with
+    /// `deletes`, deletes the queue and all its messages. Observation, with `messages`: the
+    /// broker's reply. Without a reply, the outcome is unknown.
     Purge {
         /// A number for the operation, unique across all processes of the run.
         operation: u64,
@@ -331,8 +341,8 @@ pub enum Event<'a> {
         /// The number of messages removed, or 0 if the request was refused.
         messages: Option<u64>,
     },
-    /// An operator moves ready messages, oldest first, to the end of another queue. Recorded as an action and a reply,
-    /// like `Purge`.
+    /// An operator moves ready messages, oldest first, to the end of another queue. Recorded as an
+    /// action and a reply, like `Purge`.
     Move {
         /// A number for the operation, unique across all processes of the run.
         operation: u64,
@@ -368,8 +378,8 @@ pub enum Event<'a> {
         /// True when the fault begins, false when it ends.
         start: bool,
     },
-    /// Observation: the process is running and has recorded all input that has reached it. I9 needs about ten ticks per
-    /// second from an idle client.
+    /// Observation: the process is running and has recorded all input that has reached it. I9 needs
+    /// about ten ticks per second from an idle client.
     Tick,
     /// A new pair of clock readings, recorded periodically or after the wall clock was stepped.
     Clock {
@@ -380,9 +390,11 @@ pub enum Event<'a> {
     End,
     /// Action: a local transaction or an XA branch begins.
     TxBegin {
-        /// A number for the transaction, unique across the run. All processes use it for work in this transaction.
+        /// A number for the transaction, unique across the run. All processes use it for work in
+        /// this transaction.
         tx: u64,
-        /// The branch's xid in the format of `Xa`, unique within the run. `None` for a local transaction.
+        /// The branch's xid in the format of `Xa`, unique within the run. `None` for a local
+        /// transaction.
         xid: Option<&'a str>,
         /// The broker that holds the transaction, if the run has several.
         broker: Option<&'a str>,
@@ -392,8 +404,8 @@ pub enum Event<'a> {
         /// The transaction.
         tx: u64,
     },
-    /// Observation: the transaction was committed, according to the commit's reply or, after `CommitUnknown`, a status
-    /// query.
+    /// Observation: the transaction was committed, according to the commit's reply or, after
+    /// `CommitUnknown`, a status query.
     CommitOk {
         /// The transaction.
         tx: u64,
@@ -412,20 +424,22 @@ pub enum Event<'a> {
     Xa {
         /// The verb.
         verb: XaVerb,
-        /// The branch's xid: format id, global id and qualifier, in hexadecimal and separated by colons.
+        /// The branch's xid: format id, global id and qualifier, in hexadecimal and separated by
+        /// colons.
         xid: &'a str,
         /// The XA return code of the reply.
         code: Option<i32>,
     },
-    /// Action, without `xids`: the list of in-doubt branches is requested. Observation, with `xids`: the complete list.
+    /// Action, without `xids`: the list of in-doubt branches is requested. Observation, with
+    /// `xids`: the complete list.
     RecoverList {
         /// The xids in the format of `Xa`, separated by spaces.
         xids: Option<&'a str>,
         /// The broker that was asked, if the run has several.
         broker: Option<&'a str>,
     },
-    /// An operator decides an in-doubt branch heuristically: the action without `code`, and its reply with `code` in
-    /// the same file.
+    /// An operator decides an in-doubt branch heuristically: the action without `code`, and its
+    /// reply with `code` in the same file.
     Decide {
         /// The branch's xid, in the format of `Xa`.
         xid: &'a str,
@@ -434,16 +448,20 @@ pub enum Event<'a> {
         /// The reply: 0 for success, otherwise an XA error code.
         code: Option<i32>,
     },
-    /// What justifies a dead letter in this run, besides a rejection. Without this event, I13 is not checked.
+    /// What justifies a dead letter in this run, besides a rejection. Without this event, I13 is
+    /// not checked.
     Policy {
         /// The failed attempts after which a broker dead-letters a message; 0 if it never does.
         delivery_limit: u32,
-        /// The redeliveries after which a client library dead-letters a message by itself; 0 if none does.
+        /// The redeliveries after which a client library dead-letters a message by itself; 0 if
+        /// none does.
         client_limit: u32,
-        /// Further reasons that the brokers' settings allow, such as `overflow`, separated by spaces.
+        /// Further reasons that the brokers' settings allow, such as `overflow`, separated by
+        /// spaces.
         reasons: &'a str,
     },
-    /// Observation: the broker has acknowledged a durable subscription, which stays to the end of the run.
+    /// Observation: the broker has acknowledged a durable subscription, which stays to the end of
+    /// the run.
     Subscribed {
         /// The name of the subscription.
         queue: &'a str,

@@ -1,6 +1,7 @@
 //! The oracle of a topic workload, in which one send is owed to several subscriptions.
 //!
-//! Messages are numbered in the order of sending, and sent in *groups*: a transaction, or a single message.
+//! Messages are numbered in the order of sending, and sent in *groups*: a transaction, or a single
+//! message.
 
 use packhorse_model::{SortedMap, SortedSet};
 use std::ops::Range;
@@ -60,12 +61,14 @@ impl FanOut {
         self.is_unordered = true;
     }
 
-    /// Lets a single message that was not confirmed reach only some subscriptions, as it may behind an exchange.
+    /// Lets a single message that was not confirmed reach only some subscriptions, as it may behind
+    /// an exchange.
     pub fn allow_separate_copies(&mut self) {
         self.has_separate_copies = true;
     }
 
-    /// Notes that the harness has destroyed a stored copy of a message, which is then owed to no one.
+    /// Notes that the harness has destroyed a stored copy of a message, which is then owed to no
+    /// one.
     pub fn note_damaged(&mut self, number: u64) {
         self.damaged.insert(number);
     }
@@ -130,15 +133,17 @@ impl FanOut {
                     .entry((group.link, FanOut::priority(number)))
                     .or_default();
                 *latest = number.max(*latest);
-                // A message that could not be read is set aside, and may be readable after a restart. So it may come
-                // late, but never early.
+
+                // A message that could not be read is set aside, and may be readable after a
+                // restart. So it may come late, but never early.
                 (*latest > number && !self.damaged.contains(&number))
                     .then_some("was delivered out of order")
             }
         };
-        self.violations.extend(
-            problem.map(|problem| format!("subscription {index}: message {number} {problem}")),
-        );
+        if let Some(problem) = problem {
+            self.violations
+                .push(format!("subscription {index}: message {number} {problem}"));
+        }
     }
 
     /// Returns how many different messages each subscription has received.
@@ -170,33 +175,34 @@ impl FanOut {
             .filter(|number| !self.damaged.contains(number));
         let owed: Vec<_> = all
             .clone()
-            .map(|of| intact.clone().filter(|number| of.takes(*number)).count())
-            .collect();
-        let got: Vec<_> = all
-            .map(|of| {
+            .map(|subscription| {
                 intact
                     .clone()
-                    .filter(|number| of.received.contains(number))
+                    .filter(|number| subscription.takes(*number))
                     .count()
             })
             .collect();
-        let is_open =
+        let got: Vec<_> = all
+            .map(|subscription| {
+                intact
+                    .clone()
+                    .filter(|number| subscription.received.contains(number))
+                    .count()
+            })
+            .collect();
+        let may_be_partial =
             self.has_separate_copies && stored.is_none() && numbers.end - numbers.start == 1;
-        let is_right = is_open
-            || stored != Some(false) && got == owed
-            || stored != Some(true) && got.iter().all(|n| *n == 0);
-        let answer = stored.map_or("unanswered", |stored| {
-            if stored {
-                "confirmed"
-            } else {
-                "refused or rolled back"
-            }
-        });
-        (!is_right).then(|| {
-            format!(
-                "messages {numbers:?} were {answer}, and the subscriptions got {got:?} of {owed:?}"
-            )
-        })
+        let got_all = got == owed;
+        let got_none = got.iter().all(|count| *count == 0);
+        let answer = match stored {
+            Some(true) if !got_all => "confirmed",
+            Some(false) if !got_none => "refused or rolled back",
+            None if !(got_all || got_none || may_be_partial) => "unanswered",
+            _ => return None,
+        };
+        Some(format!(
+            "messages {numbers:?} were {answer}, and the subscriptions got {got:?} of {owed:?}"
+        ))
     }
 }
 

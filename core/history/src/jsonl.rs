@@ -1,8 +1,8 @@
-//! Writes a history as JSON lines: one flat object per line, with only numbers, strings and booleans, and no whitespace
-//! between tokens.
+//! Writes a history as JSON lines: one flat object per line, with only numbers, strings and
+//! booleans, and no whitespace between tokens.
 //!
-//! `scan` and `source` read the format. Writing must not allocate per event, so all events are formatted into one
-//! reused buffer.
+//! `scan` and `source` read the format. Writing must not allocate per event, so all events are
+//! formatted into one reused buffer.
 
 use crate::encode::{self, Encoder};
 use crate::event::{Event, Header};
@@ -14,8 +14,9 @@ pub(crate) const BUFFER_BYTES: usize = 64 << 10;
 
 /// Writes one process's history as JSON lines.
 ///
-/// An action must be in the file before it is performed. Call [`flush`](JsonlWriter::flush) before writing to a socket,
-/// once for all events of a turn. A killed client has then done nothing that its file does not record.
+/// An action must be in the file before it is performed. Call [`flush`](JsonlWriter::flush) before
+/// writing to a socket, once for all events of a turn. A killed client has then done nothing that
+/// its file does not record.
 #[derive(Debug)]
 pub struct JsonlWriter<W: Write> {
     out: W,
@@ -36,7 +37,8 @@ impl<W: Write> JsonlWriter<W> {
         Ok(writer)
     }
 
-    /// Appends an event that happened at monotonic time `at_ns`. It reaches the file by the next `flush`.
+    /// Appends an event that happened at monotonic time `at_ns`. It reaches the file by the next
+    /// `flush`.
     pub fn put(&mut self, at_ns: u64, event: &Event<'_>) -> io::Result<()> {
         self.line.event(at_ns, event);
         if self.line.bytes.len() >= BUFFER_BYTES {
@@ -77,7 +79,8 @@ impl Line {
     fn header(&mut self, header: &Header) {
         let begin = self.bytes.len();
         encode::header(self, header);
-        // Every field is written with a leading comma, so the first comma becomes the opening brace.
+        // Every field is written with a leading comma, so the first comma becomes the opening
+        // brace.
         self.bytes[begin] = b'{';
         self.bytes.extend_from_slice(b"}\n");
     }

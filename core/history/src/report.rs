@@ -1,5 +1,5 @@
-//! The result of a check: the violations, how much was checked, and what could not be checked. It can be printed as
-//! text (`Display`) or JSON.
+//! The result of a check: the violations, how much was checked, and what could not be checked. It
+//! can be printed as text (`Display`) or JSON.
 //!
 //! This module must not know how violations are found.
 
@@ -176,7 +176,8 @@ pub struct Totals {
     pub transactions_unknown: u64,
     /// Times that a broker was killed or exited.
     pub broker_ends: u64,
-    /// Confirmed messages that I1 could not check, because a queue that could hold them was never seen empty.
+    /// Confirmed messages that I1 could not check, because a queue that could hold them was never
+    /// seen empty.
     pub not_judged_for_loss: u64,
 }
 
@@ -200,7 +201,8 @@ impl Report {
         }
     }
 
-    /// Returns the number of violations of one invariant. Each affected message, queue or instant counts as one.
+    /// Returns the number of violations of one invariant. Each affected message, queue or instant
+    /// counts as one.
     pub fn count(&self, invariant: Invariant) -> u64 {
         self.counts[invariant as usize]
     }
@@ -210,8 +212,8 @@ impl Report {
         self.counts.iter().sum()
     }
 
-    /// Returns how many cases were checked for an invariant. Zero means that the history did not exercise it. The cases
-    /// are:
+    /// Returns how many cases were checked for an invariant. Zero means that the history did not
+    /// exercise it. The cases are:
     ///
     /// - I1: confirmed persistent messages whose fate is known or that were found missing.
     /// - I2: deliveries.
@@ -265,7 +267,8 @@ impl Report {
         sort_by_key(&mut self.violations, |violation| violation.invariant);
     }
 
-    /// The report as one JSON object: `violations_total`, `invariants` and `judged` (code → count), `totals`, `violations`, `notes`.
+    /// The report as one JSON object: `violations_total`, `invariants` and `judged` (code → count),
+    /// `totals`, `violations`, `notes`.
     pub fn to_json(&self) -> String {
         let by_code = |counts: &[u64]| {
             json_list(
@@ -275,11 +278,9 @@ impl Report {
                     .map(|(invariant, n)| format!(r#""{}":{n}"#, invariant.code())),
             )
         };
-        let (total, invariants, judged) = (
-            self.violation_count(),
-            by_code(&self.counts),
-            by_code(&self.judged),
-        );
+        let total = self.violation_count();
+        let invariants = by_code(&self.counts);
+        let judged = by_code(&self.judged);
         let totals = json_list(
             self.totals
                 .rows()
@@ -345,6 +346,7 @@ impl fmt::Display for Report {
         for (_, what, number) in self.totals.rows() {
             writeln!(f, "{number:>12}  {what}")?;
         }
+
         for invariant in Invariant::ALL {
             let count = self.count(invariant);
             let judged = self.judged(invariant);
@@ -356,6 +358,7 @@ impl fmt::Display for Report {
                 invariant.title()
             )?;
         }
+
         for violation in &self.violations {
             writeln!(f, "  {violation}")?;
         }
@@ -366,9 +369,11 @@ impl fmt::Display for Report {
                 self.violation_count() - self.violations.len() as u64
             )?;
         }
+
         for note in &self.notes {
             writeln!(f, "note: {note}")?;
         }
+
         match self.violation_count() {
             0 => f.write_str("no violation"),
             1 => f.write_str("1 VIOLATION"),
@@ -386,6 +391,7 @@ impl Violation {
         if let Some(queue) = &self.queue {
             json += &format!(r#","queue":{}"#, json_string(queue));
         }
+
         let events = json_list(self.events.iter().map(|Evidence { what, file, line }| {
             format!(
                 r#"{{"what":{},"file":{},"line":{line}}}"#,

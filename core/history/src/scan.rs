@@ -1,8 +1,8 @@
-//! Parses one line of a history, a flat JSON object of numbers, strings and booleans, into fields. Also builds events
-//! from the fields of either encoding.
+//! Parses one line of a history, a flat JSON object of numbers, strings and booleans, into fields.
+//! Also builds events from the fields of either encoding.
 //!
-//! Strings are unescaped in place, so nothing is allocated per line. This module must not know about files or the order
-//! of events.
+//! Strings are unescaped in place, so nothing is allocated per line. This module must not know
+//! about files or the order of events.
 
 use crate::encode::VERSION;
 use crate::event::{BrokerChange, Counters, Event, Header, MessageId, XaVerb};
@@ -74,7 +74,7 @@ impl Fields {
             match scanner.next() {
                 Some(b',') => {}
                 Some(b'}') => return scanner.end(),
-                _ => return Err(scanner.wanted("`,` or `}`")),
+                _ => return Err(scanner.expected("`,` or `}`")),
             }
         }
     }
@@ -116,14 +116,15 @@ impl Fields {
                 "version {version} of the history format; this checker reads versions up to {VERSION}"
             ));
         }
+
         let run = take.text("run")?;
         let run = u64::from_str_radix(run, 16)
             .map_err(|_| format!("field `run`: `{run}` is not a number in hexadecimal"))?;
         let header = Header {
             run,
             process: take.text("process")?.to_owned(),
-            pid: take.small("pid")?,
-            incarnation: take.small("incarnation")?,
+            pid: take.number_u32("pid")?,
+            incarnation: take.number_u32("incarnation")?,
             clock: take.text("clock")?.to_owned(),
             mono_ns: take.number("mono_ns")?,
             wall_ns: take.number("wall_ns")?,
@@ -148,8 +149,8 @@ fn event<'l>(kind: &str, take: &mut FieldReader<'_, 'l>) -> Result<Event<'l>, St
         "send" => Event::Send {
             message: take.message()?,
             queue: take.text("queue")?,
-            size_bytes: take.small("size_bytes")?,
-            crc: take.small("crc")?,
+            size_bytes: take.number_u32("size_bytes")?,
+            crc: take.number_u32("crc")?,
             persistent: take.flag("persistent")?,
             ttl_ms: take.optional_number("ttl_ms")?.unwrap_or(0),
             delay_ms: take.optional_number("delay_ms")?.unwrap_or(0),
@@ -167,54 +168,54 @@ fn event<'l>(kind: &str, take: &mut FieldReader<'_, 'l>) -> Result<Event<'l>, St
             message: take.message()?,
         },
         "attach" => Event::Attach {
-            consumer: take.small("consumer")?,
+            consumer: take.number_u32("consumer")?,
             queue: take.text("queue")?,
             presettled: take.optional_flag("presettled")?,
             filtered: take.optional_flag("filtered")?,
         },
         "credit" => Event::Credit {
-            consumer: take.small("consumer")?,
-            credit: take.small("credit")?,
+            consumer: take.number_u32("consumer")?,
+            credit: take.number_u32("credit")?,
         },
         "recv" => Event::Recv {
             message: take.message()?,
-            consumer: take.small("consumer")?,
+            consumer: take.number_u32("consumer")?,
             queue: take.text("queue")?,
-            delivery_count: take.small("delivery_count")?,
+            delivery_count: take.number_u32("delivery_count")?,
             redelivered: take.flag("redelivered")?,
             crc_ok: take.flag("crc_ok")?,
             tx: take.optional_number("tx")?,
         },
         "ack" => Event::Ack {
             message: take.message()?,
-            consumer: take.small("consumer")?,
+            consumer: take.number_u32("consumer")?,
             confirmed: take.optional_flag("confirmed")?,
             tx: take.optional_number("tx")?,
         },
         "release" => Event::Release {
             message: take.message()?,
-            consumer: take.small("consumer")?,
+            consumer: take.number_u32("consumer")?,
             tx: take.optional_number("tx")?,
         },
         "reject" => Event::Reject {
             message: take.message()?,
-            consumer: take.small("consumer")?,
+            consumer: take.number_u32("consumer")?,
             tx: take.optional_number("tx")?,
         },
         "modified" => Event::Modified {
             message: take.message()?,
-            consumer: take.small("consumer")?,
+            consumer: take.number_u32("consumer")?,
             delivery_failed: take.optional_flag("delivery_failed")?,
             undeliverable_here: take.optional_flag("undeliverable_here")?,
             tx: take.optional_number("tx")?,
         },
         "detach" => Event::Detach {
-            consumer: take.small("consumer")?,
+            consumer: take.number_u32("consumer")?,
             orderly: take.flag("orderly")?,
             confirmed: take.optional_flag("confirmed")?,
         },
         "detached" => Event::Detached {
-            consumer: take.small("consumer")?,
+            consumer: take.number_u32("consumer")?,
         },
         "expired" => Event::Expired {
             message: take.message()?,
@@ -278,12 +279,12 @@ fn event<'l>(kind: &str, take: &mut FieldReader<'_, 'l>) -> Result<Event<'l>, St
             messages: take.optional_number("messages")?,
         },
         "browser" => Event::Browser {
-            consumer: take.small("consumer")?,
+            consumer: take.number_u32("consumer")?,
             queue: take.text("queue")?,
         },
         "browsed" => Event::Browsed {
             message: take.message()?,
-            consumer: take.small("consumer")?,
+            consumer: take.number_u32("consumer")?,
             crc_ok: take.flag("crc_ok")?,
         },
         "fault" => Event::Fault {
@@ -329,8 +330,8 @@ fn event<'l>(kind: &str, take: &mut FieldReader<'_, 'l>) -> Result<Event<'l>, St
             code: take.code()?,
         },
         "policy" => Event::Policy {
-            delivery_limit: take.small("delivery_limit")?,
-            client_limit: take.small("client_limit")?,
+            delivery_limit: take.number_u32("delivery_limit")?,
+            client_limit: take.number_u32("client_limit")?,
             reasons: take.text("reasons")?,
         },
         "subscribed" => Event::Subscribed {
@@ -354,11 +355,13 @@ fn event<'l>(kind: &str, take: &mut FieldReader<'_, 'l>) -> Result<Event<'l>, St
     })
 }
 
-/// Looks up fields by name. Writers use a fixed order, so each search starts after the previous match.
+/// Looks up fields by name. Writers use a fixed order, so each search starts after the previous
+/// match.
 struct FieldReader<'f, 'l> {
     fields: &'f [Field],
     line: &'l [u8],
     next: usize,
+    /// One bit for each field that has been read.
     taken: u32,
 }
 
@@ -398,7 +401,7 @@ impl<'f, 'l> FieldReader<'f, 'l> {
         self.optional_number(key)?.ok_or_else(|| missing(key))
     }
 
-    fn small(&mut self, key: &str) -> Result<u32, String> {
+    fn number_u32(&mut self, key: &str) -> Result<u32, String> {
         u32::try_from(self.number(key)?).map_err(|_| format!("field `{key}` is above 2^32 − 1"))
     }
 
@@ -476,7 +479,7 @@ impl<'f, 'l> FieldReader<'f, 'l> {
 
     fn message(&mut self) -> Result<MessageId, String> {
         Ok(MessageId {
-            producer: self.small("producer")?,
+            producer: self.number_u32("producer")?,
             sequence: self.number("sequence")?,
         })
     }
@@ -496,7 +499,8 @@ impl<'f, 'l> FieldReader<'f, 'l> {
         })
     }
 
-    /// Fails if any field was not read, because an unknown field may change the meaning of the others.
+    /// Fails if any field was not read, because an unknown field may change the meaning of the
+    /// others.
     fn nothing_left(&self) -> Result<(), String> {
         let Some(index) = (0..self.fields.len()).find(|index| self.taken & 1 << index == 0) else {
             return Ok(());
@@ -534,7 +538,7 @@ impl Scanner<'_> {
     fn expect(&mut self, wanted: u8) -> Result<(), String> {
         match self.next() {
             Some(byte) if byte == wanted => Ok(()),
-            _ => Err(self.wanted(&format!("`{}`", char::from(wanted)))),
+            _ => Err(self.expected(&format!("`{}`", char::from(wanted)))),
         }
     }
 
@@ -548,7 +552,7 @@ impl Scanner<'_> {
         }
     }
 
-    fn wanted(&self, what: &str) -> String {
+    fn expected(&self, what: &str) -> String {
         format!("not an event: {what} expected at byte {}", self.at.max(1))
     }
 
@@ -560,13 +564,13 @@ impl Scanner<'_> {
             Some(b'-' | b'0'..=b'9') => self.number(),
             Some(b't') => self.word(b"true", Value::Flag(true)),
             Some(b'f') => self.word(b"false", Value::Flag(false)),
-            _ => Err(self.wanted("a number, a string, true or false")),
+            _ => Err(self.expected("a number, a string, true or false")),
         }
     }
 
     fn word(&mut self, word: &[u8], value: Value) -> Result<Value, String> {
         if !self.line[self.at..].starts_with(word) {
-            return Err(self.wanted("true or false"));
+            return Err(self.expected("true or false"));
         }
         self.at += word.len();
         Ok(value)
@@ -585,7 +589,7 @@ impl Scanner<'_> {
             self.at += 1;
         }
         if self.at == first || matches!(self.line.get(self.at), Some(b'.' | b'e' | b'E')) {
-            return Err(self.wanted("a whole number"));
+            return Err(self.expected("a whole number"));
         }
         Ok(Value::Number {
             negative,
@@ -600,8 +604,9 @@ impl Scanner<'_> {
         let mut to = start;
         loop {
             let Some(&byte) = self.line.get(self.at) else {
-                return Err(self.wanted("the end of a string"));
+                return Err(self.expected("the end of a string"));
             };
+
             self.at += 1;
             match byte {
                 b'"' => return Ok(start as u32..to as u32),
@@ -616,8 +621,9 @@ impl Scanner<'_> {
 
     fn escape(&mut self, to: usize) -> Result<usize, String> {
         let Some(&byte) = self.line.get(self.at) else {
-            return Err(self.wanted("an escape"));
+            return Err(self.expected("an escape"));
         };
+
         self.at += 1;
         let character = match byte {
             b'"' | b'\\' | b'/' => char::from(byte),
@@ -627,7 +633,7 @@ impl Scanner<'_> {
             b'b' => '\u{8}',
             b'f' => '\u{c}',
             b'u' => self.unicode()?,
-            _ => return Err(self.wanted("an escape")),
+            _ => return Err(self.expected("an escape")),
         };
         Ok(to + character.encode_utf8(&mut self.line[to..]).len())
     }
@@ -635,18 +641,19 @@ impl Scanner<'_> {
     fn unicode(&mut self) -> Result<char, String> {
         let high = self.hex4()?;
         if !(0xd800..0xdc00).contains(&high) {
-            return char::from_u32(high).ok_or_else(|| self.wanted("a character"));
+            return char::from_u32(high).ok_or_else(|| self.expected("a character"));
         }
         if self.line.get(self.at..self.at + 2) != Some(b"\\u") {
-            return Err(self.wanted("the second half of a surrogate pair"));
+            return Err(self.expected("the second half of a surrogate pair"));
         }
+
         self.at += 2;
         let low = self.hex4()?;
         if !(0xdc00..0xe000).contains(&low) {
-            return Err(self.wanted("the second half of a surrogate pair"));
+            return Err(self.expected("the second half of a surrogate pair"));
         }
         char::from_u32(0x1_0000 + ((high - 0xd800) << 10) + (low - 0xdc00))
-            .ok_or_else(|| self.wanted("a character"))
+            .ok_or_else(|| self.expected("a character"))
     }
 
     fn hex4(&mut self) -> Result<u32, String> {
@@ -654,7 +661,7 @@ impl Scanner<'_> {
             .line
             .get(self.at..self.at + 4)
             .filter(|digits| digits.iter().all(u8::is_ascii_hexdigit));
-        let digits = digits.ok_or_else(|| self.wanted("four hexadecimal digits"))?;
+        let digits = digits.ok_or_else(|| self.expected("four hexadecimal digits"))?;
         let code = digits.iter().fold(0, |code, digit| {
             code * 16 + char::from(*digit).to_digit(16).unwrap_or(0)
         });

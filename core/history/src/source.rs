@@ -1,7 +1,7 @@
 //! Reads one history file as a stream: the header, then each event with its line number.
 //!
-//! The first byte selects the encoding. An incomplete last line or record is skipped, because its writer may have been
-//! killed. Anything else that cannot be read is an error.
+//! The first byte selects the encoding. An incomplete last line or record is skipped, because its
+//! writer may have been killed. Anything else that cannot be read is an error.
 
 use crate::binary::{Decoder, MAGIC};
 use crate::error::HistoryError;
@@ -30,8 +30,8 @@ pub struct Source<R> {
 }
 
 impl<R: BufRead> Source<R> {
-    /// Reads the header. `name` identifies the file in errors and violations. Returns `None` if the header is
-    /// incomplete, which means that the writer was killed before it did anything.
+    /// Reads the header. `name` identifies the file in errors and violations. Returns `None` if the
+    /// header is incomplete, which means that the writer was killed before it did anything.
     pub fn open(name: String, reader: R) -> Result<Option<Source<R>>, HistoryError> {
         let header = Header {
             run: 0,
@@ -57,8 +57,8 @@ impl<R: BufRead> Source<R> {
             return source.open_binary();
         }
         if !source.read_line()? {
-            let begins = source.line.len().min(BEGINNING.len());
-            let cut = source.line[..begins] == BEGINNING[..begins];
+            let compared = source.line.len().min(BEGINNING.len());
+            let cut = source.line[..compared] == BEGINNING[..compared];
             return if cut {
                 Ok(None)
             } else {
@@ -92,6 +92,7 @@ impl<R: BufRead> Source<R> {
         if !self.read_record()? {
             return Ok(None);
         }
+
         let mut decoder = Decoder::default();
         decoder
             .header(&mut self.line, &mut self.fields)
@@ -105,8 +106,10 @@ impl<R: BufRead> Source<R> {
         Ok(Some(self))
     }
 
-    /// Reads the next record of a binary file into `line`. Returns false if there is no complete record.
+    /// Reads the next record of a binary file into `line`. Returns false if there is no complete
+    /// record.
     fn read_record(&mut self) -> Result<bool, HistoryError> {
+        // The length is a varint of at most three bytes.
         let mut length = 0u64;
         for shift in [0, 7, 14] {
             self.read_bytes(1)?;
@@ -129,15 +132,16 @@ impl<R: BufRead> Source<R> {
         self.line.clear();
         let mut missing = count as usize;
         while missing > 0 {
-            let there = match self.reader.fill_buf() {
-                Ok(there) => there,
+            let available = match self.reader.fill_buf() {
+                Ok(available) => available,
                 Err(error) => return Err(self.error(format!("cannot read: {error}"))),
             };
-            let taken = there.len().min(missing);
+            let taken = available.len().min(missing);
             if taken == 0 {
                 break;
             }
-            self.line.extend_from_slice(&there[..taken]);
+
+            self.line.extend_from_slice(&available[..taken]);
             self.reader.consume(taken);
             missing -= taken;
         }
@@ -160,6 +164,7 @@ impl<R: BufRead> Source<R> {
                 .event(&mut self.line, &mut self.fields)
                 .map_err(|what| self.error(what))?;
         }
+
         self.at_ns = self
             .fields
             .at_ns(&self.line)
@@ -179,7 +184,8 @@ impl<R: BufRead> Source<R> {
         self.at_ns
     }
 
-    /// Returns the line number of the current event, from 1. In a binary file, this is the record number.
+    /// Returns the line number of the current event, from 1. In a binary file, this is the record
+    /// number.
     pub fn line(&self) -> u64 {
         self.number
     }
@@ -217,10 +223,13 @@ impl<R: BufRead> Source<R> {
             if read == LINE_BYTES {
                 return Err(self.error(format!("a line of more than {LINE_BYTES} bytes")));
             }
-            // The writer was killed during this write, so it never performed the action that the line records.
+
+            // The writer was killed during this write, so it never performed the action that the
+            // line records.
             self.cut = true;
             return Ok(false);
         }
+
         self.fields
             .scan(&mut self.line)
             .map_err(|what| HistoryError::new(&self.name, self.number, what))?;

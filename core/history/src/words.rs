@@ -1,7 +1,8 @@
-//! The field names and event kinds of a history. JSON files spell them out, and binary files use their positions in
-//! these lists. Entries must therefore never move, and new ones are appended.
+//! The field names and event kinds of a history. JSON files spell them out, and binary files use
+//! their positions in these lists. Entries must therefore never move, and new ones are appended.
 
-/// Declares an enum whose variants have a name in JSON files, and their position as their number in binary files.
+/// Declares an enum whose variants have a name in JSON files, and their position as their number in
+/// binary files.
 macro_rules! words {
     ($(#[$doc:meta])* enum $words:ident; $($variant:ident = $name:literal,)*) => {
         $(#[$doc])*

@@ -1,7 +1,8 @@
 //! Checks I12: the broker's counters must agree with what the clients observed.
 //!
-//! An unanswered request may or may not have taken effect, so each counter has a range of allowed values. A negative
-//! value, or one outside that range, is a violation. Each counter is checked separately.
+//! An unanswered request may or may not have taken effect, so each counter has a range of allowed
+//! values. A negative value, or one outside that range, is a violation. Each counter is checked
+//! separately.
 
 use super::judge::Case;
 use super::messages::{Answer, End, NONE, Receipt};
@@ -42,7 +43,8 @@ struct Expected {
     dead_lettered: Bounds,
 }
 
-/// Maximum number of quiet readings checked per queue. If there are more, the latest ones are checked.
+/// Maximum number of quiet readings checked per queue. If there are more, the latest ones are
+/// checked.
 pub(super) const READINGS_MAX: usize = 64;
 
 /// The allowed counter ranges for each quiet reading, by queue.
@@ -78,8 +80,9 @@ impl Ledger {
                     case,
                     at: expected.reading.at,
                 };
-                // A move reports only how many messages it moved, so this message may be in any queue that it can have
-                // reached.
+
+                // A move reports only how many messages it moved, so this message may be in any
+                // queue that it can have reached.
                 let moved = case
                     .reach
                     .iter()
@@ -111,27 +114,9 @@ impl Ledger {
             record.queues.all.iter().zip(&self.expectations).enumerate()
         {
             for reading in &queue.readings {
-                let counters = &reading.counters;
-                let named = [
-                    ("depth", counters.depth),
-                    ("ready", counters.ready),
-                    ("acquired", counters.acquired),
-                    ("enqueued", counters.enqueued),
-                    ("acknowledged", counters.acknowledged),
-                    ("dead_lettered", counters.dead_lettered),
-                ];
-                for (name, value) in named {
-                    if let Some(value) = value.filter(|value| *value < 0) {
-                        add(
-                            record,
-                            number as u32,
-                            reading,
-                            report,
-                            &format!("counter {name} is negative: {value}"),
-                        );
-                    }
-                }
+                check_not_negative(record, number as u32, reading, report);
             }
+
             for expected in expectations {
                 // Purges report how many messages they removed, so subtract that from the depth.
                 let at = expected.reading.at;
@@ -141,6 +126,7 @@ impl Ledger {
                     .unwrap_or(i64::MAX);
                 expected.depth.least = expected.depth.least.saturating_sub(purged).max(0);
                 expected.depth.most = expected.depth.most.saturating_sub(purged);
+
                 // A queue that was deleted and recreated restarts its totals.
                 expected.reading.after_end |= record.operations.may_be_new(number as u32, at);
                 expected.judge(record, number as u32, report);
@@ -169,25 +155,24 @@ impl Expected {
             most: self.depth.most,
         };
         bounded.push(("ready", counters.ready, up_to_depth));
-        let nobody = Bounds::default();
-        bounded.push((
-            "acquired",
-            counters.acquired,
-            if self.reading.unattended {
-                nobody
-            } else {
-                up_to_depth
-            },
-        ));
+        let acquired = if self.reading.unattended {
+            Bounds::default()
+        } else {
+            up_to_depth
+        };
+        bounded.push(("acquired", counters.acquired, acquired));
+
         // Totals restart with the broker process, so they are checked only until it first ends.
         if !self.reading.after_end {
             bounded.push(("enqueued", counters.enqueued, self.enqueued));
             bounded.push(("acknowledged", counters.acknowledged, self.acknowledged));
             bounded.push(("dead_lettered", counters.dead_lettered, self.dead_lettered));
         }
+
         for (name, value, Bounds { least, most }) in bounded {
-            if let Some(value) =
-                value.filter(|value| *value >= 0 && !(least..=most).contains(value))
+            if let Some(value) = value
+                && value >= 0
+                && !(least..=most).contains(&value)
             {
                 let range = if least == most {
                     least.to_string()
@@ -195,13 +180,39 @@ impl Expected {
                     format!("{least} to {most}")
                 };
                 let what = format!("counter {name} is {value}, but the history implies {range}");
-                add(record, queue, &self.reading, report, &what);
+                report_violation(record, queue, &self.reading, report, &what);
             }
         }
     }
 }
 
-fn add(record: &Record, queue: u32, reading: &Reading, report: &mut Report, sentence: &str) {
+fn check_not_negative(record: &Record, queue: u32, reading: &Reading, report: &mut Report) {
+    let counters = &reading.counters;
+    let named = [
+        ("depth", counters.depth),
+        ("ready", counters.ready),
+        ("acquired", counters.acquired),
+        ("enqueued", counters.enqueued),
+        ("acknowledged", counters.acknowledged),
+        ("dead_lettered", counters.dead_lettered),
+    ];
+    for (name, value) in named {
+        if let Some(value) = value
+            && value < 0
+        {
+            let what = format!("counter {name} is negative: {value}");
+            report_violation(record, queue, reading, report, &what);
+        }
+    }
+}
+
+fn report_violation(
+    record: &Record,
+    queue: u32,
+    reading: &Reading,
+    report: &mut Report,
+    sentence: &str,
+) {
     record.violation(
         report,
         Invariant::Accounting,
@@ -236,8 +247,11 @@ impl Known<'_> {
         if let Some(transaction) = self.record.transactions.get(sent.tx) {
             return self.stored_in(transaction);
         }
+
         let confirmed = sent.answer == Answer::Confirmed;
-        // Nothing was in flight, so a message that was observed later must already have been stored.
+
+        // Nothing was in flight, so a message that was observed later must already have been
+        // stored.
         let seen =
             !self.case.receipts.is_empty() || !self.case.fates.is_empty() || self.case.misrouted;
         if confirmed || seen {
@@ -247,7 +261,8 @@ impl Known<'_> {
         }
     }
 
-    /// Like `stored`, for a message sent in a transaction, which may be in doubt even at a quiet time.
+    /// Like `stored`, for a message sent in a transaction, which may be in doubt even at a quiet
+    /// time.
     fn stored_in(&self, transaction: &Transaction) -> Certainty {
         let sent = self.case.sent;
         if transaction
@@ -256,7 +271,9 @@ impl Known<'_> {
         {
             return Certainty::No;
         }
-        let told = sent.answer == Answer::Confirmed && sent.answer_at <= self.at;
+
+        let confirmed = sent.answer == Answer::Confirmed && sent.answer_at <= self.at;
+
         // A local transaction whose commit was requested is decided once nothing is in flight.
         let seen = match transaction.xid {
             None => {
@@ -264,7 +281,7 @@ impl Known<'_> {
             }
             Some(_) => self.seen_before().next().is_some(),
         };
-        if told || seen {
+        if confirmed || seen {
             Certainty::Yes
         } else {
             Certainty::Maybe
@@ -284,10 +301,12 @@ impl Known<'_> {
                 }
                 End::Acknowledged | End::AcknowledgedInTx if receipt.tx != NONE => {
                     let transaction = self.record.transactions.get(receipt.tx);
-                    let asked = transaction
-                        .and_then(|one| one.commit_from)
+                    let commit_requested = transaction
+                        .and_then(|transaction| transaction.commit_from)
                         .is_some_and(|(from, _)| from <= self.at);
-                    known = if asked { Certainty::Maybe } else { known };
+                    if commit_requested {
+                        known = Certainty::Maybe;
+                    }
                 }
                 End::Acknowledged if self.arrived(receipt) => return Certainty::Yes,
                 End::Acknowledged | End::AcknowledgedInTx => known = Certainty::Maybe,
@@ -300,8 +319,9 @@ impl Known<'_> {
         known
     }
 
-    /// Returns whether the message may have been in flight to a pre-settled link when that ended, in any queue that it
-    /// can have reached. It then counts as acknowledged although no client saw it.
+    /// Returns whether the message may have been in flight to a pre-settled link when that ended,
+    /// in any queue that it can have reached. It then counts as acknowledged although no client saw
+    /// it.
     fn lost_presettled(&self) -> bool {
         let lost = |queue| {
             self.record
@@ -312,18 +332,21 @@ impl Known<'_> {
         self.case.reach.iter().any(|reached| lost(reached.queue))
     }
 
-    /// Returns whether the delivery's outcome certainly reached the broker and was kept: it was confirmed, or neither
-    /// the link nor the broker failed.
+    /// Returns whether the delivery's outcome certainly reached the broker and was kept: it was
+    /// confirmed, or neither the link nor the broker failed.
     fn arrived(&self, receipt: &Receipt) -> bool {
         if receipt.is_confirmed() && receipt.confirm_at <= self.at {
             return true;
         }
+
         let consumer = self.record.consumers.get(receipt.consumer);
         let broken = consumer
             .detached
             .filter(|detached| !(detached.orderly && detached.answered));
         let broker = self.record.queues.get(receipt.queue).broker;
-        // A pre-settled delivery is settled when the broker sends it, which may be long before it is observed.
+
+        // A pre-settled delivery is settled when the broker sends it, which may be long before it
+        // is observed.
         let since = if consumer.presettled {
             receipt.from
         } else {
@@ -343,6 +366,7 @@ impl Known<'_> {
                 Certainty::Maybe
             };
         }
+
         let tried = self.seen_before().any(|receipt| match receipt.end {
             End::Rejected | End::Failed | End::RolledBack => true,
             End::Open => self
@@ -362,18 +386,27 @@ impl Known<'_> {
         }
     }
 
-    /// Returns the time by which the send was certainly no longer in flight: it was answered, its connection or process
-    /// was gone, or a quiet reading followed.
+    /// Returns the time by which the send was certainly no longer in flight: it was answered, its
+    /// connection or process was gone, or a quiet reading followed.
     fn in_flight_until(&self) -> Option<u64> {
         let sent = self.case.sent;
         let transaction = self.record.transactions.get(sent.tx);
         let answered = sent.answer_place.is_some().then_some(sent.answer_at);
+
         // A branch outlives its process, because others can still decide it.
-        let followed = self.record.files[sent.place.file()].followed_at;
-        let followed = followed.filter(|_| transaction.is_none_or(|one| one.xid.is_none()));
-        let asked = transaction.map_or(sent.at, |one| one.last_asked().max(sent.at));
+        let in_branch = transaction.is_some_and(|transaction| transaction.xid.is_some());
+        let process_replaced = if in_branch {
+            None
+        } else {
+            self.record.files[sent.place.file()].followed_at
+        };
+        let asked =
+            transaction.map_or(sent.at, |transaction| transaction.last_asked().max(sent.at));
         let quiet = self.record.queues.get(sent.queue).quiet_after(asked);
-        [answered, followed, quiet].into_iter().flatten().min()
+        [answered, process_replaced, quiet]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Returns whether the message was in its queue, in any state.
@@ -383,23 +416,26 @@ impl Known<'_> {
         if stored == Certainty::No {
             return Certainty::No;
         }
+
         // The message is absent if its queue was seen empty after the send had completed.
-        let rested = self.in_flight_until();
+        let send_completed_at = self.in_flight_until();
         let queue = self.record.queues.get(sent.queue);
         let seen_empty = queue
             .drained_before(self.at)
-            .is_some_and(|drained| rested.is_some_and(|at| at <= drained));
+            .is_some_and(|drained| send_completed_at.is_some_and(|at| at <= drained));
         if seen_empty && sent.damaged_at.is_none() {
             return Certainty::No;
         }
         if self.case.fates.iter().any(|fate| fate.at <= self.at) {
             return Certainty::No;
         }
+
         match self.acknowledged() {
             Certainty::Yes => return Certainty::No,
             Certainty::Maybe => return Certainty::Maybe,
             Certainty::No => {}
         }
+
         let doubtful = stored == Certainty::Maybe
             || sent.ttl
             || sent.damaged_at.is_some()
@@ -415,8 +451,8 @@ impl Known<'_> {
         }
     }
 
-    /// Returns whether a delete, or a purge without a reply, may have removed the message. Purges with a known count
-    /// are subtracted from the depth as a whole instead.
+    /// Returns whether a delete, or a purge without a reply, may have removed the message. Purges
+    /// with a known count are subtracted from the depth as a whole instead.
     fn may_be_removed(&self) -> bool {
         self.removers().any(|operation| {
             operation.messages.is_none() || operation.what == OperationKind::Delete

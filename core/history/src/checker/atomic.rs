@@ -1,15 +1,16 @@
-//! Checks I6: either all of a transaction's sends and acknowledgements take effect, or none do. Also reports the other
-//! violations in a transaction's work: visible messages of an uncommitted (I2) or in-doubt (I7) transaction, and losses
-//! and duplicates where the outcome is known (I1, I3).
+//! Checks I6: either all of a transaction's sends and acknowledgements take effect, or none do.
+//! Also reports the other violations in a transaction's work: visible messages of an uncommitted
+//! (I2) or in-doubt (I7) transaction, and losses and duplicates where the outcome is known (I1,
+//! I3).
 //!
 //! Each send and acknowledgement can be evidence for a commit, for a rollback, or for neither:
 //!
 //! - Commit: a sent message was observed, or an acknowledged message is permanently gone.
-//! - Rollback: a sent message is missing although its queue was empty after the decision, or an acknowledged message
-//!   was redelivered.
+//! - Rollback: a sent message is missing although its queue was empty after the decision, or an
+//!   acknowledged message was redelivered.
 //!
-//! Evidence for both violates I6, whatever the clients were told, and replaces the other findings about that
-//! transaction's work.
+//! Evidence for both violates I6, whatever the clients were told, and replaces the other findings
+//! about that transaction's work.
 
 use super::judge::Case;
 use super::messages::{Answer, Place};
@@ -76,11 +77,11 @@ impl Atomic {
 
     /// Notes that a message sent by the transaction was observed.
     pub(super) fn seen(&mut self, tx: u32, proof: Proof) {
-        first(&mut self.works.entry(tx).or_default().seen, proof);
+        keep_earliest(&mut self.works.entry(tx).or_default().seen, proof);
     }
 
-    /// Notes that a message was delivered or browsed. If a transaction sent it, checks that it was allowed to be
-    /// visible.
+    /// Notes that a message was delivered or browsed. If a transaction sent it, checks that it was
+    /// allowed to be visible.
     pub(super) fn shown(
         &mut self,
         record: &Record,
@@ -89,10 +90,12 @@ impl Atomic {
         place: Place,
         how: &'static str,
     ) {
-        let (sent, slack) = (case.sent, record.options.slack_ns);
+        let sent = case.sent;
+        let slack = record.options.slack_ns;
         let Some(transaction) = record.transactions.get(sent.tx) else {
             return;
         };
+
         self.seen(
             sent.tx,
             Proof::new(case, at, [("sent", sent.place), (how, place)]),
@@ -119,7 +122,7 @@ impl Atomic {
 
     /// Notes that a message acknowledged by the transaction is permanently gone.
     pub(super) fn gone(&mut self, tx: u32, proof: Proof) {
-        first(&mut self.works.entry(tx).or_default().gone, proof);
+        keep_earliest(&mut self.works.entry(tx).or_default().gone, proof);
     }
 
     /// Notes that a message sent by the transaction is missing.
@@ -132,7 +135,7 @@ impl Atomic {
 
     /// Notes that a message acknowledged by the transaction was redelivered.
     pub(super) fn back(&mut self, tx: u32, proof: Proof) {
-        first(&mut self.works.entry(tx).or_default().back, proof);
+        keep_earliest(&mut self.works.entry(tx).or_default().back, proof);
     }
 
     /// Defers a violation for one of the transaction's messages until I6 has been checked.
@@ -159,9 +162,11 @@ impl Atomic {
             let Some(transaction) = record.transactions.get(*tx) else {
                 continue;
             };
+
             report.count_checked(Invariant::Atomicity, 1);
+
             // A mixed outcome also suppresses the deferred violations, except those of I7.
-            let said = transaction.outcome() == Outcome::Mixed
+            let is_mixed = transaction.outcome() == Outcome::Mixed
                 || work.check_partly_applied(record, transaction, report);
             for Pending {
                 invariant,
@@ -171,7 +176,7 @@ impl Atomic {
                 sentence,
             } in &work.pending
             {
-                if !said || *invariant == Invariant::Prepared {
+                if !is_mixed || *invariant == Invariant::Prepared {
                     record.violation(
                         report,
                         *invariant,
@@ -183,11 +188,12 @@ impl Atomic {
                 }
             }
         }
+
         for transaction in record
             .transactions
             .all
             .iter()
-            .filter(|one| one.has_conflicting_outcomes())
+            .filter(|transaction| transaction.has_conflicting_outcomes())
         {
             let places = [
                 ("told", transaction.committed),
@@ -217,21 +223,28 @@ impl Work {
         transaction: &Transaction,
         report: &mut Report,
     ) -> bool {
-        let Some(yes) = self.seen.or(self.gone) else {
+        let Some(commit_proof) = self.seen.or(self.gone) else {
             return false;
         };
-        // The commit happened no later than its reply, its first visible effect, or the next quiet reading.
-        let told = transaction.committed.map(|(at, _)| at);
-        let signs = [self.seen, self.gone]
+
+        // The commit happened no later than its reply, its first visible effect, or the next quiet
+        // reading.
+        let reply_at = transaction.committed.map(|(at, _)| at);
+        let effects_at = [self.seen, self.gone]
             .into_iter()
             .flatten()
             .map(|proof| proof.at);
-        let rest = record.quiet_after(transaction.last_asked());
-        let by = signs.chain(told).chain(rest).min().unwrap_or(u64::MAX);
-        let missing = self.missing.filter(|proof| proof.at >= by);
-        let Some(no) = self.back.or(missing) else {
+        let quiet_at = record.quiet_after(transaction.last_asked());
+        let committed_by = effects_at
+            .chain(reply_at)
+            .chain(quiet_at)
+            .min()
+            .unwrap_or(u64::MAX);
+        let missing = self.missing.filter(|proof| proof.at >= committed_by);
+        let Some(rollback_proof) = self.back.or(missing) else {
             return false;
         };
+
         let what = match (self.seen.is_some(), self.back.is_some()) {
             (true, true) => {
                 "one of its sends is visible, but a message that it acknowledged was redelivered"
@@ -250,12 +263,12 @@ impl Work {
             ("committed", transaction.committed),
             ("rolled back", transaction.rolled_back),
         ]));
-        events.extend(yes.events.into_iter().chain(no.events));
+        events.extend(commit_proof.events.into_iter().chain(rollback_proof.events));
         let what = format!("{}: {what}", transaction.name());
         record.violation(
             report,
             Invariant::Atomicity,
-            Some(no.message),
+            Some(rollback_proof.message),
             None,
             &events,
             &what,
@@ -264,7 +277,7 @@ impl Work {
     }
 }
 
-fn first(slot: &mut Option<Proof>, proof: Proof) {
+fn keep_earliest(slot: &mut Option<Proof>, proof: Proof) {
     if slot.is_none_or(|known| proof.at < known.at) {
         *slot = Some(proof);
     }

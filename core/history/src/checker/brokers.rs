@@ -1,7 +1,7 @@
 //! Tracks the brokers of a run: which are up, when each ended, and which have injected faults.
 //!
-//! Index 0 stands for all brokers, and is used when a run has only one. Its events affect every queue, and a queue
-//! without a known broker is affected by the events of every broker.
+//! Index 0 stands for all brokers, and is used when a run has only one. Its events affect every
+//! queue, and a queue without a known broker is affected by the events of every broker.
 
 use packhorse_model::SortedMap;
 
@@ -24,7 +24,8 @@ pub(crate) struct Brokers {
 
 impl Default for Brokers {
     fn default() -> Brokers {
-        let (by_name, faults) = (SortedMap::new(), SortedMap::new());
+        let by_name = SortedMap::new();
+        let faults = SortedMap::new();
         Brokers {
             all: vec![Broker {
                 up: true,
@@ -79,12 +80,12 @@ impl Brokers {
     pub(crate) fn fault(&mut self, kind: &str, target: &str, start: bool) {
         let fault = (kind.to_owned(), target.to_owned());
         if start {
-            let whom = self.find(target);
-            if self.faults.insert(fault, whom).is_none() {
-                self.all[whom as usize].faults += 1;
+            let broker = self.find(target);
+            if self.faults.insert(fault, broker).is_none() {
+                self.all[broker as usize].faults += 1;
             }
-        } else if let Some(whom) = self.faults.remove(&fault) {
-            self.all[whom as usize].faults -= 1;
+        } else if let Some(broker) = self.faults.remove(&fault) {
+            self.all[broker as usize].faults -= 1;
         }
     }
 

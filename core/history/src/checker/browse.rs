@@ -1,6 +1,7 @@
-//! Checks what browsers saw. A browser shows a queue's messages without consuming them, each at most once (I4) and in
-//! queue order (I5). Each message that it shows must have been sent and not refused, must have its original body, and
-//! must not be known to be gone before the browser attached (I2).
+//! Checks what browsers saw. A browser shows a queue's messages without consuming them, each at
+//! most once (I4) and in queue order (I5). Each message that it shows must have been sent and not
+//! refused, must have its original body, and must not be known to be gone before the browser
+//! attached (I2).
 
 use super::atomic::Atomic;
 use super::judge::Case;
@@ -34,8 +35,11 @@ pub(crate) struct Browsed {
 /// Checks every message that was shown to a browser.
 pub(super) fn judge(record: &Record, atomic: &mut Atomic, report: &mut Report) {
     report.count_checked(Invariant::Phantom, record.browsed.len() as u64);
+
+    // The highest message shown so far, by browser, producer, destination queue and priority.
     let mut highest: SortedMap<(u32, u32, u32, u8), Browsed> = SortedMap::new();
-    let (mut receipts, mut reach) = (Vec::new(), Vec::new());
+    let mut receipts = Vec::new();
+    let mut reach = Vec::new();
     let mut by_message: SortedMap<(u32, MessageId), Browsed> = SortedMap::new();
     for browsed in &record.browsed {
         let browser = &record.browsers[&browsed.consumer];
@@ -62,12 +66,13 @@ pub(super) fn judge(record: &Record, atomic: &mut Atomic, report: &mut Report) {
             );
             continue;
         };
+
         let slack = record.options.slack_ns;
         record.messages.collect(sent.seen, &mut receipts);
         record.operations.reach(sent, slack, &mut reach);
-        let known =
+        let reached_in_time =
             |reached: &Reached| reached.queue == browser.queue && reached.at <= browsed.at + slack;
-        let gone = || {
+        let earlier_confirmed_ack = || {
             let answered =
                 |receipt: &&Receipt| receipt.end == End::Acknowledged && receipt.is_confirmed();
             receipts
@@ -85,22 +90,12 @@ pub(super) fn judge(record: &Record, atomic: &mut Atomic, report: &mut Report) {
             fates: &[],
         };
         atomic.shown(record, &case, browsed.at, browsed.place, "shown");
+
         // A message that an in-doubt branch acknowledged must be hidden.
-        let hidden = || {
-            let mut in_tx = receipts
-                .iter()
-                .filter(|receipt| receipt.end_at + slack < browser.at);
-            in_tx.find(|receipt| {
-                let transaction = record.transactions.get(receipt.tx);
-                transaction.is_some_and(|one| {
-                    let part = (receipt.queue, receipt.end_at);
-                    let in_doubt =
-                        one.in_doubt(browser.at, slack) && one.undecided(browsed.at, slack);
-                    in_doubt && !record.forced(one, part, browsed.at)
-                })
-            })
-        };
-        if let Some(receipt) = hidden() {
+        let hidden = receipts
+            .iter()
+            .find(|receipt| is_held_in_doubt(record, receipt, browser, browsed));
+        if let Some(receipt) = hidden {
             let events = [
                 ("acknowledged", receipt.end_place),
                 ("shown", browsed.place),
@@ -108,6 +103,7 @@ pub(super) fn judge(record: &Record, atomic: &mut Atomic, report: &mut Report) {
             let what = "shown to a browser although the branch that acknowledged it is in doubt";
             atomic.pending(receipt.tx, Invariant::Prepared, &case, &events, what);
         }
+
         let sent_place = ("sent", sent.place);
         if sent.answer == Answer::Refused {
             let events = [sent_place, ("refused", sent.answer_place)];
@@ -119,10 +115,10 @@ pub(super) fn judge(record: &Record, atomic: &mut Atomic, report: &mut Report) {
         } else if !browsed.crc_ok {
             let what = "shown to a browser with a different body than was sent";
             add(&[sent_place], Invariant::Phantom, what);
-        } else if !reach.iter().any(known) {
+        } else if !reach.iter().any(reached_in_time) {
             let what = "shown to a browser of a queue that it was neither sent nor moved to";
             add(&[sent_place], Invariant::Phantom, what);
-        } else if let Some(receipt) = gone() {
+        } else if let Some(receipt) = earlier_confirmed_ack() {
             let events = [
                 sent_place,
                 ("acknowledged", receipt.end_place),
@@ -144,11 +140,14 @@ pub(super) fn judge(record: &Record, atomic: &mut Atomic, report: &mut Report) {
         {
             continue;
         }
-        // A message that a consumer held during one move, and then released, can have been moved after later messages.
+
+        // A message that a consumer held during one move, and then released, can have been moved
+        // after later messages.
         let was_away = |receipt: &Receipt| receipt.from <= browsed.at.saturating_add(slack);
         if browser.queue != sent.queue && receipts.iter().any(was_away) {
             continue;
         }
+
         let key = (
             browsed.consumer,
             browsed.message.producer,
@@ -160,6 +159,7 @@ pub(super) fn judge(record: &Record, atomic: &mut Atomic, report: &mut Report) {
                 if maybe_late(record, sent) {
                     continue;
                 }
+
                 let events = [sent_place, ("overtaken by", before.place)];
                 let what = "shown to a browser after a later message of the same producer";
                 add(&events, Invariant::Order, what);
@@ -169,4 +169,22 @@ pub(super) fn judge(record: &Record, atomic: &mut Atomic, report: &mut Report) {
             }
         }
     }
+}
+
+/// Returns whether a branch had acknowledged this delivery before the browser attached, and stayed
+/// in doubt until the message was shown.
+fn is_held_in_doubt(
+    record: &Record,
+    receipt: &Receipt,
+    browser: &Browser,
+    browsed: &Browsed,
+) -> bool {
+    let Some(branch) = record.transactions.get(receipt.tx) else {
+        return false;
+    };
+    let slack = record.options.slack_ns;
+    receipt.end_at + slack < browser.at
+        && branch.in_doubt(browser.at, slack)
+        && branch.undecided(browsed.at, slack)
+        && !record.forced(branch, (receipt.queue, receipt.end_at), browsed.at)
 }

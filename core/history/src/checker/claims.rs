@@ -1,6 +1,6 @@
-//! Checks messages that only an operator can explain: missing ones, which must have been purged or deleted, and those
-//! in a queue that they were not sent to, which must have been moved. An operation that reported a message count
-//! explains at most that many.
+//! Checks messages that only an operator can explain: missing ones, which must have been purged or
+//! deleted, and those in a queue that they were not sent to, which must have been moved. An
+//! operation that reported a message count explains at most that many.
 
 use super::explain::Explanation;
 use super::judge::Case;
@@ -19,8 +19,8 @@ struct Claim {
     operations: Vec<u32>,
 }
 
-/// Collects the messages that need an operator's action to explain them, so that they can be matched to operations at
-/// the end.
+/// Collects the messages that need an operator's action to explain them, so that they can be
+/// matched to operations at the end.
 #[derive(Debug)]
 pub(super) struct Claims {
     missing: Vec<Claim>,
@@ -36,7 +36,7 @@ impl Claims {
             .operations
             .all
             .iter()
-            .any(|one| matches!(one.what, OperationKind::Move(_)))
+            .any(|operation| matches!(operation.what, OperationKind::Move(_)))
         {
             for browsed in &record.browsed {
                 let queue = record.browsers[&browsed.consumer].queue;
@@ -55,7 +55,9 @@ impl Claims {
 
     /// Adds a missing message that a purge or delete could explain.
     pub(super) fn miss(&mut self, case: &Case<'_>, events: &[(&'static str, Place)]) {
-        let (message, queue, operations) = (case.id, case.sent.queue, case.removers.to_vec());
+        let message = case.id;
+        let queue = case.sent.queue;
+        let operations = case.removers.to_vec();
         self.missing.push(Claim {
             message,
             queue,
@@ -69,6 +71,7 @@ impl Claims {
         if case.reach.len() < 2 {
             return;
         }
+
         let slack = record.options.slack_ns;
         for reached in &case.reach[1..] {
             let received = case
@@ -83,6 +86,7 @@ impl Claims {
             let Some((at, place)) = received.chain(shown).min() else {
                 continue;
             };
+
             let operations = record
                 .operations
                 .movers(case.reach, reached.queue, at, slack);
@@ -122,6 +126,7 @@ fn explain(
         if explanation.find(claim.operations.clone()) {
             continue;
         }
+
         let operations = claim
             .operations
             .iter()

@@ -1,7 +1,7 @@
 //! Tracks consumer links: when each attached, what credit it granted and when, and how it ended.
 //!
-//! Credit gives a lower bound for the time at which a delivery was sent: the broker cannot send the n-th delivery
-//! before credit for n deliveries was granted.
+//! Credit gives a lower bound for the time at which a delivery was sent: the broker cannot send the
+//! n-th delivery before credit for n deliveries was granted.
 
 use super::messages::Place;
 use packhorse_model::Map;
@@ -12,10 +12,20 @@ use std::collections::VecDeque;
 pub(crate) struct Detached {
     pub(crate) at: u64,
     pub(crate) orderly: bool,
-    /// Whether the broker answered the detach, which proves that it received everything that the client sent before.
+    /// Whether the broker answered the detach, which proves that it received everything that the
+    /// client sent before.
     pub(crate) answered: bool,
     /// When the reply was observed, or 0 if it was not.
     pub(crate) answered_at: u64,
+}
+
+#[derive(Debug)]
+struct LastDelivery {
+    priority: u8,
+    /// The earliest time at which the broker can have sent it.
+    from: u64,
+    /// The index of its receipt.
+    index: u32,
 }
 
 /// The state of one consumer link.
@@ -32,8 +42,8 @@ pub(crate) struct Consumer {
     pub(crate) limit: Option<u64>,
     pub(crate) credit_place: Place,
     pub(crate) detached: Option<Detached>,
-    /// For each priority, the latest delivery: the priority, its earliest possible send time and its index.
-    last: Vec<(u8, u64, u32)>,
+    /// The latest delivery of each priority.
+    last: Vec<LastDelivery>,
     /// The delivery limits that are not yet used up, each with the time at which it was granted.
     grants: VecDeque<(u64, u64)>,
 }
@@ -46,11 +56,11 @@ impl Consumer {
 
     /// Returns whether deliveries may still be in flight to the link.
     pub(crate) fn may_get_more(&self) -> bool {
-        self.received
-            < self
-                .grants
-                .back()
-                .map_or_else(|| self.limit.unwrap_or(u64::MAX), |(limit, _)| *limit)
+        let highest_limit = match self.grants.back() {
+            Some((limit, _)) => *limit,
+            None => self.limit.unwrap_or(u64::MAX),
+        };
+        self.received < highest_limit
     }
 
     /// Records a grant of credit.
@@ -58,7 +68,8 @@ impl Consumer {
         let limit = self.received + u64::from(credit);
         self.limit = Some(limit);
         self.credit_place = place;
-        // The broker may already have used credit that is withdrawn, so a lower limit does not change the grants.
+        // The broker may already have used credit that is withdrawn, so a lower limit does not
+        // change the grants.
         if self
             .grants
             .back()
@@ -70,9 +81,14 @@ impl Consumer {
 
     /// Records the link's latest delivery of a priority.
     pub(crate) fn note_delivery(&mut self, priority: u8, from: u64, index: u32) {
-        match self.last.iter_mut().find(|last| last.0 == priority) {
-            Some(last) => *last = (priority, from, index),
-            None => self.last.push((priority, from, index)),
+        let delivery = LastDelivery {
+            priority,
+            from,
+            index,
+        };
+        match self.last.iter_mut().find(|last| last.priority == priority) {
+            Some(last) => *last = delivery,
+            None => self.last.push(delivery),
         }
     }
 
@@ -80,8 +96,8 @@ impl Consumer {
     pub(crate) fn lower_after(&self, priority: u8, time: u64) -> Option<u32> {
         self.last
             .iter()
-            .find(|last| last.0 < priority && last.1 > time)
-            .map(|last| last.2)
+            .find(|last| last.priority < priority && last.from > time)
+            .map(|last| last.index)
     }
 
     /// Counts a delivery, and returns the earliest time at which it can have been sent.

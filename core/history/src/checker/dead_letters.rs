@@ -1,8 +1,9 @@
-//! I13: every dead letter has a cause in the history: a rejection, or enough failed deliveries of that message.
+//! I13: every dead letter has a cause in the history: a rejection, or enough failed deliveries of
+//! that message.
 //!
-//! A delivery that a lost connection or a broker's end interrupts is no failure of its message. A broker does charge one
-//! attempt per lost link, possibly for a delivery that the client never saw, so each lost link explains one attempt of one
-//! message.
+//! A delivery that a lost connection or a broker's end interrupts is no failure of its message. A
+//! broker does charge one attempt per lost link, possibly for a delivery that the client never saw,
+//! so each lost link explains one attempt of one message.
 
 use super::explain::Explanation;
 use super::judge::Case;
@@ -38,11 +39,10 @@ pub(super) struct DeadLetters<'r> {
 impl<'r> DeadLetters<'r> {
     pub(super) fn new(record: &'r Record) -> DeadLetters<'r> {
         let mut reasons = vec![""; record.messages.reasons.len()];
-        record
-            .messages
-            .reasons
-            .iter()
-            .for_each(|(reason, index)| reasons[*index as usize] = reason);
+        for (reason, index) in &record.messages.reasons {
+            reasons[*index as usize] = reason;
+        }
+
         let is_lost = |link: &u32| {
             record
                 .consumers
@@ -64,11 +64,13 @@ impl<'r> DeadLetters<'r> {
 
     pub(super) fn judge(&mut self, case: &Case<'_>, report: &mut Report) {
         let record = self.record;
-        let (Some(policy), Some(letter)) =
-            (&record.policy, case.fates.iter().rfind(|fate| fate.dead))
-        else {
+        let Some(policy) = &record.policy else {
             return;
         };
+        let Some(letter) = case.fates.iter().rfind(|fate| fate.dead) else {
+            return;
+        };
+
         report.count_checked(Invariant::DeadLetter, 1);
         let reason = self.reasons[letter.reason as usize];
         if case.misrouted
@@ -80,27 +82,25 @@ impl<'r> DeadLetters<'r> {
         {
             return;
         }
+
         let failures = case
             .receipts
             .iter()
             .filter(|receipt| self.may_have_failed(receipt))
             .count() as u32;
         let mut links = self.links_that_may_have_held(case, letter);
-        let is_explained = match (policy.delivery_limit, reason) {
-            (1.., "delivery-limit") => self.charge(&links, failures..policy.delivery_limit),
-            // A client library dead-letters at one delivery beyond its limit, and crashes add one to the count.
-            _ if [policy.delivery_limit, policy.client_limit]
-                .iter()
-                .any(|limit| (1..=failures).contains(limit)) =>
-            {
-                true
-            }
-            _ => {
-                links.retain(|index| self.was_cut(*index));
-                reason == "rejected"
-                    && policy.client_limit > 0
-                    && self.charge(&links, failures..policy.client_limit)
-            }
+        let has_reached = |limit: u32| limit > 0 && failures >= limit;
+        let is_explained = if policy.delivery_limit > 0 && reason == "delivery-limit" {
+            self.charge(&links, failures..policy.delivery_limit)
+        } else if has_reached(policy.delivery_limit) || has_reached(policy.client_limit) {
+            // A client library dead-letters at one delivery beyond its limit, and crashes add one
+            // to the count.
+            true
+        } else {
+            links.retain(|index| self.was_cut(*index));
+            reason == "rejected"
+                && policy.client_limit > 0
+                && self.charge(&links, failures..policy.client_limit)
         };
         if !is_explained {
             let events = [("sent", case.sent.place), ("dead-lettered", letter.place)];
@@ -111,8 +111,8 @@ impl<'r> DeadLetters<'r> {
         }
     }
 
-    /// Assigns each of the `attempts` to one of the `links` that explains no other attempt. Returns whether that is
-    /// possible.
+    /// Assigns each of the `attempts` to one of the `links` that explains no other attempt. Returns
+    /// whether that is possible.
     fn charge(&mut self, links: &[u32], mut attempts: Range<u32>) -> bool {
         attempts.all(|_| self.charged.find(links.to_vec()))
     }

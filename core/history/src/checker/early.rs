@@ -1,6 +1,7 @@
 //! I14: no message is delivered before its delay ends, or expires before its time to live does.
 //!
-//! A send is recorded before it happens and a delivery after, so the measured interval is never shorter than the real one.
+//! A send is recorded before it happens and a delivery after, so the measured interval is never
+//! shorter than the real one.
 
 use super::judge::Case;
 use super::record::Record;
@@ -21,6 +22,12 @@ struct ClockFault {
 }
 
 impl ClockFaults {
+    fn any_between(&self, from: u64, to: u64) -> bool {
+        self.0
+            .iter()
+            .any(|fault| fault.from <= to && from <= fault.to)
+    }
+
     pub(crate) fn note(&mut self, kind: &str, target: &str, start: bool, at: u64) {
         if !kind.starts_with("clock") {
             return;
@@ -45,20 +52,15 @@ pub(super) fn judge(record: &Record, case: &Case<'_>, report: &mut Report) {
     let mut check = |what: &'static str, (at, place), limit: &str, limit_ms: u64| {
         let ends = record.brokers.count_ends(sent.at, at) as u64;
         // A broker measures its downtime with the wall clock.
-        if ends > 0
-            && record
-                .clock_faults
-                .0
-                .iter()
-                .any(|fault| fault.from <= at && sent.at <= fault.to)
-        {
+        if ends > 0 && record.clock_faults.any_between(sent.at, at) {
             return;
         }
+
         report.count_checked(Invariant::Early, 1);
         let elapsed_ns = at.saturating_sub(sent.at);
-        if elapsed_ns.saturating_add(record.options.slack_ns) / 1_000_000 + ROUNDING_MS + ends
-            < limit_ms
-        {
+        let longest_possible_ms =
+            elapsed_ns.saturating_add(record.options.slack_ns) / 1_000_000 + ROUNDING_MS + ends;
+        if longest_possible_ms < limit_ms {
             let sentence = format!(
                 "{what} {} ms after the send, but its {limit} is {limit_ms} ms",
                 elapsed_ns / 1_000_000
@@ -72,8 +74,11 @@ pub(super) fn judge(record: &Record, case: &Case<'_>, report: &mut Report) {
             );
         }
     };
+
     // An operator can move a message back after it has expired during its delay.
-    if let Some(first) = case.receipts.first().filter(|_| sent.delayed) {
+    if let Some(first) = case.receipts.first()
+        && sent.delayed
+    {
         let delay_ms = if sent.ttl && case.reach.len() > 1 {
             delay_ms.min(ttl_ms)
         } else {
@@ -81,6 +86,7 @@ pub(super) fn judge(record: &Record, case: &Case<'_>, report: &mut Report) {
         };
         check("delivered", (first.at, first.place), "delay", delay_ms);
     }
+
     let Some(expired) = case.fates.iter().rfind(|fate| !fate.dead) else {
         return;
     };

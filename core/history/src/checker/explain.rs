@@ -1,8 +1,8 @@
-//! Matches messages to the operations that can explain them. Each message needs one of its candidate operations, and
-//! each operation has a capacity.
+//! Matches messages to the operations that can explain them. Each message needs one of its
+//! candidate operations, and each operation has a capacity.
 
-/// A bipartite matching of messages to operations. It uses augmenting paths to reassign earlier messages, so the number
-/// of matches does not depend on the order in which they are added.
+/// A bipartite matching of messages to operations. It uses augmenting paths to reassign earlier
+/// messages, so the number of matches does not depend on the order in which they are added.
 #[derive(Debug)]
 pub(super) struct Explanation {
     /// The capacity of each operation, or `None` if unlimited.
@@ -43,6 +43,7 @@ impl Explanation {
                 self.taken[operation].push(message);
                 return true;
             }
+
             for slot in 0..self.taken[operation].len() {
                 let other = self.taken[operation][slot];
                 if self.place(other, visited) {

@@ -1,9 +1,11 @@
-//! Checks each message once all files are read: I1 to I4, I9 and I10, and the per-message evidence for I6, I7 and I12.
+//! Checks each message once all files are read: I1 to I4, I9 and I10, and the per-message evidence
+//! for I6, I7 and I12.
 //!
-//! A violation is reported only if no order of the broker's actions, and no outcome of the unanswered requests,
-//! explains the observations. The checks assume only that:
+//! A violation is reported only if no order of the broker's actions, and no outcome of the
+//! unanswered requests, explains the observations. The checks assume only that:
 //!
-//! - A delivery was sent after its link and credit existed (`from`) and before it was observed (`at`).
+//! - A delivery was sent after its link and credit existed (`from`) and before it was observed
+//!   (`at`).
 //! - A link delivers in the order in which the broker sent.
 //! - Delivery counts never decrease.
 
@@ -27,11 +29,13 @@ use packhorse_model::sort_by_key;
 pub(super) struct Case<'r> {
     pub(super) id: MessageId,
     pub(super) sent: &'r Sent,
-    /// The deliveries from queues that the message can have reached, in the order in which they were observed.
+    /// The deliveries from queues that the message can have reached, in the order in which they
+    /// were observed.
     pub(super) receipts: &'r [Receipt],
     /// Whether the message was also delivered from a queue that it cannot have reached.
     pub(super) misrouted: bool,
-    /// The queues that the message can have reached: its destination, then the targets of operator moves.
+    /// The queues that the message can have reached: its destination, then the targets of operator
+    /// moves.
     pub(super) reach: &'r [Reached],
     /// Indexes of the purges and deletes that could explain the message's absence.
     pub(super) removers: &'r [u32],
@@ -62,14 +66,17 @@ impl Case<'_> {
 /// Runs all checks and fills in the report.
 pub(super) fn judge(record: &Record, report: &mut Report) {
     let mut ledger = Ledger::new(&record.queues);
-    let mut all = Vec::new();
+
+    // These buffers are reused for each message.
+    let mut all_receipts = Vec::new();
     let mut receipts = Vec::new();
     let mut fates = Vec::new();
     let mut reach = Vec::new();
+
     let mut claims = Claims::new(record);
     let mut dead_letters = DeadLetters::new(record);
     let mut atomic = Atomic::default();
-    let dead: Vec<u32> = record
+    let dead_letter_queues: Vec<u32> = record
         .options
         .dead_letter_queues
         .iter()
@@ -83,36 +90,42 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
         .collect();
     for producer in &record.messages.producers {
         for sent in &producer.sent {
-            record.messages.collect(sent.seen, &mut all);
+            record.messages.collect(sent.seen, &mut all_receipts);
             record
                 .operations
                 .reach(sent, record.options.slack_ns, &mut reach);
             receipts.clear();
             receipts.extend(
-                all.iter()
+                all_receipts
+                    .iter()
                     .filter(|receipt| can_be_from(record, &reach, receipt)),
             );
-            let dead = if all.is_empty() && !sent.ttl {
+
+            // Only a delivery or an expiry can lead to a dead-letter queue.
+            let dead_letter_queues = if all_receipts.is_empty() && !sent.ttl {
                 &[]
             } else {
-                &dead[..]
+                &dead_letter_queues[..]
             };
-            let heard = |receipt: &Receipt| {
+            let outcome_arrived = |receipt: &Receipt| {
                 let detached = record.consumers.get(receipt.consumer).detached;
                 receipt.is_confirmed()
                     || detached.is_some_and(|detached| detached.orderly && detached.answered)
             };
-            let removers =
-                record
-                    .operations
-                    .removers(&reach, &all, dead, heard, record.options.slack_ns);
+            let removers = record.operations.removers(
+                &reach,
+                &all_receipts,
+                dead_letter_queues,
+                outcome_arrived,
+                record.options.slack_ns,
+            );
             fates.clear();
             fates.extend(record.messages.fates(sent.seen));
             let case = Case {
                 id: MessageId::new(producer.id, sent.sequence),
                 sent,
                 receipts: &receipts,
-                misrouted: all.len() != receipts.len(),
+                misrouted: all_receipts.len() != receipts.len(),
                 reach: &reach,
                 removers: &removers,
                 fates: &fates,
@@ -122,48 +135,30 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
                 case: &case,
             };
             report.count_checked(Invariant::Order, u64::from(!receipts.is_empty()));
-            for twice in [Invariant::SilentDuplicate, Invariant::Counts] {
-                report.count_checked(twice, u64::from(receipts.len() > 1));
+            for invariant in [Invariant::SilentDuplicate, Invariant::Counts] {
+                report.count_checked(invariant, u64::from(receipts.len() > 1));
             }
-            judge.phantom(&all, &mut atomic, report);
+
+            judge.check_phantom(&all_receipts, &mut atomic, report);
             claims.arrive(record, &case);
-            let lost = judge.lost(&mut claims, &mut atomic, report);
-            judge.unseen(&mut atomic);
-            judge.drained_in_doubt(&mut atomic);
-            if !judge.back(&mut atomic) {
+            let lost = judge.check_loss(&mut claims, &mut atomic, report);
+            judge.note_missing_send(&mut atomic);
+            judge.check_drained_in_doubt(&mut atomic);
+            if !judge.check_transacted_acks(&mut atomic) {
                 judge.check_duplicates(report);
             }
             super::place::judge(record, &case, report);
             dead_letters.judge(&case, report);
             super::early::judge(record, &case, report);
             if !lost {
-                judge.stuck(&mut gaps_used[sent.queue as usize], report);
+                judge.check_stuck(&mut gaps_used[sent.queue as usize], report);
             }
             ledger.add(record, &case);
         }
     }
-    let answered = record.totals.acknowledged_confirmed;
-    report.count_checked(Invariant::Phantom, record.totals.received);
-    report.count_checked(Invariant::Duplicate, answered);
-    report.count_checked(
-        Invariant::Stuck,
-        record
-            .files
-            .iter()
-            .filter(|file| file.consumes)
-            .map(|file| file.ticks)
-            .sum(),
-    );
-    report.count_checked(
-        Invariant::Accounting,
-        record
-            .queues
-            .all
-            .iter()
-            .map(|queue| queue.quiet.len() as u64)
-            .sum(),
-    );
-    never_sent(record, report);
+
+    count_checked_events(record, report);
+    check_never_sent(record, report);
     claims.judge(record, report);
     super::browse::judge(record, &mut atomic, report);
     atomic.judge(record, report);
@@ -185,7 +180,8 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
 
 /// Returns whether the message can have been in the queue that this delivery came from.
 fn can_be_from(record: &Record, reach: &[Reached], receipt: &Receipt) -> bool {
-    // The destination queue is always allowed. A delivery that seems to precede its send has nothing to do with moves.
+    // The destination queue is always allowed. A delivery that seems to precede its send has
+    // nothing to do with moves.
     let home = reach[0].queue == receipt.queue;
     let latest = receipt.at.saturating_add(record.options.slack_ns);
     home || reach
@@ -193,9 +189,22 @@ fn can_be_from(record: &Record, reach: &[Reached], receipt: &Receipt) -> bool {
         .any(|reached| reached.queue == receipt.queue && reached.at <= latest)
 }
 
-fn never_sent(record: &Record, report: &mut Report) {
-    for &(place, whole, queue) in &record.unreadable {
-        let what = if whole {
+/// Counts the cases of the invariants that are counted by event and not by message.
+fn count_checked_events(record: &Record, report: &mut Report) {
+    report.count_checked(Invariant::Phantom, record.totals.received);
+    report.count_checked(Invariant::Duplicate, record.totals.acknowledged_confirmed);
+    for file in record.files.iter().filter(|file| file.consumes) {
+        report.count_checked(Invariant::Stuck, file.ticks);
+    }
+    for queue in &record.queues.all {
+        report.count_checked(Invariant::Accounting, queue.quiet.len() as u64);
+    }
+}
+
+/// Checks I2: every message that a client observed must have been sent in this run.
+fn check_never_sent(record: &Record, report: &mut Report) {
+    for &(place, is_intact, queue) in &record.unreadable {
+        let what = if is_intact {
             "received a message from another run"
         } else {
             "received a body without a valid message id"
@@ -209,19 +218,23 @@ fn never_sent(record: &Record, report: &mut Report) {
             what,
         );
     }
+
     let mut orphans: Vec<_> = record.messages.orphans.iter().collect();
     sort_by_key(&mut orphans, |(id, _)| **id);
     let mut receipts = Vec::new();
     for (id, seen) in orphans {
         record.messages.collect(*seen, &mut receipts);
-        let mut events: Vec<_> = receipts.iter().map(|one| ("received", one.place)).collect();
+        let mut events: Vec<_> = receipts
+            .iter()
+            .map(|receipt| ("received", receipt.place))
+            .collect();
         events.extend(
             record
                 .messages
                 .fates(*seen)
                 .map(|fate| ("found", fate.place)),
         );
-        let queue = receipts.first().map(|one| one.queue);
+        let queue = receipts.first().map(|receipt| receipt.queue);
         record.violation(
             report,
             Invariant::Phantom,
@@ -233,6 +246,7 @@ fn never_sent(record: &Record, report: &mut Report) {
     }
 }
 
+/// Runs the checks of one message.
 struct Judge<'r, 'c> {
     record: &'r Record,
     case: &'c Case<'c>,
@@ -254,14 +268,15 @@ impl Judge<'_, '_> {
         self.record.options.slack_ns
     }
 
-    /// Checks I2: a message must not be delivered after being refused, from the wrong queue, with a different body, or
-    /// before its transaction committed.
-    fn phantom(&self, all: &[Receipt], atomic: &mut Atomic, report: &mut Report) {
+    /// Checks I2: a message must not be delivered after being refused, from the wrong queue, with a
+    /// different body, or before its transaction committed.
+    fn check_phantom(&self, all: &[Receipt], atomic: &mut Atomic, report: &mut Report) {
         let sent = self.case.sent;
         let fate = self.case.fates.last().map(|fate| (fate.at, fate.place));
         if let Some((at, place)) = all.first().map(|first| (first.at, first.place)).or(fate) {
             atomic.shown(self.record, self.case, at, place, "received");
         }
+
         let Some(first) = all.first() else { return };
         if sent.answer == Answer::Refused {
             let events = [
@@ -298,17 +313,19 @@ impl Judge<'_, '_> {
                 "received with a different body than was sent",
             );
         }
-        self.not_here(report);
+
+        self.check_undeliverable_here(report);
     }
 
-    /// Checks I2: a message must not be redelivered to a link that returned it as undeliverable-here. This does not
-    /// apply to messages that may have been moved.
-    fn not_here(&self, report: &mut Report) {
+    /// Checks I2: a message must not be redelivered to a link that returned it as
+    /// undeliverable-here. This does not apply to messages that may have been moved.
+    fn check_undeliverable_here(&self, report: &mut Report) {
         if self.case.reach.len() > 1
             || self.record.queues.get(self.case.sent.queue).spread == Some(Spread::AnyRoute)
         {
             return;
         }
+
         let receipts = self.case.receipts;
         for declined in receipts.iter().filter(|receipt| receipt.not_here) {
             let again = |receipt: &&Receipt| {
@@ -327,13 +344,14 @@ impl Judge<'_, '_> {
         }
     }
 
-    /// Collects evidence for I6 and I7: if a message that a transaction acknowledged was later redelivered or
-    /// dead-lettered, that transaction did not commit.
+    /// Collects evidence for I6 and I7: if a message that a transaction acknowledged was later
+    /// redelivered or dead-lettered, that transaction did not commit.
     ///
-    /// Returns true if the redelivery is itself a violation, so that its flag and count need no further checks.
-    fn back(&self, atomic: &mut Atomic) -> bool {
+    /// Returns true if the redelivery is itself a violation, so that its flag and count need no
+    /// further checks.
+    fn check_transacted_acks(&self, atomic: &mut Atomic) -> bool {
         let receipts = self.case.receipts;
-        let mut wrong = false;
+        let mut is_violation = false;
         for first in receipts.iter().filter(|receipt| receipt.tx != NONE) {
             let Some(transaction) = self.record.transactions.get(first.tx) else {
                 continue;
@@ -366,7 +384,7 @@ impl Judge<'_, '_> {
                 ("acknowledged", first.end_place),
                 ("again", place),
             ];
-            wrong |= transaction.undecided(at, self.slack()) || first.is_confirmed();
+            is_violation |= transaction.undecided(at, self.slack()) || first.is_confirmed();
             if transaction.undecided(at, self.slack()) {
                 let what = "redelivered although the branch that acknowledged it is in doubt";
                 atomic.pending(first.tx, Invariant::Prepared, self.case, &events, what);
@@ -375,15 +393,20 @@ impl Judge<'_, '_> {
                 atomic.pending(first.tx, Invariant::Duplicate, self.case, &events, what);
             }
         }
-        wrong
+        is_violation
     }
 
-    /// Checks I7: a queue must not be reported empty while an in-doubt branch holds the message there.
-    fn drained_in_doubt(&self, atomic: &mut Atomic) {
+    /// Checks I7: a queue must not be reported empty while an in-doubt branch holds the message
+    /// there.
+    fn check_drained_in_doubt(&self, atomic: &mut Atomic) {
         let Case { sent, receipts, .. } = self.case;
-        let acknowledged = receipts
-            .iter()
-            .map(|one| (one.tx, (one.queue, one.end_at), one.end_place));
+        let acknowledged = receipts.iter().map(|receipt| {
+            (
+                receipt.tx,
+                (receipt.queue, receipt.end_at),
+                receipt.end_place,
+            )
+        });
         for (tx, part, place) in
             std::iter::once((sent.tx, (sent.queue, sent.at), sent.place)).chain(acknowledged)
         {
@@ -392,10 +415,11 @@ impl Judge<'_, '_> {
                 .record
                 .transactions
                 .get(tx)
-                .filter(|one| one.prepared.is_some())
+                .filter(|transaction| transaction.prepared.is_some())
             else {
                 continue;
             };
+
             let volatile = !sent.persistent
                 && self.record.ended_between(
                     self.record.queues.get(queue).broker,
@@ -407,11 +431,12 @@ impl Judge<'_, '_> {
             if excused {
                 continue;
             }
+
             let mut drained = self.record.queues.get(queue).drained.iter();
-            let wrong = |at: u64| {
+            let is_held_at = |at: u64| {
                 transaction.in_doubt(at, self.slack()) && !self.record.forced(transaction, part, at)
             };
-            if let Some((_, empty)) = drained.find(|(at, _)| wrong(*at)) {
+            if let Some((_, empty)) = drained.find(|(at, _)| is_held_at(*at)) {
                 let prepared = transaction
                     .prepared
                     .map_or(Place::default(), |(_, place)| place);
@@ -462,8 +487,8 @@ impl Record {
             .ended_between(broker, from.saturating_sub(slack), to.saturating_add(slack))
     }
 
-    /// Returns whether all named queues were seen empty at or after `after`. A queue that the history never mentions
-    /// counts as not seen empty.
+    /// Returns whether all named queues were seen empty at or after `after`. A queue that the
+    /// history never mentions counts as not seen empty.
     fn was_drained(&self, names: &[String], after: u64) -> bool {
         let slack = self.options.slack_ns;
         names.iter().all(|name| {

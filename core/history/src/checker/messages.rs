@@ -1,7 +1,7 @@
 //! The state of each message: its send and the reply, and each delivery with its outcome.
 //!
-//! Plain vectors hold about 64 bytes per message and 80 per delivery. Everything is kept until the end, so that the
-//! result does not depend on the order in which files are read.
+//! Plain vectors hold about 64 bytes per message and 80 per delivery. Everything is kept until the
+//! end, so that the result does not depend on the order in which files are read.
 
 use crate::event::MessageId;
 use packhorse_model::{Map, SortedMap};
@@ -57,8 +57,8 @@ pub(crate) struct Sent {
     pub(crate) persistent: bool,
     pub(crate) ttl: bool,
     pub(crate) delayed: bool,
-    /// The transaction that sent the message, or `NONE`. Once all files are read, `answer` reflects that transaction's
-    /// outcome.
+    /// The transaction that sent the message, or `NONE`. Once all files are read, `answer` reflects
+    /// that transaction's outcome.
     pub(crate) tx: u32,
     /// When the harness corrupted the stored body or made it unreadable.
     pub(crate) damaged_at: Option<u64>,
@@ -95,7 +95,8 @@ pub(crate) enum End {
     Acknowledged,
     /// Acknowledged in a transaction with an unknown outcome.
     AcknowledgedInTx,
-    /// Acknowledged in a transaction that did not commit, and so returned as failed at an unknown time.
+    /// Acknowledged in a transaction that did not commit, and so returned as failed at an unknown
+    /// time.
     RolledBack,
     /// Released, which leaves the delivery count unchanged.
     GivenBack,
@@ -111,8 +112,8 @@ pub(crate) enum End {
 pub(crate) struct Receipt {
     /// The latest time at which the broker can have sent the delivery.
     pub(crate) at: u64,
-    /// The earliest time at which the broker can have sent the delivery, because the link or its credit did not exist
-    /// before.
+    /// The earliest time at which the broker can have sent the delivery, because the link or its
+    /// credit did not exist before.
     pub(crate) from: u64,
     pub(crate) place: Place,
     pub(crate) end_at: u64,
@@ -123,10 +124,11 @@ pub(crate) struct Receipt {
     pub(crate) consumer: u32,
     pub(crate) queue: u32,
     pub(crate) count: u32,
-    /// The transaction that acknowledged the delivery, or `NONE`. Once all files are read, `end` reflects its outcome.
+    /// The transaction that acknowledged the delivery, or `NONE`. Once all files are read, `end`
+    /// reflects its outcome.
     pub(crate) tx: u32,
-    /// The transaction that returned or rejected the delivery, or `NONE`. Once all files are read, `end` reflects its
-    /// outcome.
+    /// The transaction that returned or rejected the delivery, or `NONE`. Once all files are read,
+    /// `end` reflects its outcome.
     pub(crate) returned_in: u32,
     pub(crate) end: End,
     pub(crate) redelivered: bool,
@@ -214,8 +216,8 @@ pub(crate) struct Messages {
     pub(crate) reasons: SortedMap<String, u32>,
     /// The time to live and the delay in milliseconds, of the messages that have either.
     pub(crate) times: Map<MessageId, (u64, u64)>,
-    /// Messages that were observed without a recorded send. The send may still follow, if its timestamp is slightly
-    /// later.
+    /// Messages that were observed without a recorded send. The send may still follow, if its
+    /// timestamp is slightly later.
     pub(crate) orphans: Map<MessageId, Seen>,
 }
 
@@ -227,7 +229,8 @@ impl Messages {
         self.last.map(|(_, index)| index)
     }
 
-    /// Records a send. If its sequence number is not above the producer's previous one, returns that one as the error.
+    /// Records a send. If its sequence number is not above the producer's previous one, returns
+    /// that one as the error.
     pub(crate) fn send(&mut self, id: u32, mut sent: Sent) -> Result<(), u64> {
         let index = self.producer(id).unwrap_or_else(|| {
             let index = self.producers.len() as u32;
@@ -241,6 +244,7 @@ impl Messages {
         if let Some(seen) = self.orphans.remove(&MessageId::new(id, sent.sequence)) {
             sent.seen = seen;
         }
+
         let producer = &mut self.producers[index as usize];
         if let Some(last) = producer
             .sent
@@ -284,7 +288,8 @@ impl Messages {
         index
     }
 
-    /// Records that a message was found in a dead-letter queue with `reason` or, without one, in an expiry queue.
+    /// Records that a message was found in a dead-letter queue with `reason` or, without one, in an
+    /// expiry queue.
     pub(crate) fn found(
         &mut self,
         message: MessageId,
@@ -326,7 +331,8 @@ impl Messages {
         self.receipts.get_mut(index as usize)
     }
 
-    /// Replaces the contents of `into` with a message's deliveries, in the order in which they were observed.
+    /// Replaces the contents of `into` with a message's deliveries, in the order in which they were
+    /// observed.
     pub(crate) fn collect(&self, seen: Seen, into: &mut Vec<Receipt>) {
         into.clear();
         into.extend(self.chain(seen).map(|(_, receipt)| receipt));

@@ -1,6 +1,8 @@
-//! The checker: merges the files of all processes by time, and checks the invariants of `docs/internals/invariants.md`.
+//! The checker: merges the files of all processes by time, and checks the invariants of
+//! `docs/internals/invariants.md`.
 //!
-//! This module has the merge and the options. It must not know about the broker or how files are opened.
+//! This module has the merge and the options. It must not know about the broker or how files are
+//! opened.
 
 mod accounting;
 mod atomic;
@@ -34,21 +36,24 @@ use std::io::BufRead;
 /// The checker's settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// How long a queue may deliver nothing before that violates I9, in nanoseconds. Default: one second.
+    /// How long a queue may deliver nothing before that violates I9, in nanoseconds. Default: one
+    /// second.
     pub stuck_ns: u64,
-    /// Events of different processes that are closer than this many nanoseconds are unordered, because a client may
-    /// reuse one timestamp for several events. Default: two milliseconds.
+    /// Events of different processes that are closer than this many nanoseconds are unordered,
+    /// because a client may reuse one timestamp for several events. Default: two milliseconds.
     pub slack_ns: u64,
-    /// How long a broker may take to notice that a link was lost, or closed without waiting for the reply, in
-    /// nanoseconds. Until then it may send deliveries that nobody reads. Default: one second.
+    /// How long a broker may take to notice that a link was lost, or closed without waiting for the
+    /// reply, in nanoseconds. Until then it may send deliveries that nobody reads. Default: one
+    /// second.
     pub unaware_ns: u64,
-    /// The dead-letter queues. A message that was ever delivered counts as lost only if all of them were seen empty.
-    /// Default: `DLQ`.
+    /// The dead-letter queues. A message that was ever delivered counts as lost only if all of them
+    /// were seen empty. Default: `DLQ`.
     pub dead_letter_queues: Vec<String>,
-    /// The expiry queues. A message with a time to live counts as lost only if all of them were seen empty. Default:
-    /// `Expiry`.
+    /// The expiry queues. A message with a time to live counts as lost only if all of them were
+    /// seen empty. Default: `Expiry`.
     pub expiry_queues: Vec<String>,
-    /// How many violations of each invariant the report describes. Further ones are only counted. Default: 100.
+    /// How many violations of each invariant the report describes. Further ones are only counted.
+    /// Default: 100.
     pub shown_most: u64,
 }
 
@@ -65,20 +70,21 @@ impl Default for Options {
     }
 }
 
-/// How a queue spans several brokers. The history calls it by one name on all of them, and has no `Host` event for it.
+/// How a queue spans several brokers. The history calls it by one name on all of them, and has no
+/// `Host` event for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Spread {
-    /// Each producer's messages take one route to the one broker with consumers. Their order is checked within each
-    /// priority.
+    /// Each producer's messages take one route to the one broker with consumers. Their order is
+    /// checked within each priority.
     OneRoute,
-    /// Messages take several routes or return. Order is not checked, and a message may be redelivered to a link that
-    /// declined it.
+    /// Messages take several routes or return. Order is not checked, and a message may be
+    /// redelivered to a link that declined it.
     AnyRoute,
 }
 
-/// Reads and checks a history. `files` has one reader per client process, with the name to use in the report. All files
-/// are read in parallel, merged by time.
+/// Reads and checks a history. `files` has one reader per client process, with the name to use in
+/// the report. All files are read in parallel, merged by time.
 ///
 /// Returns an error, and checks nothing, if a file is malformed or contradicts itself.
 pub fn check_files<R: BufRead>(
@@ -100,7 +106,10 @@ pub fn check_network<R: BufRead>(
         let queue = record.queues.index(name, 0);
         record.queues.get_mut(queue).spread = Some(*spread);
     }
+
     let mut sources: Vec<Source<R>> = Vec::new();
+
+    // The next item of each file, earliest first: its time, its file, and whether it is the header.
     let mut merge = BinaryHeap::new();
     for (name, reader) in files {
         let Some(source) = Source::open(name.clone(), reader)? else {
@@ -114,15 +123,17 @@ pub fn check_network<R: BufRead>(
         merge.push(Reverse((source.header().mono_ns, index, true)));
         sources.push(source);
     }
-    while let Some(Reverse((at, index, begins))) = merge.pop() {
+
+    while let Some(Reverse((at, index, is_header))) = merge.pop() {
         let source = &mut sources[index];
-        if begins {
+        if is_header {
             record
                 .begin(index, at)
                 .map_err(|what| HistoryError::new(source.name(), 1, what))?;
         } else {
-            take(&mut record, index, source)?;
+            record_event(&mut record, index, source)?;
         }
+
         // Events of one file keep their order, even if their timestamps go backwards.
         let mut now = at;
         while source.advance()? {
@@ -131,17 +142,18 @@ pub fn check_network<R: BufRead>(
                 merge.push(Reverse((now, index, false)));
                 break;
             }
-            take(&mut record, index, source)?;
+            record_event(&mut record, index, source)?;
         }
     }
+
     record.finish();
     judge::judge(&record, &mut report);
-    notes(&record, &sources, &mut report);
+    add_notes(&record, &sources, &mut report);
     report.sort();
     Ok(report)
 }
 
-fn take<R: BufRead>(
+fn record_event<R: BufRead>(
     record: &mut Record,
     index: usize,
     source: &Source<R>,
@@ -160,7 +172,9 @@ fn check_same_run<R: BufRead>(
     let Some(first) = sources.first() else {
         return Ok(());
     };
-    let (one, other) = (first.header(), source.header());
+
+    let expected = first.header();
+    let actual = source.header();
     let differs = |what: &str| {
         HistoryError::new(
             source.name(),
@@ -168,17 +182,19 @@ fn check_same_run<R: BufRead>(
             format!("this file belongs to another {what} than {}", first.name()),
         )
     };
-    if one.run != other.run {
+    if expected.run != actual.run {
         return Err(differs("run"));
     }
-    if one.clock != other.clock {
-        // Times from different machines are not comparable, and comparing them would report false violations.
+    if expected.clock != actual.clock {
+        // Times from different machines are not comparable, and comparing them would report false
+        // violations.
         return Err(differs("clock"));
     }
     Ok(())
 }
 
-fn notes<R: BufRead>(record: &Record, sources: &[Source<R>], report: &mut Report) {
+/// Tells the reader of the report what could not be checked.
+fn add_notes<R: BufRead>(record: &Record, sources: &[Source<R>], report: &mut Report) {
     for source in sources.iter().filter(|source| source.is_cut()) {
         report.note(format!(
             "{}:{}: the last line is incomplete and was skipped",
@@ -186,6 +202,7 @@ fn notes<R: BufRead>(record: &Record, sources: &[Source<R>], report: &mut Report
             source.line()
         ));
     }
+
     let killed = record.files.iter().filter(|file| !file.ended).count();
     if killed > 0 {
         report.note(format!(
@@ -193,6 +210,7 @@ fn notes<R: BufRead>(record: &Record, sources: &[Source<R>], report: &mut Report
             record.files.len()
         ));
     }
+
     let silent = record
         .files
         .iter()
@@ -203,6 +221,7 @@ fn notes<R: BufRead>(record: &Record, sources: &[Source<R>], report: &mut Report
             "{silent} consuming processes recorded no `tick`: I9 is not checked for their queues"
         ));
     }
+
     let many = record
         .queues
         .all

@@ -1,8 +1,8 @@
-//! Tracks operator actions on queues: removals (purges and deletes) and moves. Each has a time window in which it took
-//! effect and, if it was answered, a message count.
+//! Tracks operator actions on queues: removals (purges and deletes) and moves. Each has a time
+//! window in which it took effect and, if it was answered, a message count.
 //!
-//! They determine which queues a message can have reached and when, and which removals can explain its absence.
-//! `explain` enforces the message counts.
+//! They determine which queues a message can have reached and when, and which removals can explain
+//! its absence. `explain` enforces the message counts.
 
 use super::brokers::Brokers;
 use super::messages::{Place, Receipt, Sent};
@@ -51,8 +51,8 @@ pub(crate) struct Operations {
 }
 
 impl Operations {
-    /// Records a request or, if `event` has a message count, its reply. Fails if a request reuses a number, or if a
-    /// reply has no matching unanswered request.
+    /// Records a request or, if `event` has a message count, its reply. Fails if a request reuses a
+    /// number, or if a reply has no matching unanswered request.
     pub(crate) fn record(&mut self, event: Operation) -> Result<(), String> {
         let Operation {
             id,
@@ -73,7 +73,8 @@ impl Operations {
                 if known.messages.is_some() {
                     return Err(format!("a second answer to operation {id}"));
                 }
-                (known.until, known.messages) = (at, messages);
+                known.until = at;
+                known.messages = messages;
             }
             (_, Some(_)) => {
                 return Err(format!(
@@ -84,7 +85,8 @@ impl Operations {
         Ok(())
     }
 
-    /// Runs after all files are read. An unanswered operation can take effect until its broker ends.
+    /// Runs after all files are read. An unanswered operation can take effect until its broker
+    /// ends.
     pub(crate) fn finish(&mut self, brokers: &Brokers, queues: &Queues) {
         for operation in self
             .all
@@ -93,14 +95,16 @@ impl Operations {
         {
             let queue = queues.get(operation.queue);
             // The history does not say which broker of a shared queue was asked.
-            let end = brokers
-                .first_end(queue.broker, operation.at)
-                .filter(|_| queue.spread.is_none());
+            let end = match queue.spread {
+                Some(_) => None,
+                None => brokers.first_end(queue.broker, operation.at),
+            };
             operation.until = end.unwrap_or(u64::MAX);
         }
     }
 
-    /// Replaces the contents of `into` with the queues that a message can have reached, starting with its destination.
+    /// Replaces the contents of `into` with the queues that a message can have reached, starting
+    /// with its destination.
     pub(crate) fn reach(&self, sent: &Sent, slack: u64, into: &mut Vec<Reached>) {
         into.clear();
         into.push(Reached {
@@ -114,6 +118,7 @@ impl Operations {
                 let OperationKind::Move(target) = operation.what else {
                     continue;
                 };
+
                 let from = into
                     .iter()
                     .find(|reached| reached.queue == operation.queue)
@@ -122,10 +127,14 @@ impl Operations {
                 else {
                     continue;
                 };
+
                 let at = from.max(operation.at);
                 match into.iter_mut().find(|reached| reached.queue == target) {
                     Some(known) if known.at <= at => {}
-                    Some(known) => (known.at, changed) = (at, true),
+                    Some(known) => {
+                        known.at = at;
+                        changed = true;
+                    }
                     None => {
                         into.push(Reached { queue: target, at });
                         changed = true;
@@ -135,27 +144,28 @@ impl Operations {
         }
     }
 
-    /// Returns the moves that can have brought a message to `queue`, where it was seen at `at`. `reach` lists the
-    /// queues that it can have reached.
+    /// Returns the moves that can have brought a message to `queue`, where it was seen at `at`.
+    /// `reach` lists the queues that it can have reached.
     pub(crate) fn movers(&self, reach: &[Reached], queue: u32, at: u64, slack: u64) -> Vec<u32> {
-        let can = |operation: &Operation| {
+        let is_candidate = |operation: &Operation| {
             operation.what == OperationKind::Move(queue)
                 && operation.at <= at.saturating_add(slack)
                 && was_there(reach, operation, slack)
         };
-        self.indexes(can)
+        self.indexes(is_candidate)
     }
 
     /// Returns the removals that can explain a message's absence.
     ///
-    /// `receipts` are all its deliveries, and `dead` the queues that may hold it as a dead letter. `heard` returns
-    /// whether the broker certainly received a delivery's outcome, without having taken the message back first.
+    /// `receipts` are all its deliveries, and `dead` the queues that may hold it as a dead letter.
+    /// `outcome_arrived` returns whether the broker certainly received a delivery's outcome,
+    /// without having taken the message back first.
     pub(crate) fn removers(
         &self,
         reach: &[Reached],
         receipts: &[Receipt],
         dead: &[u32],
-        heard: impl Fn(&Receipt) -> bool,
+        outcome_arrived: impl Fn(&Receipt) -> bool,
         slack: u64,
     ) -> Vec<u32> {
         let seen_from = receipts
@@ -163,11 +173,12 @@ impl Operations {
             .map(|receipt| receipt.from)
             .max()
             .unwrap_or(0);
-        let can = |operation: &Operation| {
+        let is_candidate = |operation: &Operation| {
             // The message was certainly delivered after this operation.
             if operation.until.saturating_add(slack) < seen_from {
                 return false;
             }
+
             let there = was_there(reach, operation, slack) || dead.contains(&operation.queue);
             match operation.what {
                 OperationKind::Move(_) => false,
@@ -178,33 +189,34 @@ impl Operations {
                         receipt.queue == operation.queue
                             && receipt.at + slack < operation.at
                             && settled
-                            && heard(receipt)
+                            && outcome_arrived(receipt)
                             && receipt.end_at > operation.until.saturating_add(slack)
                     };
                     there && !receipts.iter().any(held)
                 }
             }
         };
-        self.indexes(can)
+        self.indexes(is_candidate)
     }
 
-    fn indexes(&self, can: impl Fn(&Operation) -> bool) -> Vec<u32> {
+    fn indexes(&self, is_candidate: impl Fn(&Operation) -> bool) -> Vec<u32> {
         (0..self.all.len() as u32)
-            .filter(|index| can(&self.all[*index as usize]))
+            .filter(|index| is_candidate(&self.all[*index as usize]))
             .collect()
     }
 
-    /// Returns the earliest start of any operation that may have taken messages from `queue` at or after `from`.
+    /// Returns the earliest start of any operation that may have taken messages from `queue` at or
+    /// after `from`.
     pub(crate) fn first_on(&self, queue: u32, from: u64) -> Option<u64> {
-        let here = self
+        let on_queue = self
             .all
             .iter()
             .filter(|operation| operation.queue == queue && operation.until >= from);
-        here.map(|operation| operation.at).min()
+        on_queue.map(|operation| operation.at).min()
     }
 
-    /// Returns whether messages sent to `home` must leave `queue` in send order. That holds if no move brings them back
-    /// and they cannot arrive by two routes.
+    /// Returns whether messages sent to `home` must leave `queue` in send order. That holds if no
+    /// move brings them back and they cannot arrive by two routes.
     pub(crate) fn keeps_order(&self, queue: u32, home: u32) -> bool {
         self.all.iter().all(|operation| match operation.what {
             OperationKind::Move(target) if target == queue => {
@@ -218,48 +230,50 @@ impl Operations {
 
     /// Returns whether an operator acted on `queue` or moved messages into it.
     pub(crate) fn touched(&self, queue: u32) -> bool {
-        self.all
-            .iter()
-            .any(|one| one.queue == queue || one.what == OperationKind::Move(queue))
+        self.all.iter().any(|operation| {
+            operation.queue == queue || operation.what == OperationKind::Move(queue)
+        })
     }
 
-    /// Returns the purges and deletes of `queue` that can have taken effect between two times. If forced, they also
-    /// removed in-doubt work.
+    /// Returns the purges and deletes of `queue` that can have taken effect between two times. If
+    /// forced, they also removed in-doubt work.
     pub(crate) fn emptied(
         &self,
         queue: u32,
         from: u64,
         until: u64,
     ) -> impl Iterator<Item = &Operation> {
-        let here = self
-            .all
-            .iter()
-            .filter(move |one| one.queue == queue && !matches!(one.what, OperationKind::Move(_)));
-        here.filter(move |one| one.at <= until && one.until >= from)
+        let on_queue = self.all.iter().filter(move |operation| {
+            operation.queue == queue && !matches!(operation.what, OperationKind::Move(_))
+        });
+        on_queue.filter(move |operation| operation.at <= until && operation.until >= from)
     }
 
     /// Returns a lower bound for the number of messages purged from `queue` between two times.
     pub(crate) fn purged(&self, queue: u32, after: u64, until: u64) -> u64 {
-        let here = self
+        let on_queue = self
             .all
             .iter()
-            .filter(|one| one.queue == queue && one.what == OperationKind::Purge);
-        here.filter(|one| one.at >= after && one.until <= until)
-            .filter_map(|one| one.messages)
+            .filter(|operation| operation.queue == queue && operation.what == OperationKind::Purge);
+        on_queue
+            .filter(|operation| operation.at >= after && operation.until <= until)
+            .filter_map(|operation| operation.messages)
             .sum()
     }
 
     /// Returns whether `queue` may have been deleted before `at`.
     pub(crate) fn may_be_new(&self, queue: u32, at: u64) -> bool {
-        self.all
-            .iter()
-            .any(|one| one.queue == queue && one.what == OperationKind::Delete && one.at <= at)
+        self.all.iter().any(|operation| {
+            operation.queue == queue
+                && operation.what == OperationKind::Delete
+                && operation.at <= at
+        })
     }
 }
 
 impl Record {
-    /// Returns whether a forced purge or delete may have rolled back the branch's work in `queue`, done at `since`, by
-    /// time `at` and before the branch completed.
+    /// Returns whether a forced purge or delete may have rolled back the branch's work in `queue`,
+    /// done at `since`, by time `at` and before the branch completed.
     pub(crate) fn forced(
         &self,
         transaction: &Transaction,
@@ -271,7 +285,7 @@ impl Record {
             self.operations
                 .emptied(queue, since.saturating_sub(slack), at.saturating_add(slack));
         transaction.xid.is_some()
-            && emptied.any(|one| !transaction.over(one.at.saturating_sub(slack)))
+            && emptied.any(|operation| !transaction.over(operation.at.saturating_sub(slack)))
     }
 }
 

@@ -1,15 +1,16 @@
 //! Checks I5: for each producer, queue and priority, first deliveries are in send order.
 //!
-//! On one link, the arrival order decides. Across links, only provable cases count: a message was first dispatched
-//! after a later message had already been received.
+//! On one link, the arrival order decides. Across links, only provable cases count: a message was
+//! first dispatched after a later message had already been received.
 //!
-//! Transactional sends are ordered by commit, and within a transaction by send order. Two commits, or a commit and a
-//! plain send, are ordered only if one completed before the other was requested.
+//! Transactional sends are ordered by commit, and within a transaction by send order. Two commits,
+//! or a commit and a plain send, are ordered only if one completed before the other was requested.
 //!
-//! In a queue that refuses messages, a resent message may arrive after messages that were sent later.
+//! In a queue that refuses messages, a resent message may arrive after messages that were sent
+//! later.
 //!
-//! A returned message keeps its position: if it was certainly back before a link attached, that link must get it before
-//! later messages.
+//! A returned message keeps its position: if it was certainly back before a link attached, that
+//! link must get it before later messages.
 
 use super::Spread;
 use super::messages::{Answer, End, NONE, Place, Producer, Receipt, Sent};
@@ -24,17 +25,20 @@ use std::cmp::Reverse;
 pub(super) fn judge(record: &Record, report: &mut Report) {
     let mut scratch = Vec::new();
     for disorder in &record.disorders {
-        on_one_link(record, disorder, &mut scratch, report);
+        check_disorder(record, disorder, &mut scratch, report);
     }
+
     for inversion in &record.inversions {
         check_priority_inversion(record, inversion, &mut scratch, report);
     }
+
     for producer in &record.messages.producers {
         if producer.sent.iter().any(Sent::in_tx) {
-            of_transactions(record, producer, &mut scratch, report);
+            check_transacted_producer(record, producer, &mut scratch, report);
         }
-        // The earliest observed delivery among the messages sent later, by destination queue, queue of the first
-        // delivery, and priority.
+
+        // The earliest observed delivery among the messages sent later, by destination queue, queue
+        // of the first delivery, and priority.
         let mut later: Map<(u32, u32, u8), Receipt> = Seed::fixed(6).map();
         for sent in producer.sent.iter().rev() {
             if sent.in_tx()
@@ -44,6 +48,7 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
             {
                 continue;
             }
+
             record.messages.collect(sent.seen, &mut scratch);
             let Some(&first) = scratch.first() else {
                 continue;
@@ -51,11 +56,13 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
             if !record.operations.keeps_order(first.queue, sent.queue) {
                 continue;
             }
+
             let key = (sent.queue, first.queue, sent.priority);
             let Some(seen) = later.get_mut(&key) else {
                 later.insert(key, first);
                 continue;
             };
+
             let overtaken = seen.at + record.options.slack_ns < first.from
                 && seen.consumer != first.consumer
                 && first.is_unflagged()
@@ -78,6 +85,14 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
     }
 }
 
+/// The messages of one producer are ordered only if they agree in these fields.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Scope {
+    sent_to: u32,
+    received_from: u32,
+    priority: u8,
+}
+
 /// A delivery of a message that entered its queue between the moments `from` and `by`.
 #[derive(Clone, Copy)]
 struct Entered {
@@ -85,8 +100,12 @@ struct Entered {
     tx: u32,
     from: Moment,
     by: Moment,
-    /// The delivery and its index among all deliveries.
-    receipt: (u32, Receipt),
+    receipt: Receipt,
+    /// The index of `receipt` among all deliveries.
+    index: u32,
+    /// Whether this is the first delivery of the message.
+    is_first: bool,
+    scope: Scope,
 }
 
 impl Entered {
@@ -96,7 +115,8 @@ impl Entered {
             // Two non-transactional sends are compared by `judge` instead.
             return self.tx != NONE && self.message.sequence < other.message.sequence;
         }
-        let ((by, here), (from, there)) = (self.by, other.from);
+        let (by, here) = self.by;
+        let (from, there) = other.from;
         if here.file() == there.file() {
             here < there
         } else {
@@ -106,128 +126,177 @@ impl Entered {
 }
 
 /// Checks the order for a producer that sends in transactions.
-fn of_transactions(
+fn check_transacted_producer(
     record: &Record,
     producer: &Producer,
     scratch: &mut Vec<Receipt>,
     report: &mut Report,
 ) {
-    let slack = record.options.slack_ns;
-    let mut all: Vec<((u32, u32, u8), Entered, bool)> = Vec::new();
+    let mut all = collect_deliveries(record, producer, scratch);
+
+    all.sort_by_key(|entered| (entered.scope, entered.receipt.consumer, entered.index));
+    for link in all.chunk_by(|a, b| a.scope == b.scope && a.receipt.consumer == b.receipt.consumer)
+    {
+        check_arrival_order(record, link, scratch, report);
+    }
+
+    all.retain(|entered| {
+        let scope = entered.scope;
+        entered.is_first
+            && record
+                .operations
+                .keeps_order(scope.received_from, scope.sent_to)
+    });
+    all.sort_by_key(|entered| {
+        (
+            entered.scope,
+            Reverse((entered.by, entered.message.sequence)),
+        )
+    });
+    for queue in all.chunk_by(|a, b| a.scope == b.scope) {
+        check_across_links(record, queue, report);
+    }
+}
+
+/// Returns the deliveries of those messages of a producer whose order is guaranteed.
+fn collect_deliveries(
+    record: &Record,
+    producer: &Producer,
+    scratch: &mut Vec<Receipt>,
+) -> Vec<Entered> {
+    let mut all = Vec::new();
     for sent in &producer.sent {
-        let wanted = !sent.delayed && !matches!(sent.answer, Answer::Refused | Answer::RolledBack);
-        if !wanted || record.queues.get(sent.queue).filtered {
+        let is_ordered =
+            !sent.delayed && !matches!(sent.answer, Answer::Refused | Answer::RolledBack);
+        if !is_ordered || record.queues.get(sent.queue).filtered {
             continue;
         }
+
         record.messages.collect(sent.seen, scratch);
         let Some(first) = scratch.first().copied() else {
             continue;
         };
+
         let transaction = record.transactions.get(sent.tx);
-        let told =
+        let confirmed =
             (sent.answer == Answer::Confirmed).then_some((sent.answer_at, sent.answer_place));
-        let Some(from) = transaction.map_or(Some((sent.at, sent.place)), |one| one.commit_from)
-        else {
+        let Some(from) = transaction.map_or(Some((sent.at, sent.place)), |transaction| {
+            transaction.commit_from
+        }) else {
             continue;
         };
+
         for (index, receipt) in record.messages.chain(sent.seen) {
-            let by = told.unwrap_or((first.at, first.place));
+            let by = confirmed.unwrap_or((first.at, first.place));
             let entered = Entered {
                 message: MessageId::new(producer.id, sent.sequence),
                 tx: sent.tx,
                 from,
                 by,
-                receipt: (index, receipt),
+                receipt,
+                index,
+                is_first: receipt.place == first.place,
+                scope: Scope {
+                    sent_to: sent.queue,
+                    received_from: receipt.queue,
+                    priority: sent.priority,
+                },
             };
-            all.push((
-                (sent.queue, receipt.queue, sent.priority),
-                entered,
-                receipt.place == first.place,
-            ));
+            all.push(entered);
         }
     }
-    // Check each link's deliveries in arrival order.
-    all.sort_by_key(|(key, entered, _)| (*key, entered.receipt.1.consumer, entered.receipt.0));
-    for link in all.chunk_by(|one, other| {
-        (one.0, one.1.receipt.1.consumer) == (other.0, other.1.receipt.1.consumer)
-    }) {
-        // `latest` is the delivered message whose plain send or commit was requested last. `last` is the highest
-        // delivered message of each transaction.
-        let mut latest: [Option<Entered>; 2] = [None; 2];
-        let mut last: Map<u32, Entered> = Seed::fixed(11).map();
-        for (_, entered, _) in link {
-            let overtakers = [last.get(&entered.tx).copied(), latest[0], latest[1]]
-                .into_iter()
-                .flatten();
-            let overtaker = overtakers
-                .into_iter()
-                .find(|other| entered.before(other, slack));
-            if let Some(overtaker) = overtaker.filter(|_| entered.receipt.1.is_unflagged()) {
-                let (message, receipt, earlier) =
-                    (entered.message, entered.receipt.0, overtaker.receipt.0);
-                on_one_link(
-                    record,
-                    &Disorder {
-                        message,
-                        receipt,
-                        earlier,
-                    },
-                    scratch,
-                    report,
-                );
-            }
-            let latest = &mut latest[usize::from(entered.tx != NONE)];
-            if latest.is_none_or(|known| known.from < entered.from) {
-                *latest = Some(*entered);
-            }
-            let last = last.entry(entered.tx).or_insert(*entered);
-            if last.message.sequence < entered.message.sequence {
-                *last = *entered;
-            }
+    all
+}
+
+/// Checks the deliveries of one link, which are given in arrival order.
+fn check_arrival_order(
+    record: &Record,
+    link: &[Entered],
+    scratch: &mut Vec<Receipt>,
+    report: &mut Report,
+) {
+    let slack = record.options.slack_ns;
+    // `latest` is the delivered message whose plain send or commit was requested last. `last` is
+    // the highest delivered message of each transaction.
+    let mut latest: [Option<Entered>; 2] = [None; 2];
+    let mut last: Map<u32, Entered> = Seed::fixed(11).map();
+    for entered in link {
+        let overtakers = [last.get(&entered.tx).copied(), latest[0], latest[1]]
+            .into_iter()
+            .flatten();
+        let overtaker = overtakers
+            .into_iter()
+            .find(|other| entered.before(other, slack));
+        if let Some(overtaker) = overtaker
+            && entered.receipt.is_unflagged()
+        {
+            let disorder = Disorder {
+                message: entered.message,
+                receipt: entered.index,
+                earlier: overtaker.index,
+            };
+            check_disorder(record, &disorder, scratch, report);
+        }
+
+        let latest = &mut latest[usize::from(entered.tx != NONE)];
+        if latest.is_none_or(|known| known.from < entered.from) {
+            *latest = Some(*entered);
+        }
+
+        let last = last.entry(entered.tx).or_insert(*entered);
+        if last.message.sequence < entered.message.sequence {
+            *last = *entered;
         }
     }
-    // Across links, check only first deliveries, in descending order of the time by which each entered the queue.
-    all.retain(|(key, _, first)| *first && record.operations.keeps_order(key.1, key.0));
-    all.sort_by_key(|(key, entered, _)| (*key, Reverse((entered.by, entered.message.sequence))));
-    for queue in all.chunk_by(|one, other| one.0 == other.0) {
-        let mut later: Vec<&Entered> = queue.iter().map(|(_, entered, _)| entered).collect();
-        later.sort_by_key(|entered| entered.from);
-        // `seen` is the earliest observed plain or transactional message that certainly entered later. `seen_by_tx` is
-        // the earliest observed later message of each transaction.
-        let mut seen: [Option<&Entered>; 2] = [None; 2];
-        let mut seen_by_tx: Map<u32, &Entered> = Seed::fixed(12).map();
-        for (_, entered, _) in queue {
-            while let Some(other) = later.pop_if(|other| other.from > entered.by) {
-                earliest(&mut seen[usize::from(other.tx != NONE)], other);
-            }
-            let overtakers = [seen_by_tx.get(&entered.tx).copied(), seen[0], seen[1]]
-                .into_iter()
-                .flatten();
-            let overtaker = overtakers.into_iter().find(|other| {
-                let (seen, first) = (&other.receipt.1, &entered.receipt.1);
-                seen.at.saturating_add(slack) < first.from
-                    && seen.consumer != first.consumer
-                    && entered.before(other, slack)
-            });
-            if let Some(overtaker) = overtaker {
-                overtaken(record, entered, overtaker, report);
-            }
-            let mut same = seen_by_tx.get(&entered.tx).copied();
-            earliest(&mut same, entered);
-            seen_by_tx.extend(same.map(|same| (entered.tx, same)));
+}
+
+/// Checks first deliveries across links. They are given in descending order of the time by which
+/// each message entered the queue.
+fn check_across_links(record: &Record, queue: &[Entered], report: &mut Report) {
+    let slack = record.options.slack_ns;
+    let mut later: Vec<&Entered> = queue.iter().collect();
+    later.sort_by_key(|entered| entered.from);
+
+    // `seen` is the earliest observed plain or transactional message that certainly entered later.
+    // `seen_by_tx` is the earliest observed later message of each transaction.
+    let mut seen: [Option<&Entered>; 2] = [None; 2];
+    let mut seen_by_tx: Map<u32, &Entered> = Seed::fixed(12).map();
+    for entered in queue {
+        while let Some(other) = later.pop_if(|other| other.from > entered.by) {
+            earliest(&mut seen[usize::from(other.tx != NONE)], other);
+        }
+
+        let overtakers = [seen_by_tx.get(&entered.tx).copied(), seen[0], seen[1]]
+            .into_iter()
+            .flatten();
+        let overtaker = overtakers.into_iter().find(|other| {
+            let seen = &other.receipt;
+            let first = &entered.receipt;
+            seen.at.saturating_add(slack) < first.from
+                && seen.consumer != first.consumer
+                && entered.before(other, slack)
+        });
+        if let Some(overtaker) = overtaker {
+            overtaken(record, entered, overtaker, report);
+        }
+
+        let same_tx = seen_by_tx.entry(entered.tx).or_insert(entered);
+        if entered.receipt.at < same_tx.receipt.at {
+            *same_tx = entered;
         }
     }
 }
 
 /// Keeps in `slot` whichever message was observed first.
 fn earliest<'e>(slot: &mut Option<&'e Entered>, entered: &'e Entered) {
-    if slot.is_none_or(|known| entered.receipt.1.at < known.receipt.1.at) {
+    if slot.is_none_or(|known| entered.receipt.at < known.receipt.at) {
         *slot = Some(entered);
     }
 }
 
 fn overtaken(record: &Record, entered: &Entered, overtaker: &Entered, report: &mut Report) {
-    let (first, seen) = (&entered.receipt.1, &overtaker.receipt.1);
+    let first = &entered.receipt;
+    let seen = &overtaker.receipt;
     let Some(sent) = record.messages.sent(entered.message) else {
         return;
     };
@@ -242,25 +311,27 @@ fn overtaken(record: &Record, entered: &Entered, overtaker: &Entered, report: &m
     }
 }
 
-fn on_one_link(
+/// Reports a delivery that was overtaken on its own link, unless the history explains that.
+fn check_disorder(
     record: &Record,
     disorder: &Disorder,
     scratch: &mut Vec<Receipt>,
     report: &mut Report,
 ) {
     let message = disorder.message;
-    let (receipt, earlier) = (
-        record.messages.receipts[disorder.receipt as usize],
-        record.messages.receipts[disorder.earlier as usize],
-    );
+    let receipt = record.messages.receipts[disorder.receipt as usize];
+    let earlier = record.messages.receipts[disorder.earlier as usize];
     let Some(sent) = record.messages.sent(message) else {
         return;
     };
     if !record.operations.keeps_order(receipt.queue, sent.queue) {
         return;
     }
+
     record.messages.collect(sent.seen, scratch);
-    // A message that was delivered earlier may have been returned only after the later one was dispatched.
+
+    // A message that was delivered earlier may have been returned only after the later one was
+    // dispatched.
     let came_back = scratch.iter().any(|other| {
         other.place != receipt.place
             && !certainly_back(record, other, &receipt)
@@ -284,9 +355,10 @@ fn on_one_link(
     }
 }
 
-/// Checks a priority inversion: a message followed one of lower priority on the same link, although it was confirmed
-/// before the credit for that one existed. This is a violation only if it was the message's first delivery, no other
-/// consumer can have held it meanwhile, and no operator acted on the queue.
+/// Checks a priority inversion: a message followed one of lower priority on the same link, although
+/// it was confirmed before the credit for that one existed. This is a violation only if it was the
+/// message's first delivery, no other consumer can have held it meanwhile, and no operator acted on
+/// the queue.
 fn check_priority_inversion(
     record: &Record,
     inversion: &Disorder,
@@ -294,8 +366,9 @@ fn check_priority_inversion(
     report: &mut Report,
 ) {
     let message = inversion.message;
-    let of = |index: u32| record.messages.receipts[index as usize];
-    let (receipt, lower) = (of(inversion.receipt), of(inversion.earlier));
+    let receipt_at = |index: u32| record.messages.receipts[index as usize];
+    let receipt = receipt_at(inversion.receipt);
+    let lower = receipt_at(inversion.earlier);
     let Some(sent) = record.messages.sent(message) else {
         return;
     };
@@ -307,6 +380,7 @@ fn check_priority_inversion(
     {
         return;
     }
+
     record.messages.collect(sent.seen, scratch);
     if scratch
         .first()
@@ -314,6 +388,7 @@ fn check_priority_inversion(
     {
         return;
     }
+
     let events = [
         ("sent", sent.place),
         ("confirmed", sent.answer_place),
@@ -324,44 +399,47 @@ fn check_priority_inversion(
     add(record, message, sent, &events, what, report);
 }
 
-/// Returns whether `earlier` was certainly back in its queue before the link of `later` attached, because its own link
-/// was closed and the broker replied. A delivery that was returned in a transaction waits for that transaction instead,
-/// and does not count.
+/// Returns whether `earlier` was certainly back in its queue before the link of `later` attached,
+/// because its own link was closed and the broker replied. A delivery that was returned in a
+/// transaction waits for that transaction instead, and does not count.
 fn certainly_back(record: &Record, earlier: &Receipt, later: &Receipt) -> bool {
-    let (link, next) = (
-        record.consumers.get(earlier.consumer),
-        record.consumers.get(later.consumer),
-    );
+    let link = record.consumers.get(earlier.consumer);
+    let next = record.consumers.get(later.consumer);
     let back_at = link
         .detached
         .filter(|detached| detached.orderly && detached.answered)
-        .map(|over| over.answered_at);
+        .map(|detached| detached.answered_at);
     earlier.consumer != later.consumer
         && earlier.returned_in == NONE
         && matches!(earlier.end, End::Open | End::GivenBack | End::Declined)
         && back_at.is_some_and(|at| at + record.options.slack_ns < next.attached_at)
 }
 
-/// Returns whether the message may have entered its queue after later ones. That is possible if it was resent after a
-/// lost connection, and the first attempt may have been refused like others in that queue, with a reply that was lost.
+/// Returns whether the message may have entered its queue after later ones. That is possible if it
+/// was resent after a lost connection, and the first attempt may have been refused like others in
+/// that queue, with a reply that was lost.
 pub(super) fn maybe_late(record: &Record, sent: &Sent) -> bool {
     sent.again && record.queues.get(sent.queue).refuses
 }
 
-/// Returns whether the message may have been legitimately unavailable when `overtaker` was dispatched.
+/// Returns whether the message may have been legitimately unavailable when `overtaker` was
+/// dispatched.
 ///
-/// Either its body was unreadable, in which case later messages proceed. Or `first` was not really its first delivery:
-/// another consumer was attached when `overtaker` was dispatched and then closed its link, which released its in-flight
-/// deliveries unrecorded.
+/// Either its body was unreadable, in which case later messages proceed. Or `first` was not really
+/// its first delivery: another consumer was attached when `overtaker` was dispatched and then
+/// closed its link, which released its in-flight deliveries unrecorded.
 fn may_be_unavailable(record: &Record, sent: &Sent, first: &Receipt, overtaker: &Receipt) -> bool {
     let slack = record.options.slack_ns;
     if maybe_late(record, sent) || sent.damaged_at.is_some_and(|at| at <= overtaker.at + slack) {
         return true;
     }
-    // It may have expired just before a crash, and have come back because the clock was set back during the downtime.
+
+    // It may have expired just before a crash, and have come back because the clock was set back
+    // during the downtime.
     if sent.ttl && record.ended_between(record.queues.get(sent.queue).broker, sent.at, first.at) {
         return true;
     }
+
     let here = [
         Some(sent.queue),
         Some(first.queue).filter(|queue| *queue != sent.queue),

@@ -1,5 +1,6 @@
-//! Checks I8: a survey, which inspects all queues of all brokers while nothing is in flight, must find each unconsumed
-//! message exactly once. A message whose state is uncertain may be absent, but must never appear twice.
+//! Checks I8: a survey, which inspects all queues of all brokers while nothing is in flight, must
+//! find each unconsumed message exactly once. A message whose state is uncertain may be absent, but
+//! must never appear twice.
 
 use super::accounting::Known;
 use super::judge::Case;
@@ -11,6 +12,7 @@ pub(super) fn judge(record: &Record, case: &Case<'_>, report: &mut Report) {
     if record.surveys.is_empty() {
         return;
     }
+
     let first = record
         .found
         .partition_point(|found| found.message < case.id);
@@ -23,24 +25,27 @@ pub(super) fn judge(record: &Record, case: &Case<'_>, report: &mut Report) {
         .enumerate()
         .filter(|(_, survey)| survey.complete)
     {
-        let here = of_message
+        let sightings = of_message
             .clone()
             .filter(|found| found.survey as usize == index);
-        let count = here.clone().count();
-        let wanted = (Known {
+        let count = sightings.clone().count();
+        let must_exist = (Known {
             record,
             case,
             at: survey.at,
         })
         .must_exist();
-        report.count_checked(Invariant::Place, u64::from(wanted || count > 0));
-        let misrouted = here.clone().find(|found| !may_be_in(record, case, found));
-        if (count == 1 && misrouted.is_none()) || (count == 0 && !wanted) {
+        report.count_checked(Invariant::Place, u64::from(must_exist || count > 0));
+        let misrouted = sightings
+            .clone()
+            .find(|found| !may_be_in(record, case, found));
+        if (count == 1 && misrouted.is_none()) || (count == 0 && !must_exist) {
             continue;
         }
+
         let mut events = vec![("sent", case.sent.place), ("survey", survey.place)];
-        events.extend(here.clone().map(|found| ("found", found.place)));
-        let places = here
+        events.extend(sightings.clone().map(|found| ("found", found.place)));
+        let places = sightings
             .map(|found| record.queues.get(found.queue).name.as_str())
             .collect::<Vec<_>>()
             .join(", ");
@@ -53,8 +58,8 @@ pub(super) fn judge(record: &Record, case: &Case<'_>, report: &mut Report) {
     }
 }
 
-/// Returns whether the message can legitimately be where it was found: in its destination, the target of a move, or a
-/// dead-letter or expiry queue.
+/// Returns whether the message can legitimately be where it was found: in its destination, the
+/// target of a move, or a dead-letter or expiry queue.
 fn may_be_in(record: &Record, case: &Case<'_>, found: &Found) -> bool {
     let name = &record.queues.get(found.queue).name;
     let options = &record.options;

@@ -1,5 +1,6 @@
-//! Checks I7 against `recover` lists and the replies to XA verbs. A branch whose prepare was confirmed must be listed,
-//! and must accept a decision, until it is decided. An unprepared or completed branch must not be listed.
+//! Checks I7 against `recover` lists and the replies to XA verbs. A branch whose prepare was
+//! confirmed must be listed, and must accept a decision, until it is decided. An unprepared or
+//! completed branch must not be listed.
 //!
 //! The messages of in-doubt branches are checked with all other messages.
 
@@ -19,7 +20,7 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
             .transactions
             .all
             .iter()
-            .filter(|one| one.xid.is_some())
+            .filter(|transaction| transaction.xid.is_some())
     };
     report.count_checked(
         Invariant::Prepared,
@@ -34,15 +35,16 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
             let branch = record.transactions.find(xid);
             let what = if !listed.insert(xid) {
                 Some("listed twice by recover")
+            } else if let Some(branch) = branch {
+                wrongly_listed(record, branch, list)
             } else {
-                branch.map_or(Some("listed by recover, but never started"), |branch| {
-                    wrongly_listed(record, branch, list)
-                })
+                Some("listed by recover, but never started")
             };
             if let Some(what) = what {
                 report_violation(record, xid, branch, ("listed", list.place), what, report);
             }
         }
+
         for branch in branches() {
             let xid = branch.xid.as_deref().unwrap_or_default();
             if !listed.contains(xid) && must_be_listed(record, branch, list) {
@@ -58,13 +60,19 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
             }
         }
     }
+
+    check_replies(record, report);
+}
+
+/// Checks the reply to each XA verb.
+fn check_replies(record: &Record, report: &mut Report) {
     let parts = parts(record);
     for (index, branch) in record
         .transactions
         .all
         .iter()
         .enumerate()
-        .filter(|(_, one)| one.xid.is_some())
+        .filter(|(_, transaction)| transaction.xid.is_some())
     {
         let parts = parts.get(&(index as u32));
         for asked in &branch.asked {
@@ -87,8 +95,8 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
 /// The time of a branch's first work in each queue.
 type Parts = SortedMap<u32, u64>;
 
-/// Returns the parts of each branch, by branch index. The result is empty if no queue was purged or deleted, because it
-/// is not needed then.
+/// Returns the parts of each branch, by branch index. The result is empty if no queue was purged or
+/// deleted, because it is not needed then.
 fn parts(record: &Record) -> SortedMap<u32, Parts> {
     let mut all: SortedMap<u32, Parts> = SortedMap::new();
     if record
@@ -99,6 +107,7 @@ fn parts(record: &Record) -> SortedMap<u32, Parts> {
     {
         return all;
     }
+
     let sent = record
         .messages
         .producers
@@ -109,7 +118,7 @@ fn parts(record: &Record) -> SortedMap<u32, Parts> {
         .messages
         .receipts
         .iter()
-        .map(|one| (one.tx, one.queue, one.end_at));
+        .map(|receipt| (receipt.tx, receipt.queue, receipt.end_at));
     for (tx, queue, at) in sent.chain(acknowledged) {
         if record
             .transactions
@@ -127,11 +136,12 @@ fn parts(record: &Record) -> SortedMap<u32, Parts> {
 fn wrongly_listed(record: &Record, branch: &Transaction, list: &List) -> Option<&'static str> {
     let slack = record.options.slack_ns;
     let latest = list.at.saturating_add(slack);
-    let prepared = |asked: &Request| asked.kind == RequestKind::Prepare && asked.at <= latest;
+    let prepared = |request: &Request| request.kind == RequestKind::Prepare && request.at <= latest;
     if !branch.asked.iter().any(prepared) {
         return Some("listed by recover before any prepare request");
     }
-    let over = |asked: &Request| match (asked.kind, asked.answer) {
+
+    let completes = |request: &Request| match (request.kind, request.answer) {
         (
             RequestKind::Commit | RequestKind::Rollback | RequestKind::Forget,
             Some((at, _, code::OK)),
@@ -142,18 +152,20 @@ fn wrongly_listed(record: &Record, branch: &Transaction, list: &List) -> Option<
         }
         _ => false,
     };
-    let decided = |asked: &Request| asked.may_be_heuristic_decision() && asked.at <= latest;
-    let operated = branch.asked.iter().any(decided)
+    let decided = |request: &Request| request.may_be_heuristic_decision() && request.at <= latest;
+    let awaits_forget = branch.asked.iter().any(decided)
         && !branch
             .asked
             .iter()
-            .any(|asked| asked.kind == RequestKind::Forget && over(asked));
-    (branch.asked.iter().any(over) && !operated)
-        .then_some("listed by recover after it had completed")
+            .any(|request| request.kind == RequestKind::Forget && completes(request));
+    if branch.asked.iter().any(completes) && !awaits_forget {
+        return Some("listed by recover after it had completed");
+    }
+    None
 }
 
-/// Returns whether the branch was in doubt, or heuristically decided and not forgotten, for the whole duration of the
-/// `recover` request.
+/// Returns whether the branch was in doubt, or heuristically decided and not forgotten, for the
+/// whole duration of the `recover` request.
 fn must_be_listed(record: &Record, branch: &Transaction, list: &List) -> bool {
     let slack = record.options.slack_ns;
     if !Brokers::concerns(branch.broker, list.broker)
@@ -161,12 +173,14 @@ fn must_be_listed(record: &Record, branch: &Transaction, list: &List) -> bool {
     {
         return false;
     }
+
     let known = |at: u64| at.saturating_add(slack) <= list.asked_at;
     let forgotten =
         |asked: &Request| asked.may_forget() && asked.at <= list.at.saturating_add(slack);
     if branch.asked.iter().any(forgotten) {
         return false;
     }
+
     let in_doubt =
         branch.prepared.is_some_and(|(at, _)| known(at)) && branch.undecided(list.at, slack);
     in_doubt || branch.decided.is_some_and(known)
@@ -180,13 +194,14 @@ fn wrongly_answered(
     parts: Option<&Parts>,
 ) -> Option<&'static str> {
     let slack = record.options.slack_ns;
-    let (at, _, code) = asked.answer?;
+    let (at, answer_place, code) = asked.answer?;
     if !matches!(
         asked.kind,
         RequestKind::Prepare | RequestKind::Commit | RequestKind::Rollback
     ) {
         return None;
     }
+
     let latest = at.saturating_add(slack);
     let others = || {
         branch
@@ -194,7 +209,9 @@ fn wrongly_answered(
             .iter()
             .filter(|other| other.place != asked.place && other.at <= latest)
     };
-    // A forced purge or delete rolls back the branch's part in that queue, which changes the branch's outcome.
+
+    // A forced purge or delete rolls back the branch's part in that queue, which changes the
+    // branch's outcome.
     let forced = || {
         let mut parts = parts.into_iter().flatten();
         parts.any(|(queue, since)| {
@@ -205,14 +222,13 @@ fn wrongly_answered(
                 .is_some()
         })
     };
-    let operated = || forced() || others().any(Request::may_be_heuristic_decision);
+    let operator_intervened = || forced() || others().any(Request::may_be_heuristic_decision);
     let prepared = branch.prepared.is_some_and(|(since, place)| {
-        place != asked.answer.map_or(Place::default(), |(_, place, _)| place)
-            && since.saturating_add(slack) <= asked.at
+        place != answer_place && since.saturating_add(slack) <= asked.at
     });
     match code {
         code::MIXED | code::HEURISTIC_ROLLED_BACK | code::HEURISTIC_COMMITTED | code::HAZARD => {
-            (!operated())
+            (!operator_intervened())
                 .then_some("reported as heuristically completed without an operator's decision")
         }
         code::NOT_THERE if prepared => {

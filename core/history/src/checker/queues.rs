@@ -1,5 +1,5 @@
-//! Tracks each queue as a whole: its consumers, when it was seen empty, its counter readings, and the gaps in which
-//! consumers with credit received nothing (for I9).
+//! Tracks each queue as a whole: its consumers, when it was seen empty, its counter readings, and
+//! the gaps in which consumers with credit received nothing (for I9).
 
 use super::Spread;
 use super::brokers::Brokers;
@@ -8,7 +8,8 @@ use super::messages::Place;
 use crate::event::Counters;
 use packhorse_model::{Map, sort_by_key};
 
-/// A period in which a queue delivered nothing, although a consumer had credit and all processes were running.
+/// A period in which a queue delivered nothing, although a consumer had credit and all processes
+/// were running.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Gap {
     pub(crate) from: u64,
@@ -17,8 +18,8 @@ pub(crate) struct Gap {
     pub(crate) consumer: u32,
 }
 
-/// A link that was closed while deliveries may have been in flight. The broker released those deliveries without the
-/// client recording them.
+/// A link that was closed while deliveries may have been in flight. The broker released those
+/// deliveries without the client recording them.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Unread {
     pub(crate) consumer: u32,
@@ -50,13 +51,14 @@ pub(crate) struct Queue {
     pub(crate) spread: Option<Spread>,
     /// The times at which the queue was seen empty.
     pub(crate) drained: Vec<(u64, Place)>,
-    /// Whether a consumer with a selector ever attached, which makes it unknown what the others should have received.
+    /// Whether a consumer with a selector ever attached, which makes it unknown what the others
+    /// should have received.
     pub(crate) filtered: bool,
     /// Whether the queue ever refused a message.
     pub(crate) refuses: bool,
     pub(crate) unread: Vec<Unread>,
-    /// For each pre-settled link that ended with deliveries possibly in flight: when it ended, and until when the
-    /// broker may have kept sending. Those messages are legitimately lost.
+    /// For each pre-settled link that ended with deliveries possibly in flight: when it ended, and
+    /// until when the broker may have kept sending. Those messages are legitimately lost.
     pub(crate) presettled_lost: Vec<(u64, u64)>,
     pub(crate) readings: Vec<Reading>,
     /// The times of the quiet counter readings, in ascending order.
@@ -82,18 +84,19 @@ impl Queue {
             .copied()
     }
 
-    /// Returns whether a message sent at `sent` may have been lost with a pre-settled link before `until`.
+    /// Returns whether a message sent at `sent` may have been lost with a pre-settled link before
+    /// `until`.
     pub(crate) fn lost_presettled(&self, sent: u64, until: u64) -> bool {
         self.presettled_lost
             .iter()
             .any(|(from, over)| *from <= until && *over >= sent)
     }
 
-    /// Ends the current period without deliveries, because an event at `now` ends or explains it. Records the period as
-    /// a gap if it was long enough.
+    /// Ends the current period without deliveries, because an event at `now` ends or explains it.
+    /// Records the period as a gap if it was long enough.
     ///
-    /// `alive` has the time of each file's last tick. Links attached before the broker last ended died with its
-    /// previous process.
+    /// `alive` has the time of each file's last tick. Links attached before the broker last ended
+    /// died with its previous process.
     pub(crate) fn interrupt(
         &mut self,
         now: u64,
@@ -106,8 +109,10 @@ impl Queue {
         if !brokers.is_healthy(self.broker) || now.saturating_sub(since) < stuck_ns {
             return;
         }
+
         let last_end = brokers.last_end(self.broker);
-        let (mut to, mut with_credit) = (now, None);
+        let mut to = now;
+        let mut with_credit = None;
         for &index in &self.attached {
             let consumer = links.get(index);
             if consumer.attached_at < last_end {
@@ -150,6 +155,7 @@ impl Queues {
         {
             return self.last;
         }
+
         self.last = self.number(name).unwrap_or_else(|| {
             let index = self.all.len() as u32;
             self.by_name.insert(name.to_owned(), index);
@@ -176,7 +182,8 @@ impl Queues {
         self.by_name.get(name).copied()
     }
 
-    /// Sorts the lists that are searched by time, after all files are read. The merge leaves them only nearly sorted.
+    /// Sorts the lists that are searched by time, after all files are read. The merge leaves them
+    /// only nearly sorted.
     pub(crate) fn finish(&mut self) {
         for queue in &mut self.all {
             queue.drained.sort_unstable();

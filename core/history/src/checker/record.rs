@@ -1,7 +1,7 @@
 //! Ingests the events of all files in time order, and keeps what the checks need.
 //!
-//! Anything that involves several processes is checked at the end. This module detects only what the order within one
-//! file shows (I5 on one link), and inconsistencies in the history itself.
+//! Anything that involves several processes is checked at the end. This module detects only what
+//! the order within one file shows (I5 on one link), and inconsistencies in the history itself.
 
 use super::Options;
 use super::brokers::Brokers;
@@ -27,7 +27,8 @@ pub(crate) struct File {
     pub(crate) ended: bool,
     pub(crate) ticks: u64,
     pub(crate) consumes: bool,
-    /// When the process's next incarnation started. From then on, no request of this incarnation is in flight.
+    /// When the process's next incarnation started. From then on, no request of this incarnation is
+    /// in flight.
     pub(crate) followed_at: Option<u64>,
     begun: bool,
     consumers: Vec<u32>,
@@ -91,14 +92,17 @@ pub(crate) struct Record {
     pub(crate) gauges: u64,
     pub(crate) excesses: Vec<Excess>,
     pub(crate) disorders: Vec<Disorder>,
-    /// Priority inversions: deliveries that followed one of lower priority on the same link, although their message was
-    /// ready.
+    /// Priority inversions: deliveries that followed one of lower priority on the same link,
+    /// although their message was ready.
     pub(crate) inversions: Vec<Disorder>,
-    /// Deliveries without a usable message id: the event, whether the body was intact, and the queue.
+    /// Deliveries without a usable message id: the event, whether the body was intact, and the
+    /// queue.
     pub(crate) unreadable: Vec<(Place, bool, u32)>,
     pub(crate) totals: Totals,
-    /// The highest sequence number delivered, and its receipt, by link, producer, destination queue and priority.
+    /// The highest sequence number delivered, and its receipt, by link, producer, destination queue
+    /// and priority.
     highest: Map<(u32, u32, u32, u8), (u64, u32)>,
+    /// The time of the last tick of each file.
     alive: Vec<u64>,
     /// The latest incarnation of each process.
     newest: SortedMap<String, u32>,
@@ -114,7 +118,8 @@ impl Record {
 
     /// Registers a file and returns its index.
     pub(crate) fn add_file(&mut self, name: &str, header: &Header) -> usize {
-        let (name, process) = (name.to_owned(), header.process.clone());
+        let name = name.to_owned();
+        let process = header.process.clone();
         self.files.push(File {
             name,
             process,
@@ -125,12 +130,11 @@ impl Record {
         self.files.len() - 1
     }
 
-    /// Notes that the file's process has started, which closes the links of its earlier incarnations.
+    /// Notes that the file's process has started, which closes the links of its earlier
+    /// incarnations.
     pub(crate) fn begin(&mut self, file: usize, at: u64) -> Result<(), String> {
-        let (process, incarnation) = (
-            self.files[file].process.clone(),
-            self.files[file].incarnation,
-        );
+        let process = self.files[file].process.clone();
+        let incarnation = self.files[file].incarnation;
         self.files[file].begun = true;
         let Some(before) = self.newest.insert(process.clone(), incarnation) else {
             return Ok(());
@@ -140,6 +144,7 @@ impl Record {
                 "process {process} already has incarnation {before}; a later file must have a higher one, got {incarnation}"
             ));
         }
+
         for index in 0..self.files.len() {
             let other = &mut self.files[index];
             if other.begun && other.process == process && other.incarnation < incarnation {
@@ -184,6 +189,7 @@ impl Record {
                 if (ttl_ms, delay_ms) != (0, 0) {
                     self.messages.times.insert(message, (ttl_ms, delay_ms));
                 }
+
                 let sent = Sent {
                     sequence: message.sequence,
                     at,
@@ -225,6 +231,7 @@ impl Record {
                         "consumer {consumer} attaches again; link numbers must be unique"
                     ));
                 }
+
                 let queue = self.queues.index(queue, at);
                 let index = self.attach(consumer, file, queue, at, at);
                 let link = self.consumers.get_mut(index);
@@ -235,10 +242,12 @@ impl Record {
             Event::Credit { consumer, credit } => {
                 let index = self.link(consumer, file)?;
                 let link = self.consumers.get(index);
-                let (queue, before) = (link.queue, link.credit().unwrap_or(0));
+                let queue = link.queue;
+                let before = link.credit().unwrap_or(0);
                 if (before == 0) != (credit == 0) {
                     self.interrupt(queue, at);
                 }
+
                 self.consumers.get_mut(index).grant(credit, at, place);
             }
             Event::Recv {
@@ -322,27 +331,7 @@ impl Record {
                 consumer,
                 confirmed: true,
                 ..
-            } => {
-                let index = self.link(consumer, file)?;
-                let link = self.consumers.get_mut(index);
-                let Some(Detached {
-                    at: asked_at,
-                    orderly: true,
-                    answered,
-                    answered_at,
-                }) = &mut link.detached
-                else {
-                    return Err(format!(
-                        "an answer to consumer {consumer}, which has not requested a detach"
-                    ));
-                };
-                // Every delivery to the link is recorded, so none was released unread.
-                (*answered, *answered_at) = (true, at);
-                let at = *asked_at;
-                let queue = self.queues.get_mut(link.queue);
-                queue.unread.retain(|unread| unread.consumer != index);
-                queue.presettled_lost.retain(|(from, _)| *from != at);
-            }
+            } => self.confirm_detach_after_reading(consumer, file, at)?,
             Event::Detach {
                 consumer,
                 orderly,
@@ -352,28 +341,10 @@ impl Record {
                 if self.consumers.get(index).detached.is_some() {
                     return Err(format!("consumer {consumer} has been detached before"));
                 }
+
                 self.detach(index, at, orderly);
             }
-            Event::Detached { consumer } => {
-                let index = self.link(consumer, file)?;
-                let link = self.consumers.get_mut(index);
-                let Some(detached) = link.detached.as_mut().filter(|detached| detached.orderly)
-                else {
-                    return Err(format!(
-                        "an answer to consumer {consumer}, which has not requested a detach"
-                    ));
-                };
-                (detached.answered, detached.answered_at) = (true, at);
-                let queue = self.queues.get_mut(link.queue);
-                if let Some(unread) = queue
-                    .unread
-                    .iter_mut()
-                    .rev()
-                    .find(|unread| unread.consumer == index)
-                {
-                    unread.over_at = at;
-                }
-            }
+            Event::Detached { consumer } => self.confirm_detach(consumer, file, at)?,
             Event::Expired { message } => {
                 self.totals.expired += 1;
                 self.messages.found(message, at, place, None);
@@ -424,15 +395,12 @@ impl Record {
                 reasons,
             } => {
                 let reasons = reasons.split_whitespace().map(str::to_owned).collect();
-                if self
-                    .policy
-                    .replace(Policy {
-                        delivery_limit,
-                        client_limit,
-                        reasons,
-                    })
-                    .is_some()
-                {
+                let policy = Policy {
+                    delivery_limit,
+                    client_limit,
+                    reasons,
+                };
+                if self.policy.replace(policy).is_some() {
                     return Err("a run must have at most one `policy` event".to_owned());
                 }
             }
@@ -457,14 +425,7 @@ impl Record {
                 let queue = self.queues.index(queue, at);
                 self.subscriptions.receive(message, queue);
             }
-            Event::Damaged { message } if self.subscriptions.excuse(message) => {}
-            Event::Damaged { message } => {
-                let sent = self.messages.sent_mut(message);
-                let sent = sent.ok_or_else(|| {
-                    format!("message {message} is damaged, which has not been sent")
-                })?;
-                sent.damaged_at.get_or_insert(at);
-            }
+            Event::Damaged { message } => self.mark_damaged(message, at)?,
             Event::Survey { start: true } => self.surveys.push(Survey {
                 at,
                 place,
@@ -482,7 +443,9 @@ impl Record {
                         "message {message} is found while there is no survey"
                     ));
                 }
-                let (survey, queue) = (self.surveys.len() as u32 - 1, self.queues.index(queue, at));
+
+                let survey = self.surveys.len() as u32 - 1;
+                let queue = self.queues.index(queue, at);
                 self.found.push(Found {
                     message,
                     survey,
@@ -562,6 +525,7 @@ impl Record {
                 {
                     return Err(format!("browser {consumer} has not attached in this file"));
                 }
+
                 self.browsed.push(Browsed {
                     message,
                     consumer,
@@ -578,7 +542,8 @@ impl Record {
             } => {
                 self.gauges += 1;
                 if value > most {
-                    let (kind, target) = (kind.to_owned(), target.to_owned());
+                    let kind = kind.to_owned();
+                    let target = target.to_owned();
                     self.excesses.push(Excess {
                         place,
                         kind,
@@ -622,7 +587,8 @@ impl Record {
         Ok(())
     }
 
-    /// Completes the record after all files are read. A delivery gap that lasts to the end of the history counts too.
+    /// Completes the record after all files are read. A delivery gap that lasts to the end of the
+    /// history counts too.
     pub(crate) fn finish(&mut self) {
         let last = self.alive.iter().copied().max().unwrap_or(0);
         self.interrupt_all(Brokers::ALL, last);
@@ -634,10 +600,12 @@ impl Record {
             .sort_by_key(|found| (found.message, found.survey, found.place));
     }
 
-    /// A graceful shutdown releases, unflagged, the messages that were assigned to a link but not yet sent. A client
-    /// may have lost its link before the broker noticed. A requested shutdown is recorded before it begins.
+    /// A graceful shutdown releases, unflagged, the messages that were assigned to a link but not
+    /// yet sent. A client may have lost its link before the broker noticed. A requested shutdown is
+    /// recorded before it begins.
     fn note_orderly_stop(&mut self, broker: u32, at: u64, is_requested: bool) {
-        let (last_end, unaware_ns) = (self.brokers.last_end(broker), self.options.unaware_ns);
+        let last_end = self.brokers.last_end(broker);
+        let unaware_ns = self.options.unaware_ns;
         for (index, link) in self.consumers.all.iter().enumerate() {
             let queue = self.queues.get_mut(link.queue);
             let may_exist = link
@@ -662,6 +630,20 @@ impl Record {
                 });
             }
         }
+    }
+
+    fn mark_damaged(&mut self, message: MessageId, at: u64) -> Result<(), String> {
+        let was_published = self.subscriptions.excuse(message);
+        if was_published {
+            return Ok(());
+        }
+        let Some(sent) = self.messages.sent_mut(message) else {
+            return Err(format!(
+                "message {message} is damaged, which has not been sent"
+            ));
+        };
+        sent.damaged_at.get_or_insert(at);
+        Ok(())
     }
 
     fn changed(&mut self, broker: u32, change: BrokerChange, at: u64) {
@@ -695,7 +677,9 @@ impl Record {
         if answer == Answer::Refused {
             self.queues.get_mut(sent.queue).refuses = true;
         }
-        (sent.answer, sent.answer_at, sent.answer_place) = (answer, at, place);
+        sent.answer = answer;
+        sent.answer_at = at;
+        sent.answer_place = place;
         match answer {
             // The reply to a transactional send does not mean that the message is stored.
             Answer::Confirmed if sent.in_tx() => {}
@@ -745,7 +729,9 @@ impl Record {
         });
         let queue = self.queues.get_mut(queue);
         queue.attached.retain(|other| *other != index);
-        // If the broker died, the link ended with it. Otherwise the broker may notice the end only later.
+
+        // If the broker died, the link ended with it. Otherwise the broker may notice the end only
+        // later.
         let died = queue.spread.is_none()
             && self.brokers.ended_between(
                 queue.broker,
@@ -770,6 +756,60 @@ impl Record {
         }
     }
 
+    /// Records the reply to a detach, from a client that has read every delivery before it.
+    fn confirm_detach_after_reading(
+        &mut self,
+        consumer: u32,
+        file: usize,
+        at: u64,
+    ) -> Result<(), String> {
+        let index = self.link(consumer, file)?;
+        let link = self.consumers.get_mut(index);
+        let Some(Detached {
+            at: asked_at,
+            orderly: true,
+            answered,
+            answered_at,
+        }) = &mut link.detached
+        else {
+            return Err(format!(
+                "an answer to consumer {consumer}, which has not requested a detach"
+            ));
+        };
+
+        // Every delivery to the link is recorded, so none was released unread.
+        *answered = true;
+        *answered_at = at;
+        let at = *asked_at;
+        let queue = self.queues.get_mut(link.queue);
+        queue.unread.retain(|unread| unread.consumer != index);
+        queue.presettled_lost.retain(|(from, _)| *from != at);
+        Ok(())
+    }
+
+    /// Records the reply to a detach. By then the broker has released the unread deliveries.
+    fn confirm_detach(&mut self, consumer: u32, file: usize, at: u64) -> Result<(), String> {
+        let index = self.link(consumer, file)?;
+        let link = self.consumers.get_mut(index);
+        let Some(detached) = link.detached.as_mut().filter(|detached| detached.orderly) else {
+            return Err(format!(
+                "an answer to consumer {consumer}, which has not requested a detach"
+            ));
+        };
+        detached.answered = true;
+        detached.answered_at = at;
+        let queue = self.queues.get_mut(link.queue);
+        if let Some(unread) = queue
+            .unread
+            .iter_mut()
+            .rev()
+            .find(|unread| unread.consumer == index)
+        {
+            unread.over_at = at;
+        }
+        Ok(())
+    }
+
     fn receive(&mut self, message: MessageId, mut receipt: Receipt) {
         self.totals.received += 1;
         self.interrupt(receipt.queue, receipt.at);
@@ -777,21 +817,31 @@ impl Record {
         receipt.from = link.receive();
         if link.presettled {
             receipt.end = End::Acknowledged;
-            (receipt.end_at, receipt.end_place) = (receipt.at, receipt.place);
+            receipt.end_at = receipt.at;
+            receipt.end_place = receipt.place;
         }
         if message == MessageId::NONE {
             self.unreadable
                 .push((receipt.place, receipt.crc_ok, receipt.queue));
             return;
         }
+
         let index = self.messages.receive(message, receipt);
+        self.note_arrival_order(message, &receipt, index);
+    }
+
+    /// Notes a delivery that follows a later message, or one of lower priority, on its link.
+    fn note_arrival_order(&mut self, message: MessageId, receipt: &Receipt, index: u32) {
         let Some(sent) = self.messages.sent_mut(message) else {
             return;
         };
         if sent.in_tx() || sent.delayed {
             return;
         }
-        let (priority, answer, answer_at) = (sent.priority.min(9), sent.answer, sent.answer_at);
+
+        let priority = sent.priority.min(9);
+        let answer = sent.answer;
+        let answer_at = sent.answer_at;
         let link = self.consumers.get_mut(receipt.consumer);
         if sent.persistent && answer == Answer::Confirmed && receipt.is_unflagged() {
             let ready_at = answer_at.saturating_add(self.options.slack_ns);
@@ -834,6 +884,7 @@ impl Record {
         if message == MessageId::NONE {
             return Ok(None);
         }
+
         let index = self.consumers.find(consumer);
         let receipt = index.and_then(|index| {
             self.messages
@@ -844,7 +895,9 @@ impl Record {
                 "consumer {consumer} settles message {message}, which it does not hold"
             ));
         };
-        (receipt.end, receipt.end_at, receipt.end_place) = (end, at, place);
+        receipt.end = end;
+        receipt.end_at = at;
+        receipt.end_place = place;
         Ok(Some(receipt))
     }
 
@@ -874,6 +927,7 @@ impl Record {
         if message == MessageId::NONE {
             return Ok(());
         }
+
         let index = self.consumers.find(consumer);
         let acknowledged = |receipt: &Receipt| {
             matches!(receipt.end, End::Acknowledged | End::AcknowledgedInTx)
@@ -885,7 +939,8 @@ impl Record {
                 "an answer to consumer {consumer}, which has not acknowledged message {message}"
             ));
         };
-        (receipt.confirm_at, receipt.confirm_place) = (at, place);
+        receipt.confirm_at = at;
+        receipt.confirm_place = place;
         self.totals.acknowledged_confirmed += u64::from(receipt.tx == NONE);
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! I15: a durable subscription gets every confirmed message that was published after the broker acknowledged it.
+//! I15: a durable subscription gets every confirmed message that was published after the broker
+//! acknowledged it.
 
 use super::record::Record;
 use super::transactions::Moment;
@@ -70,18 +71,19 @@ impl Subscriptions {
             is_damaged: false,
             topic: self.topic(topic),
         };
-        self.publications
-            .insert(message, publication)
-            .map_or(Ok(()), |_| {
-                Err(format!("message {message} is published twice"))
-            })
+        if self.publications.insert(message, publication).is_some() {
+            return Err(format!("message {message} is published twice"));
+        }
+        Ok(())
     }
 
     pub(crate) fn confirm(&mut self, message: MessageId, confirmed: Moment) -> Result<(), String> {
-        let publication = self.publications.get_mut(&message);
-        publication
-            .ok_or_else(|| format!("confirm for message {message}, which was not published"))?
-            .confirmed = Some(confirmed);
+        let Some(publication) = self.publications.get_mut(&message) else {
+            return Err(format!(
+                "confirm for message {message}, which was not published"
+            ));
+        };
+        publication.confirmed = Some(confirmed);
         Ok(())
     }
 
@@ -91,10 +93,11 @@ impl Subscriptions {
 
     /// Notes that the harness has damaged a message. Returns whether that was published to a topic.
     pub(crate) fn excuse(&mut self, message: MessageId) -> bool {
-        self.publications
-            .get_mut(&message)
-            .map(|publication| publication.is_damaged = true)
-            .is_some()
+        let Some(publication) = self.publications.get_mut(&message) else {
+            return false;
+        };
+        publication.is_damaged = true;
+        true
     }
 }
 
@@ -105,27 +108,36 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
         copies,
         ..
     } = &record.subscriptions;
-    let precedes =
-        |(at, place): Moment, (later_at, later): Moment| match place.file() == later.file() {
-            true => place < later,
-            false => at.saturating_add(record.options.slack_ns) < later_at,
-        };
+    let precedes = |(at, place): Moment, (later_at, later): Moment| {
+        if place.file() == later.file() {
+            place < later
+        } else {
+            at.saturating_add(record.options.slack_ns) < later_at
+        }
+    };
     for (&message, publication) in publications {
-        let Some(confirmed) = publication.confirmed.filter(|_| !publication.is_damaged) else {
+        let Some(confirmed) = publication.confirmed else {
             continue;
         };
+        if publication.is_damaged {
+            continue;
+        }
+
         for (&queue, subscription) in &topics[publication.topic] {
             let is_owed = publication.priority >= subscription.least_priority
                 && precedes(subscription.acknowledged, publication.sent);
-            let drained = record.queues.get(queue).drained.last();
-            let Some(drained) = drained.filter(|drained| is_owed && precedes(confirmed, **drained))
-            else {
+            let Some(drained) = record.queues.get(queue).drained.last() else {
                 continue;
             };
+            if !is_owed || !precedes(confirmed, *drained) {
+                continue;
+            }
+
             report.count_checked(Invariant::Subscription, 1);
             if copies.contains(&(message, queue)) {
                 continue;
             }
+
             let events = [
                 ("subscribed", subscription.acknowledged.1),
                 ("published", publication.sent.1),

@@ -1,8 +1,9 @@
-//! Tracks local transactions and XA branches: each request with its sender, time and reply. From these it derives when
-//! a transaction can have committed, whether it did, and since when it is in doubt.
+//! Tracks local transactions and XA branches: each request with its sender, time and reply. From
+//! these it derives when a transaction can have committed, whether it did, and since when it is in
+//! doubt.
 //!
-//! This module reports no violations. `atomic` checks a transaction's work, and `prepared` checks `recover` and the XA
-//! replies.
+//! This module reports no violations. `atomic` checks a transaction's work, and `prepared` checks
+//! `recover` and the XA replies.
 
 use super::brokers::Brokers;
 use super::messages::{Answer, End, Messages, NONE, Place};
@@ -105,8 +106,8 @@ impl Request {
     }
 }
 
-/// Returns whether a commit or rollback with this reply may have taken effect. For a mixed outcome, that refers to the
-/// remaining parts.
+/// Returns whether a commit or rollback with this reply may have taken effect. For a mixed outcome,
+/// that refers to the remaining parts.
 fn may_have_acted(code: i32) -> bool {
     let was_decided = matches!(
         code,
@@ -128,7 +129,8 @@ pub(crate) enum Outcome {
     NotCommitted,
     /// Either outcome is possible.
     Unknown,
-    /// An operator caused a mixed outcome, or clients were told both outcomes. Nothing can be concluded from it.
+    /// An operator caused a mixed outcome, or clients were told both outcomes. Nothing can be
+    /// concluded from it.
     Mixed,
 }
 
@@ -205,7 +207,8 @@ impl Transaction {
             && self.undecided(at, slack)
     }
 
-    /// Returns whether the branch was prepared at some time and was certainly not decided before `at`.
+    /// Returns whether the branch was prepared at some time and was certainly not decided before
+    /// `at`.
     pub(crate) fn undecided(&self, at: u64, slack: u64) -> bool {
         self.prepared.is_some() && at.saturating_add(slack) < self.decided_from()
     }
@@ -222,61 +225,76 @@ impl Transaction {
         last.or(self.commit_from.map(|(at, _)| at)).unwrap_or(0)
     }
 
-    /// Derives a branch's state from its requests and replies. A local transaction's state is already set.
+    /// Returns whether an event certainly happened after the commit was requested.
+    fn is_after_commit(&self, at: u64, place: Place, slack: u64) -> bool {
+        let Some((commit_at, commit_place)) = self.commit_from else {
+            return false;
+        };
+        if place.file() == commit_place.file() {
+            place > commit_place
+        } else {
+            at > commit_at.saturating_add(slack)
+        }
+    }
+
+    /// Derives a branch's state from its requests and replies. A local transaction's state is
+    /// already set.
     fn conclude(&mut self) {
-        for asked in &self.asked {
-            let first = |slot: &mut Option<Moment>, moment: Moment| {
-                if slot.is_none_or(|(at, _)| moment.0 < at) {
-                    *slot = Some(moment);
-                }
-            };
-            if asked.may_commit() {
-                first(&mut self.commit_from, (asked.at, asked.place));
+        for request in &self.asked {
+            if request.may_commit() {
+                keep_earliest(&mut self.commit_from, (request.at, request.place));
             }
-            if asked.may_roll_back() {
-                self.rollback_from = Some(self.rollback_from.unwrap_or(u64::MAX).min(asked.at));
+            if request.may_roll_back() {
+                self.rollback_from = Some(self.rollback_from.unwrap_or(u64::MAX).min(request.at));
             }
-            let Some((at, place, code)) = asked.answer else {
+
+            let Some((at, place, code)) = request.answer else {
                 continue;
             };
+
             let moment = (at, place);
-            match (asked.kind, code) {
-                (RequestKind::Prepare, code::OK) => first(&mut self.prepared, moment),
+            match (request.kind, code) {
+                (RequestKind::Prepare, code::OK) => keep_earliest(&mut self.prepared, moment),
                 (RequestKind::Prepare, code::READ_ONLY)
                 | (RequestKind::Commit, code::OK)
                 | (RequestKind::Commit | RequestKind::Rollback, code::HEURISTIC_COMMITTED) => {
-                    first(&mut self.committed, moment)
+                    keep_earliest(&mut self.committed, moment)
                 }
                 (RequestKind::Rollback, code::OK)
                 | (RequestKind::Commit | RequestKind::Rollback, code::HEURISTIC_ROLLED_BACK) => {
-                    first(&mut self.rolled_back, moment);
+                    keep_earliest(&mut self.rolled_back, moment);
                 }
                 (RequestKind::Prepare | RequestKind::Commit | RequestKind::Rollback, code)
                     if code::rolled_back(code) =>
                 {
-                    first(&mut self.rolled_back, moment);
+                    keep_earliest(&mut self.rolled_back, moment);
                 }
                 (RequestKind::Commit | RequestKind::Rollback, code::MIXED | code::HAZARD) => {
                     self.mixed = true
                 }
                 (RequestKind::Decide { commit }, code::OK) => {
-                    first(
-                        if commit {
-                            &mut self.committed
-                        } else {
-                            &mut self.rolled_back
-                        },
-                        moment,
-                    );
+                    let outcome = if commit {
+                        &mut self.committed
+                    } else {
+                        &mut self.rolled_back
+                    };
+                    keep_earliest(outcome, moment);
                     self.decided = Some(self.decided.unwrap_or(u64::MAX).min(at));
                 }
                 _ => {}
             }
         }
+
         // The commit was reported without a recorded request, so it can have happened at any time.
         if self.commit_from.is_none() && self.committed.is_some() {
             self.commit_from = Some((0, Place::default()));
         }
+    }
+}
+
+fn keep_earliest(slot: &mut Option<Moment>, moment: Moment) {
+    if slot.is_none_or(|(at, _)| moment.0 < at) {
+        *slot = Some(moment);
     }
 }
 
@@ -306,8 +324,8 @@ impl Transactions {
         self.all.get(index as usize)
     }
 
-    /// Returns the index of the transaction with this number, and adds the transaction if it is new. Another process's
-    /// work in it may be read before its `tx_begin`.
+    /// Returns the index of the transaction with this number, and adds the transaction if it is
+    /// new. Another process's work in it may be read before its `tx_begin`.
     pub(crate) fn index(&mut self, id: u64) -> u32 {
         *self.by_id.entry(id).or_insert_with(|| {
             self.all.push(Transaction::new(Some(id), None));
@@ -344,6 +362,7 @@ impl Transactions {
                 Some(other) if self.all[*other as usize].id.is_some() => {
                     return Err(format!("branch {xid} begins again; xids must be unique"));
                 }
+
                 // Take over the verbs of other processes that were read before this event.
                 Some(other) => {
                     self.all[index as usize].asked =
@@ -351,15 +370,18 @@ impl Transactions {
                 }
                 None => {}
             }
+
             self.by_xid.insert(xid.into(), index);
         }
+
         let transaction = &mut self.all[index as usize];
         if transaction.begun.is_some() {
             return Err(format!(
                 "transaction {id} begins again; transaction numbers must be unique"
             ));
         }
-        (transaction.begun, transaction.broker) = (Some(moment), broker);
+        transaction.begun = Some(moment);
+        transaction.broker = broker;
         transaction.xid = xid.map(Into::into);
         Ok(())
     }
@@ -380,8 +402,8 @@ impl Transactions {
         }
     }
 
-    /// Records a local transaction's reported outcome: committed (`Some(true)`), rolled back (`Some(false)`) or unknown
-    /// (`None`).
+    /// Records a local transaction's reported outcome: committed (`Some(true)`), rolled back
+    /// (`Some(false)`) or unknown (`None`).
     pub(crate) fn answered(
         &mut self,
         id: u64,
@@ -400,7 +422,9 @@ impl Transactions {
                 "an answer to the commit of transaction {id}, which was not asked for"
             ));
         }
-        // A client that is killed after recording an outcome may ask again. The first answer counts.
+
+        // A client that is killed after recording an outcome may ask again. The first answer
+        // counts.
         match (committed, transaction.committed, transaction.rolled_back) {
             (Some(true), first, None) => transaction.committed = first.or(Some(moment)),
             (Some(false), None, first) => transaction.rolled_back = first.or(Some(moment)),
@@ -414,7 +438,8 @@ impl Transactions {
         Ok(())
     }
 
-    /// Records a request for a branch or, with `code`, its reply in the same file. Fails on a reply without a request.
+    /// Records a request for a branch or, with `code`, its reply in the same file. Fails on a reply
+    /// without a request.
     pub(crate) fn xa(
         &mut self,
         xid: &str,
@@ -433,6 +458,7 @@ impl Transactions {
             });
             return Ok(());
         };
+
         let mut open = branch
             .asked
             .iter_mut()
@@ -448,7 +474,8 @@ impl Transactions {
         Ok(())
     }
 
-    /// Records a `recover` request or, with `xids`, its reply in the same file. Fails on a reply without a request.
+    /// Records a `recover` request or, with `xids`, its reply in the same file. Fails on a reply
+    /// without a request.
     pub(crate) fn list(
         &mut self,
         xids: Option<&str>,
@@ -467,6 +494,7 @@ impl Transactions {
         else {
             return Err("a list of branches that was not asked for".to_owned());
         };
+
         let xids = xids
             .split(' ')
             .filter(|xid| !xid.is_empty())
@@ -482,7 +510,8 @@ impl Transactions {
         Ok(())
     }
 
-    /// After all files are read, derives each transaction's outcome and applies it to its sends and deliveries.
+    /// After all files are read, derives each transaction's outcome and applies it to its sends and
+    /// deliveries.
     pub(crate) fn finish(&mut self, messages: &mut Messages, totals: &mut Totals, slack: u64) {
         if self.all.is_empty() {
             return;
@@ -494,29 +523,33 @@ impl Transactions {
             totals.transactions_unknown +=
                 u64::from(matches!(outcome, Outcome::Unknown | Outcome::Mixed));
         }
-        let late = |transaction: &Transaction, at: u64, place: Place| {
-            transaction.commit_from.is_some_and(|(commit_at, commit)| {
-                match place.file() == commit.file() {
-                    true => place > commit,
-                    false => at > commit_at.saturating_add(slack),
-                }
-            })
-        };
+        self.apply_to_sends(messages, totals, slack);
+        self.apply_to_returns(messages, slack);
+        self.apply_to_acknowledgements(messages, totals, slack);
+    }
+
+    fn apply_to_sends(&self, messages: &mut Messages, totals: &mut Totals, slack: u64) {
         for sent in messages
             .producers
             .iter_mut()
             .flat_map(|producer| &mut producer.sent)
         {
-            let Some(transaction) = self.get(sent.tx).filter(|_| sent.answer != Answer::Refused)
-            else {
+            let Some(transaction) = self.get(sent.tx) else {
                 continue;
             };
+            if sent.answer == Answer::Refused {
+                continue;
+            }
+
             let outcome = match transaction.outcome() {
                 Outcome::Mixed => Outcome::Unknown,
                 // Work that follows the commit request is not part of the transaction.
-                _ if late(transaction, sent.at, sent.place) => Outcome::NotCommitted,
+                _ if transaction.is_after_commit(sent.at, sent.place, slack) => {
+                    Outcome::NotCommitted
+                }
                 outcome => outcome,
             };
+
             // The reply to the send itself only meant that the transaction accepted the message.
             let (answer, (at, place)) = match outcome {
                 Outcome::Committed => {
@@ -528,10 +561,15 @@ impl Transactions {
                 ),
                 Outcome::Unknown | Outcome::Mixed => (Answer::Unknown, Moment::default()),
             };
-            (sent.answer, sent.answer_at, sent.answer_place) = (answer, at, place);
+            sent.answer = answer;
+            sent.answer_at = at;
+            sent.answer_place = place;
             totals.confirmed += u64::from(answer == Answer::Confirmed);
             totals.rolled_back += u64::from(answer == Answer::RolledBack);
         }
+    }
+
+    fn apply_to_returns(&self, messages: &mut Messages, slack: u64) {
         for receipt in messages
             .receipts
             .iter_mut()
@@ -540,7 +578,8 @@ impl Transactions {
             let Some(transaction) = self.get(receipt.returned_in) else {
                 continue;
             };
-            let late = late(transaction, receipt.end_at, receipt.end_place);
+
+            let late = transaction.is_after_commit(receipt.end_at, receipt.end_place, slack);
             let outcome = if late {
                 Outcome::NotCommitted
             } else {
@@ -550,26 +589,30 @@ impl Transactions {
             receipt.end = match (outcome, receipt.end) {
                 // A rollback returns the delivery as failed, whatever its intended outcome.
                 (Outcome::NotCommitted, _) => End::Failed,
-                // The release took effect at an unknown time, so I9 cannot tell since when the message is ready.
+                // The release took effect at an unknown time, so I9 cannot tell since when the
+                // message is ready.
                 (_, End::GivenBack) => End::Declined,
                 (_, end) => end,
             };
         }
+    }
+
+    fn apply_to_acknowledgements(&self, messages: &mut Messages, totals: &mut Totals, slack: u64) {
         for receipt in messages
             .receipts
             .iter_mut()
             .filter(|receipt| receipt.tx != NONE)
         {
-            let Some(transaction) = self
-                .get(receipt.tx)
-                .filter(|_| receipt.end == End::AcknowledgedInTx)
-            else {
+            let Some(transaction) = self.get(receipt.tx) else {
                 continue;
             };
+            if receipt.end != End::AcknowledgedInTx {
+                continue;
+            }
             (receipt.confirm_at, receipt.confirm_place) = Moment::default();
             match transaction.outcome() {
                 Outcome::Unknown | Outcome::Mixed => {}
-                _ if late(transaction, receipt.end_at, receipt.end_place) => {
+                _ if transaction.is_after_commit(receipt.end_at, receipt.end_place, slack) => {
                     receipt.end = End::RolledBack
                 }
                 Outcome::NotCommitted => receipt.end = End::RolledBack,

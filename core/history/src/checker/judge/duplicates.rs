@@ -28,13 +28,15 @@ impl Judge<'_, '_> {
         if receipts.len() < 2 {
             return;
         }
+
         for first in receipts.iter().filter(confirmed) {
             let again = receipts.iter().find(|again| {
-                let both = again.is_confirmed()
+                let both_confirmed = again.is_confirmed()
                     && again.end == End::Acknowledged
                     && again.place > first.place;
                 again.place != first.place
-                    && (both || (first.confirm_at <= again.at && self.sent_after(first, again)))
+                    && (both_confirmed
+                        || (first.confirm_at <= again.at && self.sent_after(first, again)))
             });
             if let Some(again) = again {
                 self.after_acknowledgement(first, again.place, "it was received again", report);
@@ -67,21 +69,25 @@ impl Judge<'_, '_> {
         );
     }
 
-    /// Returns whether the broker must have sent `later` after `first`, unless it violated another invariant.
+    /// Returns whether the broker must have sent `later` after `first`, unless it violated another
+    /// invariant.
     pub(super) fn sent_after(&self, first: &Receipt, later: &Receipt) -> bool {
         if self.certainly_after(first, later) || later.count > first.count {
             return true;
         }
-        // With equal counts, `later` can have been sent first only in two cases. Its consumer released it in between,
-        // which it does only after recording it, unless it was in flight when the link closed. Or the broker died in
-        // between, so that both counts may derive from the state on disk.
+
+        // With equal counts, `later` can have been sent first only in two cases. Its consumer
+        // released it in between, which it does only after recording it, unless it was in flight
+        // when the link closed. Or the broker died in between, so that both counts may derive from
+        // the state on disk.
         let closed = self.record.consumers.get(later.consumer).detached;
         let unread =
             closed.is_some_and(|closed| closed.orderly && closed.at <= first.at + self.slack());
         let broker = self.record.queues.get(first.queue).broker;
         let died = self.record.ended_between(broker, later.from, first.at);
-        // A lost link need not raise a count that is above 0, and its client may read its last deliveries much later.
-        // The client may even ask for a detach before it notices the loss.
+
+        // A lost link need not raise a count that is above 0, and its client may read its last
+        // deliveries much later. The client may even ask for a detach before it notices the loss.
         let was_lost = later.count > 0 && closed.is_some_and(|closed| !closed.answered);
         later.count == first.count
             && first.at + self.slack() < later.at
@@ -98,8 +104,8 @@ impl Judge<'_, '_> {
         first.at + self.slack() <= later.from
     }
 
-    /// Checks I4: two unflagged deliveries are a violation unless one was released before the other. Returns whether it
-    /// reported one.
+    /// Checks I4: two unflagged deliveries are a violation unless one was released before the
+    /// other. Returns whether it reported one.
     fn check_unflagged_duplicates(&self, report: &mut Report) -> bool {
         let mut before: Option<&Receipt> = None;
         for receipt in self
@@ -144,7 +150,8 @@ impl Judge<'_, '_> {
         }
     }
 
-    /// Checks I10: a delivery that was certainly sent later must not have a lower count or lose the redelivered flag.
+    /// Checks I10: a delivery that was certainly sent later must not have a lower count or lose the
+    /// redelivered flag.
     fn check_counts(&self, report: &mut Report) {
         let receipts = self.case.receipts;
         for (index, later) in receipts.iter().enumerate() {
@@ -155,15 +162,15 @@ impl Judge<'_, '_> {
                 let lower = later.count < first.count || (first.redelivered && !later.redelivered);
                 if lower && self.certainly_after(first, later) {
                     let events = [("received", first.place), ("received again", later.place)];
-                    let flag = |one: &Receipt| {
-                        if one.redelivered {
+                    let flag = |receipt: &Receipt| {
+                        if receipt.redelivered {
                             "redelivered"
                         } else {
                             "not redelivered"
                         }
                     };
-                    let [before, after] =
-                        [first, later].map(|one| format!("{} ({})", one.count, flag(one)));
+                    let [before, after] = [first, later]
+                        .map(|receipt| format!("{} ({})", receipt.count, flag(receipt)));
                     let what = format!("its delivery count was {before} and later {after}");
                     self.add(report, Invariant::Counts, &events, &what);
                     return;

@@ -9,8 +9,8 @@ use crate::report::{Invariant, Report};
 
 /// Whether a message that nobody acknowledged is provably gone.
 enum Absence {
-    /// Every queue that could hold it was seen empty. `empty_at` is the earliest such observation, and `drained` the
-    /// latest.
+    /// Every queue that could hold it was seen empty. `empty_at` is the earliest such observation,
+    /// and `drained` the latest.
     Gone { empty_at: u64, drained: Place },
     /// The message may have been dropped legitimately.
     Excused,
@@ -21,12 +21,13 @@ enum Absence {
 }
 
 impl Judge<'_, '_> {
-    /// Checks I1. A message is lost if it was stored, its queue was later seen empty, and it was not acknowledged,
-    /// dead-lettered or expired. It counts as stored if it was confirmed, or if it is persistent and was delivered,
-    /// because such a message becomes visible only once it is durable.
+    /// Checks I1. A message is lost if it was stored, its queue was later seen empty, and it was
+    /// not acknowledged, dead-lettered or expired. It counts as stored if it was confirmed, or if
+    /// it is persistent and was delivered, because such a message becomes visible only once it is
+    /// durable.
     ///
     /// Returns true if the message is or may be lost.
-    pub(super) fn lost(
+    pub(super) fn check_loss(
         &self,
         claims: &mut Claims,
         atomic: &mut Atomic,
@@ -47,11 +48,13 @@ impl Judge<'_, '_> {
         if sent.damaged_at.is_some() {
             return true;
         }
+
         let acknowledged = |receipt: &Receipt| receipt.end == End::Acknowledged;
         if *misrouted || !fates.is_empty() || receipts.iter().any(acknowledged) {
             report.count_checked(Invariant::Lost, u64::from(sent.persistent));
             return false;
         }
+
         let (empty_at, drained) = match self.absence(safe_at) {
             Absence::Gone { empty_at, drained } => (empty_at, drained),
             Absence::Excused => return false,
@@ -71,22 +74,21 @@ impl Judge<'_, '_> {
         let ended = receipts
             .last()
             .map_or(Place::default(), |receipt| receipt.end_place);
+        let answer = if sent.answer == Answer::Confirmed {
+            "confirmed"
+        } else {
+            "unanswered"
+        };
         let events = [
             ("sent", sent.place),
-            (
-                if sent.answer == Answer::Confirmed {
-                    "confirmed"
-                } else {
-                    "unanswered"
-                },
-                sent.answer_place,
-            ),
+            (answer, sent.answer_place),
             ("last received", last),
             ("given back", ended),
             ("seen empty", drained),
         ];
-        // A transaction with an unknown outcome acknowledged the message. Since the message is gone, that transaction
-        // committed.
+
+        // A transaction with an unknown outcome acknowledged the message. Since the message is
+        // gone, that transaction committed.
         let mut in_doubt = receipts
             .iter()
             .filter(|receipt| receipt.end == End::AcknowledgedInTx);
@@ -98,8 +100,8 @@ impl Judge<'_, '_> {
             return false;
         }
         if !self.case.removers.is_empty() {
-            // Whether the operators removed enough messages to include this one is checked once all missing messages
-            // are known.
+            // Whether the operators removed enough messages to include this one is checked once all
+            // missing messages are known.
             claims.miss(self.case, &events);
             return true;
         }
@@ -127,6 +129,7 @@ impl Judge<'_, '_> {
             atomic.pending(sent.tx, Invariant::Lost, self.case, &events, what);
             return true;
         }
+
         let what = if sent.answer != Answer::Confirmed {
             "received, never acknowledged and never redelivered, but its queue is empty"
         } else if receipts.is_empty() {
@@ -138,10 +141,12 @@ impl Judge<'_, '_> {
         true
     }
 
-    /// Determines whether the message is provably gone, given that it was stored at `safe_at` and never acknowledged.
+    /// Determines whether the message is provably gone, given that it was stored at `safe_at` and
+    /// never acknowledged.
     fn absence(&self, safe_at: u64) -> Absence {
         let Case { sent, receipts, .. } = self.case;
         let queue = self.record.queues.get(sent.queue);
+
         // Every queue that could hold the message must have been seen empty.
         let seen_empty = |reached: &Reached| {
             let since = if reached.queue == sent.queue {
@@ -161,6 +166,7 @@ impl Judge<'_, '_> {
         let Some(empty) = empty else {
             return Absence::NotLooked;
         };
+
         let empty_at = empty.iter().map(|(at, _)| *at).min();
         let (Some(empty_at), Some((drained_at, drained))) = (empty_at, empty.into_iter().max())
         else {
@@ -169,6 +175,7 @@ impl Judge<'_, '_> {
         if !sent.persistent && self.record.ended_between(queue.broker, sent.at, u64::MAX) {
             return Absence::Excused;
         }
+
         let presettled = |reached: &Reached| {
             self.record
                 .queues
@@ -178,6 +185,7 @@ impl Judge<'_, '_> {
         if self.case.reach.iter().any(presettled) {
             return Absence::Excused;
         }
+
         // The message may be in an expiry or dead-letter queue that was not seen empty.
         let options = &self.record.options;
         let elsewhere = (sent.ttl && !self.record.was_drained(&options.expiry_queues, drained_at))
@@ -192,9 +200,9 @@ impl Judge<'_, '_> {
         }
     }
 
-    /// Collects evidence for I6: if a message from a transaction with an unknown outcome is provably gone, the
-    /// transaction did not commit.
-    pub(super) fn unseen(&self, atomic: &mut Atomic) {
+    /// Collects evidence for I6: if a message from a transaction with an unknown outcome is
+    /// provably gone, the transaction did not commit.
+    pub(super) fn note_missing_send(&self, atomic: &mut Atomic) {
         let Case {
             sent,
             receipts,
@@ -206,11 +214,12 @@ impl Judge<'_, '_> {
             return;
         };
         atomic.worked(sent.tx);
-        let nobody =
+        let left_no_trace =
             receipts.is_empty() && fates.is_empty() && !misrouted && self.case.removers.is_empty();
-        if sent.answer != Answer::Unknown || sent.damaged_at.is_some() || !nobody {
+        if sent.answer != Answer::Unknown || sent.damaged_at.is_some() || !left_no_trace {
             return;
         }
+
         let since = transaction.commit_from.map_or(0, |(at, _)| at);
         if let Absence::Gone { empty_at, drained } = self.absence(since) {
             atomic.missing(

@@ -4,9 +4,21 @@ use super::{Case, Judge};
 use crate::checker::messages::{Answer, End, Place, Receipt};
 use crate::report::{Invariant, Report};
 
+/// The start of a period in which a message waits in its queue.
+#[derive(Clone, Copy)]
+struct Ready {
+    /// The time since which the message is certainly ready.
+    since: u64,
+    /// The earliest time at which an operator can have removed the message. That is before `since`
+    /// for two reasons. A link can end before its consumer notices, so a released message may have
+    /// been removable ever since it was sent to that link. And a producer does not know when its
+    /// message entered the queue, and may learn of a commit much later.
+    removable_from: u64,
+}
+
 impl Judge<'_, '_> {
     /// Checks I9: the message must not have been ready throughout one of its queue's delivery gaps.
-    pub(super) fn stuck(&self, used: &mut [bool], report: &mut Report) {
+    pub(super) fn check_stuck(&self, used: &mut [bool], report: &mut Report) {
         let Case {
             sent,
             receipts,
@@ -15,24 +27,26 @@ impl Judge<'_, '_> {
             ..
         } = self.case;
         let queue = self.record.queues.get(sent.queue);
+
         // Consider a moved message only while it was in its original queue.
-        let receipts = &receipts[..receipts
+        let first_elsewhere = receipts
             .iter()
-            .position(|one| one.queue != sent.queue)
-            .unwrap_or(receipts.len())];
+            .position(|receipt| receipt.queue != sent.queue);
+        let receipts = &receipts[..first_elsewhere.unwrap_or(receipts.len())];
         if queue.gaps.is_empty() || sent.answer != Answer::Confirmed || sent.ttl || sent.delayed {
             return;
         }
         if *misrouted || !fates.is_empty() || !queue.presettled_lost.is_empty() {
             return;
         }
-        // The time since which the message is certainly ready, and the earliest time at which an operator can have
-        // removed it. These differ for two reasons. A link can end before its consumer notices, so a released message
-        // may have been removable ever since it was sent to that link. And a producer does not know when its message
-        // entered the queue, and may learn of a commit much later.
-        let mut ready = Some((sent.answer_at, sent.at));
-        // An acknowledged message may be gone even if a later receipt exists, because that receipt may have been read
-        // late from a link whose broker had already died.
+
+        let mut ready = Some(Ready {
+            since: sent.answer_at,
+            removable_from: sent.at,
+        });
+
+        // An acknowledged message may be gone even if a later receipt exists, because that receipt
+        // may have been read late from a link whose broker had already died.
         let mut gone = false;
         for receipt in receipts.iter() {
             if let Some(ready) = ready {
@@ -42,8 +56,14 @@ impl Judge<'_, '_> {
                 receipt.end,
                 End::Acknowledged | End::AcknowledgedInTx | End::Rejected
             );
-            ready =
-                (receipt.end == End::GivenBack && !gone).then_some((receipt.end_at, receipt.from));
+            ready = if receipt.end == End::GivenBack && !gone {
+                Some(Ready {
+                    since: receipt.end_at,
+                    removable_from: receipt.from,
+                })
+            } else {
+                None
+            };
         }
         if let Some(ready) = ready {
             self.stuck_between(ready, u64::MAX, None, used, report);
@@ -52,9 +72,9 @@ impl Judge<'_, '_> {
 
     fn stuck_between(
         &self,
-        (ready, takeable): (u64, u64),
+        ready: Ready,
         until: u64,
-        then: Option<&Receipt>,
+        next_delivery: Option<&Receipt>,
         used: &mut [bool],
         report: &mut Report,
     ) {
@@ -63,13 +83,14 @@ impl Judge<'_, '_> {
         if !sent.persistent && self.record.ended_between(queue.broker, sent.at, until) {
             return;
         }
+
         // An operator may have removed the message.
-        let taken = self
-            .record
-            .operations
-            .first_on(sent.queue, takeable.saturating_sub(self.slack()));
+        let taken = self.record.operations.first_on(
+            sent.queue,
+            ready.removable_from.saturating_sub(self.slack()),
+        );
         let until = until.min(taken.unwrap_or(u64::MAX));
-        let first = queue.gaps.partition_point(|gap| gap.to <= ready);
+        let first = queue.gaps.partition_point(|gap| gap.to <= ready.since);
         for (gap, used) in queue
             .gaps
             .iter()
@@ -77,10 +98,12 @@ impl Judge<'_, '_> {
             .skip(first)
             .take_while(|(gap, _)| gap.from < until)
         {
-            let (from, to) = (gap.from.max(ready + self.slack()), gap.to.min(until));
+            let from = gap.from.max(ready.since + self.slack());
+            let to = gap.to.min(until);
             if *used || to.saturating_sub(from) < self.record.options.stuck_ns {
                 continue;
             }
+
             // Report each gap once, because all other waiting messages would report the same.
             *used = true;
             let consumer = self.record.consumers.get(gap.consumer);
@@ -89,7 +112,7 @@ impl Judge<'_, '_> {
                 ("credit", consumer.credit_place),
                 (
                     "received",
-                    then.map_or(Place::default(), |receipt| receipt.place),
+                    next_delivery.map_or(Place::default(), |receipt| receipt.place),
                 ),
             ];
             let gap_ms = (to - from) / 1_000_000;
