@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 /// Encloses the owner in a transaction's client name. No user name contains it.
 const OWNER_MARK: char = '\0';
+/// Precedes the id of the owner's account, at the end of a transaction's client name.
+const ACCOUNT_MARK: &str = "\0account:";
 
 /// Who is acting.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,16 +87,42 @@ impl Principal {
 
         format!("{OWNER_MARK}{owner}{OWNER_MARK}{client_id}").into()
     }
+
+    /// As [`Principal::client_name`], followed by the id of the user's account, if it has one.
+    pub fn client_name_with_account(&self, client_id: &Arc<str>) -> Arc<str> {
+        let name = self.client_name(client_id);
+        match self {
+            Principal::User { id, .. } => format!("{name}{ACCOUNT_MARK}{id}").into(),
+            _ => name,
+        }
+    }
+
+    /// Returns whether a transaction's client name has the id of an account other than this one.
+    pub fn is_other_account(&self, client_name: &str) -> bool {
+        match (self, split_account(client_name)) {
+            (Principal::User { id, .. }, Some((_, owner_id))) => *id != owner_id,
+            _ => false,
+        }
+    }
 }
 
-/// Splits the result of [`Principal::client_name`] into the owner and the client id.
+/// Splits `text` into its start and the account id at its end.
+fn split_account(text: &str) -> Option<(&str, u32)> {
+    let (start, id) = text.rsplit_once(ACCOUNT_MARK)?;
+    Some((start, id.parse().ok()?))
+}
+
+/// Splits a transaction's [client name](Principal::client_name) into the owner and the client id.
 pub fn split_client(client_name: &str) -> (Option<&str>, &str) {
     let owner_and_id = client_name
         .strip_prefix(OWNER_MARK)
         .and_then(|rest| rest.split_once(OWNER_MARK));
     match owner_and_id {
         Some(("", client_id)) => (None, client_id),
-        Some((owner, client_id)) => (Some(owner), client_id),
+        Some((owner, rest)) => {
+            let client_id = split_account(rest).map_or(rest, |(client_id, _)| client_id);
+            (Some(owner), client_id)
+        }
         None => (None, client_name),
     }
 }
@@ -102,6 +130,28 @@ pub fn split_client(client_name: &str) -> (Option<&str>, &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_client_name_tells_accounts_of_the_same_name_apart() {
+        let ann = |id| Principal::User {
+            name: "ann".into(),
+            id,
+        };
+        assert_eq!(
+            &*ann(1).client_name_with_account(&"app".into()),
+            "\0ann\0app\0account:1"
+        );
+
+        for client_id in ["app", "", "app\0account:2"] {
+            let name = ann(1).client_name_with_account(&client_id.into());
+            assert_eq!(split_client(&name), (Some("ann"), client_id));
+            assert!(!ann(1).is_other_account(&name));
+            assert!(ann(2).is_other_account(&name));
+        }
+
+        // Version 0.2.0 stored only the name.
+        assert!(!ann(2).is_other_account("\0ann\0app"));
+    }
 
     #[test]
     fn stored_forms_are_stable_and_a_client_id_cannot_forge_an_owner() {

@@ -93,15 +93,20 @@ impl Branches<'_> {
     }
 
     fn may_decide(&self, user: &Principal, branch: &View) -> bool {
-        let (access, (owner, _)) = (&self.cx.access, split_client(&branch.client));
+        let (owner, _) = split_client(&branch.client);
+        let has_owners_name = owner == user.user().map(|name| &**name);
+        if has_owners_name && !user.is_other_account(&branch.client) {
+            return true;
+        }
+
+        // Somebody must be able to recover a branch from before users were configured, or one whose
+        // account was created anew. That takes the rights to do its work.
+        let may_adopt = owner.is_none() || has_owners_name;
         let may_decide_part = |(queue, part): &(QueueId, Part)| {
-            // A branch from before users were configured belongs to whoever could have done its work.
-            self.has_right(access, user, Right::Manage, *queue)
-                || owner.is_none()
-                    && rights_for(part).all(|right| self.has_right(access, user, right, *queue))
+            let has = |right| self.has_right(&self.cx.access, user, right, *queue);
+            has(Right::Manage) || (may_adopt && rights_for(part).all(has))
         };
-        owner == user.user().map(|name| &**name)
-            || !branch.parts.is_empty() && branch.parts.iter().all(may_decide_part)
+        !branch.parts.is_empty() && branch.parts.iter().all(may_decide_part)
     }
 
     fn has_right(&self, access: &Access, user: &Principal, right: Right, queue: QueueId) -> bool {

@@ -101,7 +101,7 @@ impl TxnWork {
     /// Returns the name under which homes know this connection's client and user.
     pub(super) fn client_name(&mut self, client_id: &Arc<str>) -> Arc<str> {
         self.client_name
-            .get_or_insert_with(|| self.user.client_name(client_id))
+            .get_or_insert_with(|| self.user.client_name_with_account(client_id))
             .clone()
     }
 

@@ -105,6 +105,28 @@ fn a_branch_from_before_users_is_for_those_who_could_do_its_work() {
 }
 
 #[test]
+fn a_new_account_of_the_owners_name_needs_the_rights_for_the_branchs_work() {
+    each(|world| {
+        world.set_users(users(USERS));
+        let (c, control) = connect(world, "ann");
+        work(world, (c, control), b"x");
+        assert_eq!(prepare(world, c, control, b"x"), "xa 0");
+        world.crash(1);
+
+        for (rights, listed, answer) in [("r=all", 0, REJECTED), ("q=send", 1, "xa 0")] {
+            let mut successor = users(&[("ann", rights)]);
+            successor.get_mut("ann").unwrap().id = 1;
+            world.set_users(successor);
+
+            let (c, control) = connect(world, "ann");
+            assert_eq!(recover(world, c, control).len(), listed);
+            assert_eq!(commit(world, c, control, b"x", false), answer);
+        }
+        assert_eq!(world.queue("q").counters.ready, 1);
+    });
+}
+
+#[test]
 fn revocation_fails_an_idle_branch_but_not_a_prepared_one() {
     each(|world| {
         world.set_users(users(USERS));
