@@ -1,7 +1,7 @@
 //! A queue's statistics. Every change of an entry's state is reported here exactly once (invariant
 //! 6).
 
-mod headers;
+mod bodies;
 mod packed;
 
 pub(crate) use packed::PackedCounts;
@@ -9,7 +9,7 @@ pub(crate) use packed::PackedCounts;
 use crate::entry::{Reason, Record, State, Transition};
 use crate::footprint::Lazy;
 use crate::latency::Latency;
-use headers::HeaderSizes;
+use bodies::BodySizes;
 use packhorse_model::{Planted, planted};
 
 const REASONS: usize = Reason::Expired as usize + 1;
@@ -70,14 +70,10 @@ pub(crate) struct Counts {
     bytes: u64,
     /// The length of the staged entries.
     staged_bytes: u64,
-    /// The part of `bytes` that is neither ready nor scheduled.
-    held_bytes: u64,
-    /// The part of `bytes` that is scheduled. It is an estimate for pages from before this start.
-    scheduled_bytes: u64,
     /// The staged entries that will be scheduled, not ready, after their flush.
     pub(crate) unflushed_delayed: u64,
     /// Only for a queue that limits its bodies.
-    pub(crate) headers: HeaderSizes,
+    pub(crate) bodies: BodySizes,
     enqueued: u64,
     recovered: u64,
     /// Entries that have left the depth, by [`Reason`].
@@ -97,10 +93,8 @@ impl Counts {
         states: [0; State::ALL.len()],
         bytes: 0,
         staged_bytes: 0,
-        held_bytes: 0,
-        scheduled_bytes: 0,
         unflushed_delayed: 0,
-        headers: HeaderSizes::EMPTY,
+        bodies: BodySizes::EMPTY,
         enqueued: 0,
         recovered: 0,
         gone: [0; REASONS],
@@ -118,10 +112,8 @@ impl Counts {
             states: _,
             bytes: _,
             staged_bytes: _,
-            held_bytes: _,
-            scheduled_bytes: _,
             unflushed_delayed: _,
-            headers: _,
+            bodies: _,
             enqueued,
             recovered,
             gone,
@@ -148,6 +140,7 @@ impl Counts {
     /// Counts a new entry.
     pub(crate) fn on_added(&mut self, state: State, length: u64) {
         self.states[state as usize] += 1;
+        self.bodies.on_added(state, length);
         if state.in_depth() {
             self.bytes += length;
             self.enqueued += 1;
@@ -164,31 +157,9 @@ impl Counts {
     }
 
     /// Moves paged entries from the count of one state to another.
-    pub(crate) fn shift(&mut self, from: State, to: State, count: u64, bytes: u64) {
+    pub(crate) fn shift(&mut self, from: State, to: State, count: u64) {
         self.states[from as usize] -= count;
-        self.move_bytes(from, to, bytes);
         self.states[to as usize] += count;
-    }
-
-    /// Moves the bytes of entries whose number has already been subtracted from `from`.
-    #[inline]
-    fn move_bytes(&mut self, from: State, to: State, bytes: u64) {
-        match from {
-            State::Staged | State::Available | State::Gone => {}
-            State::Scheduled if self.of(State::Scheduled) == 0 => self.scheduled_bytes = 0,
-            State::Scheduled => self.scheduled_bytes = self.scheduled_bytes.saturating_sub(bytes),
-            State::Acquired | State::Removing | State::Moving | State::Damaged => {
-                self.held_bytes -= bytes
-            }
-        }
-
-        match to {
-            State::Staged | State::Available | State::Gone => {}
-            State::Scheduled => self.scheduled_bytes += bytes,
-            State::Acquired | State::Removing | State::Moving | State::Damaged => {
-                self.held_bytes += bytes
-            }
-        }
     }
 
     /// Counts paged, ready entries that are missing from the store as purged.
@@ -197,6 +168,9 @@ impl Counts {
         self.bytes -= bytes;
         self.gone[Reason::Purged as usize] += count;
         self.unreported += count;
+
+        // The lengths of the missing entries are unknown.
+        self.bodies = BodySizes::EMPTY;
     }
 
     /// Counts a transition. `deliveries` is the entry's delivery count before it.
@@ -205,7 +179,8 @@ impl Counts {
         self.states[from] = self.states[from]
             .checked_sub(1)
             .expect("an entry leaves a state that it was in");
-        self.move_bytes(transition.from, transition.to, length);
+        self.bodies
+            .on_transition(transition.from, transition.to, length);
 
         if transition.from == State::Staged {
             self.staged_bytes -= length;
@@ -248,14 +223,6 @@ impl Counts {
     #[inline]
     pub(crate) fn live_count(&self) -> u64 {
         self.states.iter().sum()
-    }
-
-    pub(crate) fn ready_bytes(&self) -> u64 {
-        (self.bytes - self.held_bytes).saturating_sub(self.scheduled_bytes)
-    }
-
-    pub(crate) fn staged_bytes(&self) -> u64 {
-        self.staged_bytes
     }
 
     /// Returns the number of entries that are not staged.

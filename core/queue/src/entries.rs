@@ -27,7 +27,7 @@ use packhorse_model::{
     EntryKey, HeadFlags, Origin, Overlay, Policy, QueueId, QueueName, QueueSettings, QueueType,
     Sequence, SortedSet,
 };
-use packhorse_store::{Batch, Load, Op, OriginRun, Runs, Summary, Ticket};
+use packhorse_store::{Batch, Load, Op, OriginRun, Runs, Ticket};
 
 /// The level of messages without a priority.
 const DEFAULT_LEVEL: u8 = 4;
@@ -111,11 +111,6 @@ impl Rare {
             && origins.is_empty()
             && (is_queue_empty || return_order.is_empty())
     }
-}
-
-/// Estimates the length of a page's delayed entries.
-fn delayed_bytes(page: &Summary) -> u64 {
-    page.bytes.div_ceil(page.count.max(1)) * page.delayed
 }
 
 /// A transition that has happened, with what the indexes need to follow it.

@@ -141,32 +141,18 @@ impl Capacity {
     /// one byte.
     fn full_for(&self, length: u64) -> Option<Limit> {
         if self.limits.is_ready_only {
-            let body = self.without_headers(0, 1, length);
-            return self.backlog_refuses(self.ready_and_staged(), body.bytes);
+            let body = self.counts.bodies.estimate(length);
+            return self.backlog_refuses(self.ready_and_staged(), body);
         }
         self.limits.exceeded_by(self.occupancy(), length)
     }
 
-    /// Deducts the headers from the `bytes` of so many `messages`, which precede the latest
-    /// `skipped` ones. Messages from before a restart do not count until the new ones exceed the
-    /// limit, because their headers are unknown.
-    fn without_headers(&self, skipped: u64, messages: u64, bytes: u64) -> Usage {
-        let headers = self.counts.headers.sum(skipped, messages).unwrap_or(bytes);
-        let bodies = bytes.saturating_sub(headers);
-        Usage {
-            messages,
-            bytes: bodies.min(self.counts.headers.recorded_body_bytes()),
-        }
-    }
-
     /// Returns the usage of the entries that are ready, or that will be after a flush or a commit.
     pub(crate) fn ready_and_staged(&self) -> Usage {
-        let messages = self.counts.of(State::Available) + self.counts.of(State::Staged);
-        self.without_headers(
-            0,
-            messages,
-            self.counts.ready_bytes() + self.counts.staged_bytes(),
-        )
+        Usage {
+            messages: self.counts.of(State::Available) + self.counts.of(State::Staged),
+            bytes: self.counts.bodies.ready() + self.counts.bodies.staged(),
+        }
     }
 
     pub(crate) fn rejects_by_backlog(&self) -> bool {
@@ -265,12 +251,9 @@ impl Capacity {
         self.limits.is_ready_only && self.limits.bytes != u64::MAX
     }
 
-    /// Takes in how many bytes a message of `length` bytes has besides its body.
-    pub fn measure_header(&mut self, bytes: u64, length: u64) {
-        self.counts.headers.record_body(length - bytes);
-
-        let kept = self.counts.live_count();
-        self.counts.headers.record(bytes, kept);
+    /// Takes in how many bytes the next message has besides its body.
+    pub fn measure_header(&mut self, bytes: u64) {
+        self.counts.bodies.measure_next(bytes);
     }
 
     /// Whether an entry of this length may come from another queue.
@@ -372,13 +355,11 @@ impl Capacity {
         }
 
         let usage = if self.limits.is_ready_only {
-            let staged = self.counts.of(State::Staged);
-            self.without_headers(
-                staged,
-                self.counts.of(State::Available),
-                self.counts.ready_bytes(),
-            )
-            .without(awaited)
+            let ready = Usage {
+                messages: self.counts.of(State::Available),
+                bytes: self.counts.bodies.ready(),
+            };
+            ready.without(awaited)
         } else {
             let (messages, bytes) = self.counts.live();
             Usage {

@@ -1433,10 +1433,10 @@ impl Queue {
         self.entries.base.capacity.limits_bodies()
     }
 
-    /// Takes in how many bytes a message of `length` bytes has besides its body.
+    /// Takes in how many bytes the next message has besides its body.
     #[inline]
-    pub fn measure_header(&mut self, bytes: u64, length: u64) {
-        self.entries.base.capacity.measure_header(bytes, length);
+    pub fn measure_header(&mut self, bytes: u64) {
+        self.entries.base.capacity.measure_header(bytes);
     }
 
     /// Whether an entry of this length may come from another queue.

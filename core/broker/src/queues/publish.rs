@@ -169,7 +169,7 @@ impl Publisher<'_> {
     fn accept(&mut self, cx: &mut Context, slot: usize, mut message: Message<'_>) {
         if self.driver.slots[slot].limits_bodies() {
             let headers = header_bytes(&message.head, &message.payload);
-            self.driver.slots[slot].measure_header(headers, message.payload.length());
+            self.driver.slots[slot].measure_header(headers);
         }
 
         let queue = &self.driver.slots[slot];

@@ -1,6 +1,6 @@
 //! Adds new, reserved and recovered entries, and assigns their sequence numbers.
 
-use super::{DEFAULT_LEVEL, Entries, Reservation, delayed_bytes};
+use super::{DEFAULT_LEVEL, Entries, Reservation};
 use crate::entry::State;
 use crate::history::NONE;
 use crate::input::{Enqueue, Turn};
@@ -198,12 +198,8 @@ impl Entries {
     /// Counts the entries of a page from before this start.
     pub(crate) fn recover_summary(&mut self, page: &Summary) {
         self.counts_mut().recovered(page.count, page.bytes);
-        self.counts_mut().shift(
-            State::Available,
-            State::Scheduled,
-            page.delayed,
-            delayed_bytes(page),
-        );
+        self.counts_mut()
+            .shift(State::Available, State::Scheduled, page.delayed);
         self.next = self.next.max(page.last + 1);
     }
 }

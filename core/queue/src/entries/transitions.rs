@@ -1,6 +1,6 @@
 //! Changes an entry's state, together with its counts, its record and its list.
 
-use super::{Change, Entries, Hold, delayed_bytes};
+use super::{Change, Entries, Hold};
 use crate::discard::DiscardReason;
 use crate::entry::{Event, Record, State, Transition};
 use crate::footprint::Lazy;
@@ -148,12 +148,8 @@ impl Entries {
 
     /// Counts the entries of a page that the store does not have as discarded.
     pub(crate) fn on_missing(&mut self, page: &Summary) {
-        self.counts_mut().shift(
-            State::Scheduled,
-            State::Available,
-            page.delayed,
-            delayed_bytes(page),
-        );
+        self.counts_mut()
+            .shift(State::Scheduled, State::Available, page.delayed);
         self.counts_mut().lost(page.count, page.bytes);
         self.rare.discards.add(DiscardReason::Missing, page.count);
     }

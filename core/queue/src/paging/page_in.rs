@@ -212,12 +212,13 @@ impl Paging<'_> {
                 State::Available
             }
         };
-        self.entries.counts_mut().shift(
-            state(counts_as_delayed),
-            state(is_delayed),
-            1,
-            entry.content.length(),
-        );
+        let from = state(counts_as_delayed);
+        let to = state(is_delayed);
+        let counts = self.entries.counts_mut();
+        counts.shift(from, to, 1);
+        counts
+            .bodies
+            .on_transition(from, to, entry.content.length());
 
         entry.suspect = None;
         let mut packed = self.entries.unpack(entry, state(is_delayed)).packed;

@@ -180,7 +180,6 @@ impl Parts<'_, '_> {
 
         let counts = self.cx.entries.counts_mut();
         counts.on_transition(&transition, slot.packed.length(), 0);
-        counts.headers.forget_latest();
 
         if let Some(file) = part.unknown_file(add) {
             self.cx.out.push(Effect::Discard(file));

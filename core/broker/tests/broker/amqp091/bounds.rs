@@ -272,6 +272,32 @@ fn the_headers_of_recovered_messages_never_count_against_the_byte_limit() {
 }
 
 #[test]
+fn messages_that_overtake_others_leave_the_byte_limit_exact() {
+    for arguments in ["x-max-priority=5", "x-queue-type=quorum"] {
+        each(|world| {
+            let mut c = Rabbit::connect(world);
+            let header = "x".repeat(200);
+            c.expect(
+                world,
+                &format!("queue q x-max-length-bytes=6 {arguments}"),
+                "",
+            );
+            c.expect(world, &format!("send - q aa bb trace={header}"), "");
+
+            for tag in 1..=10 {
+                c.expect(world, "send - q hi priority=5", "");
+                assert!(c.exchange(world, "get q").ends_with("hi"));
+                c.expect(world, &format!("ack {tag}"), "");
+            }
+            c.expect(world, "count q", "2/0");
+
+            c.expect(world, "send - q cc dd", "");
+            c.drain(world, "q", "bb cc dd");
+        });
+    }
+}
+
+#[test]
 fn a_rolled_back_message_leaves_the_byte_limit_exact() {
     each(|world| {
         let mut c = Rabbit::connect(world);

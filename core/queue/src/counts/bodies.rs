@@ -1,0 +1,176 @@
+//! The body bytes of a queue's messages, for a limit that does not count headers.
+//!
+//! An entry has only room for its total length, so the body sizes are kept here by that length.
+//! The sums may be too low, but never too high, because a limit would then destroy messages:
+//!
+//! - Of several bodies whose messages have the same length, the smallest counts for all.
+//! - A message that was not measured, such as one from before a restart, counts as empty.
+//!
+//! The table stays small: `n` different lengths take about `n² / 2` bytes of messages.
+
+use crate::entry::State;
+use packhorse_model::SortedMap;
+
+/// One number for each group of states that a limit tells apart.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct ByState {
+    staged: u64,
+    ready: u64,
+    other: u64,
+}
+
+impl ByState {
+    const ZERO: ByState = ByState {
+        staged: 0,
+        ready: 0,
+        other: 0,
+    };
+
+    fn of(&mut self, state: State) -> &mut u64 {
+        match state {
+            State::Staged => &mut self.staged,
+            State::Available => &mut self.ready,
+            _ => &mut self.other,
+        }
+    }
+}
+
+/// The measured messages of one total length.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct SameLength {
+    smallest_body: u64,
+    messages: ByState,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct BodySizes {
+    by_length: SortedMap<u64, SameLength>,
+    bytes: ByState,
+    /// The header bytes of the message that was measured last.
+    latest_header: Option<u64>,
+    /// That message has yet to be added.
+    awaits_entry: bool,
+}
+
+impl BodySizes {
+    pub(crate) const EMPTY: BodySizes = BodySizes {
+        by_length: SortedMap::new(),
+        bytes: ByState::ZERO,
+        latest_header: None,
+        awaits_entry: false,
+    };
+
+    /// Takes in the header bytes of the next entry that is added.
+    pub(crate) fn measure_next(&mut self, header_bytes: u64) {
+        self.latest_header = Some(header_bytes);
+        self.awaits_entry = true;
+    }
+
+    /// Returns the body bytes of a message of `length` bytes, if its header is like the latest.
+    pub(crate) fn estimate(&self, length: u64) -> u64 {
+        self.latest_header
+            .map_or(0, |header| length.saturating_sub(header))
+    }
+
+    pub(crate) fn ready(&self) -> u64 {
+        self.bytes.ready
+    }
+
+    pub(crate) fn staged(&self) -> u64 {
+        self.bytes.staged
+    }
+
+    #[inline]
+    pub(crate) fn on_added(&mut self, state: State, length: u64) {
+        if self.awaits_entry {
+            self.add_measured(state, length);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn on_transition(&mut self, from: State, to: State, length: u64) {
+        if !self.by_length.is_empty() {
+            self.move_measured(from, to, length);
+        }
+    }
+
+    #[cold]
+    fn add_measured(&mut self, state: State, length: u64) {
+        self.awaits_entry = false;
+
+        let body = self.estimate(length);
+        let group = self.by_length.entry(length).or_insert(SameLength {
+            smallest_body: body,
+            messages: ByState::ZERO,
+        });
+
+        let reduction = group.smallest_body.saturating_sub(body);
+        group.smallest_body -= reduction;
+        self.bytes.staged -= reduction * group.messages.staged;
+        self.bytes.ready -= reduction * group.messages.ready;
+        self.bytes.other -= reduction * group.messages.other;
+
+        *group.messages.of(state) += 1;
+        *self.bytes.of(state) += group.smallest_body;
+    }
+
+    #[cold]
+    fn move_measured(&mut self, from: State, to: State, length: u64) {
+        let Some(group) = self.by_length.get_mut(&length) else {
+            return;
+        };
+        if *group.messages.of(from) == 0 {
+            return;
+        }
+
+        *group.messages.of(from) -= 1;
+        *self.bytes.of(from) -= group.smallest_body;
+
+        if to != State::Gone {
+            *group.messages.of(to) += 1;
+            *self.bytes.of(to) += group.smallest_body;
+        } else if group.messages == ByState::ZERO {
+            self.by_length.remove(&length);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn add(sizes: &mut BodySizes, header: u64, body: u64) {
+        sizes.measure_next(header);
+        sizes.on_added(State::Available, header + body);
+    }
+
+    #[test]
+    fn sums_are_exact_in_whatever_order_messages_leave() {
+        let mut sizes = BodySizes::default();
+        add(&mut sizes, 900, 1);
+        add(&mut sizes, 5, 20);
+        add(&mut sizes, 7, 300);
+
+        sizes.on_transition(State::Available, State::Acquired, 25);
+        sizes.on_transition(State::Available, State::Gone, 307);
+        assert_eq!(sizes.ready(), 1);
+
+        sizes.on_transition(State::Acquired, State::Available, 25);
+        assert_eq!(sizes.ready(), 21);
+    }
+
+    #[test]
+    fn what_is_uncertain_counts_too_little_and_leaves_nothing_behind() {
+        let mut sizes = BodySizes::default();
+        add(&mut sizes, 10, 90);
+        add(&mut sizes, 70, 30);
+        sizes.on_added(State::Available, 100);
+        assert_eq!(sizes.ready(), 60);
+
+        for _ in 0..3 {
+            sizes.on_transition(State::Available, State::Gone, 100);
+        }
+        assert_eq!(sizes.ready(), 0);
+        assert!(sizes.by_length.is_empty());
+    }
+}
