@@ -3,7 +3,7 @@
 use alloc::borrow::Cow;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use packhorse_model::{Pattern, QueueName};
+use packhorse_model::{Pattern, QueueName, split_host};
 
 /// Identifies a node of the trie. Numbers are never reused.
 type Node = u64;
@@ -109,11 +109,21 @@ impl<V: Copy + Ord> Bindings<V> {
             return self.exact(name).collect();
         }
 
+        // No wildcard matches the segment that names a virtual host.
+        let (prefix, local_name) = split_host(name.as_str());
+        let host = match prefix.strip_suffix('.') {
+            Some(segment) => self.child(ROOT, segment),
+            None => Some(ROOT),
+        };
+        let Some(host) = host else {
+            return Vec::new();
+        };
+
         // Each state is a node, and whether a `#` leads to it, which can take any further segment
         // as well.
         let mut states = BTreeSet::new();
-        self.enter(ROOT, &mut states);
-        for segment in name.as_str().split('.') {
+        self.enter(host, &mut states);
+        for segment in local_name.split('.') {
             for (node, repeats) in core::mem::take(&mut states) {
                 if repeats {
                     states.insert((node, true));
@@ -186,6 +196,17 @@ mod tests {
             .zip(0..)
             .for_each(|(pattern, value)| bindings.remove(pattern, value));
         assert!(bindings.edges.is_empty() && bindings.values.is_empty());
+    }
+
+    #[test]
+    fn no_wildcard_reaches_into_a_virtual_host() {
+        let mut bindings = Bindings::default();
+        for text in ["#", "*.x", "vhost:a.#", "vhost:b.#"] {
+            bindings.insert(&Pattern::new(text).unwrap(), text);
+        }
+
+        let topic = QueueName::new("vhost:a.x").unwrap();
+        assert_eq!(bindings.matching(&topic), ["vhost:a.#"]);
     }
 
     #[test]
