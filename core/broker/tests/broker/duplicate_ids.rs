@@ -3,6 +3,7 @@
 
 mod dead_letters;
 
+use crate::amqp091::client::Rabbit;
 use crate::coordinator::{commit, controlled, declare, discharge, end, prepare, start};
 use crate::world::{C, Msg, World, each, each_with};
 use packhorse_amqp10::codec::{ValueWriter, put_binary, put_string, put_ulong};
@@ -226,5 +227,23 @@ fn large_ones_have_ids_and_others_are_told_what_is_wrong() {
             "rejected amqp:invalid-field"
         );
         assert_eq!(world.counts("q").0, 1);
+    });
+}
+
+#[test]
+fn an_exchange_skips_a_resend_that_waits_behind_a_large_message() {
+    each(|world| {
+        let mut client = Rabbit::connect(world);
+        client.expect(
+            world,
+            "queue a; bind amq.fanout a -; queue b; bind amq.fanout b -",
+            "",
+        );
+
+        let send = "send amq.fanout - order _AMQ_DUPL_ID=x";
+        client.expect(world, send, "");
+        client.expect(world, &format!("send amq.fanout - 2097152; {send}"), "");
+
+        client.expect(world, "count a; count b", "2/0 2/0");
     });
 }

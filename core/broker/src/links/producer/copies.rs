@@ -204,8 +204,17 @@ impl Producer {
             let (head, content) = job.entry(broker.cx);
             message.head = head;
             message.payload = Payload::Shared(content.into());
+            message.identity = self.identify_copies(broker, &sources[0], message);
             return self.plan_copies(broker, &sources, vec![Job::queue()], message);
         }
+
+        // The queues of an exchange must see the same id as when the message need not wait here.
+        let keeps_id = match (&to, message.identity) {
+            (Addressee::Routed(routes), Some(Identity::Id(_))) => !routes
+                .iter()
+                .any(|route| broker.topology.is_forwarded(route.queue)),
+            _ => false,
+        };
 
         let rules = broker.topology.forwarding();
         let sources = match to {
@@ -233,6 +242,10 @@ impl Producer {
             });
             rules.expand(&sources, |selector| Some(selector.matches(&*fields)))
         };
+
+        if !keeps_id {
+            message.identity = self.identify_copies(broker, &sources[0], message);
+        }
         self.plan_copies(broker, &sources, targets, message)
     }
 
@@ -271,7 +284,6 @@ impl Producer {
             }
         }
 
-        message.identity = self.identify_copies(broker, &sources[0], message);
         if message.pacing == Pacing::Credit {
             // The link's credit does not follow these queues, so they use their overflow allowance.
             message.pacing = Pacing::Refusable;
