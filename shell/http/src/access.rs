@@ -6,6 +6,7 @@ mod caller;
 mod guest;
 pub(crate) mod login;
 mod rules;
+pub(crate) mod stale_users;
 mod temporary;
 #[cfg(test)]
 mod tests;
@@ -164,6 +165,7 @@ async fn authorize(
     if scheme == Scheme::None {
         return Ok(());
     }
+    stale_users::check(app, &head.method, route).await?;
 
     let Some(rule) = Rule::of(&head.method, route) else {
         if Rule::exists_for(route) {

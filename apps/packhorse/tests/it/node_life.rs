@@ -219,6 +219,32 @@ fn neither_a_copy_nor_a_removed_node_serves_clients() {
 }
 
 #[test]
+fn a_revoked_token_gets_no_data_and_changes_nothing_on_a_refused_copy() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let a = joined(dir, "a", None, &ADMIN);
+    let b = joined(dir, "b", Some(&a), &[]);
+    let token = admin(&a, "token create admin stolen");
+    b.kill();
+    done(Command::new("cp").current_dir(dir).args(["-r", "b", "c"]));
+
+    let _b = joined(dir, "b", Some(&a), &[]);
+    admin(&a, "token revoke admin stolen");
+    let copy = start(dir, "c", Some(&a), &[]);
+    crate::database::until("the refusal", || readiness(&copy) == "copied-directory");
+
+    for line in ["user add eve --no-password", "queue list", "backup stolen"] {
+        let mut command = copy.command(&Vec::from_iter(line.split(' ')));
+        command
+            .current_dir(dir)
+            .env("PACKHORSE_TOKEN", token.trim());
+
+        let (_, said) = refused(command);
+        assert!(said.contains("is a copy"), "{line}: {said}");
+    }
+}
+
+#[test]
 fn a_graceful_shutdown_frees_the_client_ids_of_one_of_two_nodes() {
     let (dir, stomp) = (tempfile::tempdir().unwrap(), ["--stomp", "127.0.0.1:0"]);
     let a = joined(dir.path(), "a", None, &stomp);

@@ -64,6 +64,7 @@ impl Visit {
             None => authenticate(node, &channel, &head.headers).await?.0,
         };
         let role = console_role(&node.access(), &principal)?;
+        crate::access::stale_users::check_console(&console.app).await?;
         if let Some(slot) = head.extensions.get::<Arc<Slot>>() {
             slot.keep();
         }
