@@ -522,7 +522,7 @@ impl Circumstances<'_> {
         let whose = view.map(|view| {
             format!(
                 " that {} began {} ago",
-                quoted(&view.client),
+                quoted(packhorse_access::split_client(&view.client).1),
                 duration(view.age_ms)
             )
         });
