@@ -398,12 +398,7 @@ impl Station {
         self.pairings
             .iter_mut()
             .for_each(|pairing| pairing.send_report(env));
-        if *env
-            .queue()
-            .and_then(|queue| Gate::of(queue))
-            .unwrap_or(&Gate::default())
-            != gate
-        {
+        if *env.queue().and_then(Gate::of).unwrap_or(&Gate::default()) != gate {
             env.queues
                 .change(env.cx, env.id, |queue, _, _| gate.install(queue));
         }
@@ -416,11 +411,7 @@ impl Station {
             to.passage.flow == Flow::Pushed
                 && to.backlog + self.moving_to(to.session.peer()).unwrap_or(0) > 0
         };
-        let gate = self
-            .custody
-            .as_ref()
-            .and(env.queue())
-            .and_then(|queue| Gate::of(queue));
+        let gate = self.custody.as_ref().and(env.queue()).and_then(Gate::of);
         gate.is_some_and(|gate| {
             gate.serving == Serving::Paused || self.pairings.iter().any(is_sending)
         })

@@ -320,7 +320,7 @@ impl Inspection<'_> {
             (Some(conflict), _) => (LinkState::Refused, Some(describe_conflict(conflict))),
             _ if self.lanes.shared.outlets.newest_to(peer).is_none() => disconnected(),
             (_, Some(refusal)) => (LinkState::Refused, Some(describe_refusal(refusal))),
-            _ if self.queue.and_then(|queue| Gate::of(queue)) == Some(&Gate::closed()) => {
+            _ if self.queue.and_then(Gate::of) == Some(&Gate::closed()) => {
                 (LinkState::Up, Some(awaiting_home()))
             }
             _ if backlog > 0 => (LinkState::Up, lane.credit.shortage.map(describe_shortage)),
