@@ -140,6 +140,7 @@ impl Agent {
             }
             AgentMail::Trail { task, next } => self.declarations.on_trail(broker, task, next),
             AgentMail::LetterProbe(probe) => self.declarations.on_letter_probe(broker, probe),
+            AgentMail::Used(queue) => self.declarations.on_used(broker, queue),
             AgentMail::Unused(queue) => self.declarations.on_unused(broker, queue),
             AgentMail::CommandReply(id @ DECLARATION_COMMANDS.., reply) => {
                 self.declarations.on_reply(broker, id, reply)

@@ -36,6 +36,8 @@ pub(crate) enum AgentMail {
     Count(Caller, QueueId, Census),
     /// A queue's last consumer on this node has left, and was one of AMQP 0-9-1.
     Unused(QueueId),
+    /// A `basic.get` or a cancelled consumer has used a quorum queue until now.
+    Used(QueueId),
     /// For a task of the declarations: visits a connection's shard, then `next`, and returns to the
     /// registry.
     Trail {

@@ -12,10 +12,10 @@ use crate::mail::{
 };
 use crate::storage::Due;
 use packhorse_model::{
-    Content, Map, Outcome, Overlay, QueueId, QueueKind, Seed, SortedMap, SortedSet,
+    Content, Map, Outcome, Overlay, QueueId, QueueKind, QueueType, Seed, SortedMap, SortedSet,
 };
 use packhorse_queue::{
-    self as queue, ConsumerId, ConsumerOptions, DeliveryKey, Input, Past, Queue,
+    self as queue, ConsumerId, ConsumerOptions, DeliveryKey, Input, Passive, Past, Queue,
 };
 
 #[derive(Debug)]
@@ -281,6 +281,15 @@ impl Consumers<'_> {
     }
 
     fn on_role_ended(&mut self, slot: usize, role: Option<ConsumerRole>) {
+        let queue = &self.driver.slots[slot];
+        if role == Some(ConsumerRole::Passive(Passive::Idle))
+            && queue.policy().queue_type == Some(QueueType::Quorum)
+        {
+            self.cx
+                .outbox
+                .send(REGISTRY, AgentMail::Used(queue.id()).into());
+        }
+
         if role.is_some_and(|role| !role.is_passive())
             && self.driver.subscribers.active(slot).next().is_none()
         {

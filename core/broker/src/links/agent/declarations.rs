@@ -284,6 +284,10 @@ impl Task {
             Err(Error::new(ErrorKind::Invalid, text))
         };
 
+        // A `basic.get` or a cancelled consumer uses a quorum queue while it holds a message.
+        let is_in_use = consumers > 0
+            || (unacknowledged > 0 && broker.topology.is_declared_as_quorum(&self.name));
+
         let step = match self.action {
             _ if self.is_refused => return refuse("in use, or part of a prepared transaction"),
             // An unreachable node follows the catalog later, or restores the queue if it has
@@ -308,9 +312,7 @@ impl Task {
                 force: !if_empty || consumers > 0 || unacknowledged > 0,
             }),
             QueueAction::Collect if consumers == 0 => Step::Call(Call::Delete { force: true }),
-            QueueAction::Expire
-                if leases.review(broker, &self.name, consumers > 0) && !is_recent =>
-            {
+            QueueAction::Expire if leases.review(broker, &self.name, is_in_use) && !is_recent => {
                 Step::Call(Call::Delete { force: true })
             }
             _ => Step::Done,
@@ -504,6 +506,12 @@ impl Declarations {
         if let Some(Address::Queue(name)) = broker.topology.address_of(queue) {
             self.leases.renew(broker, &name, false);
             self.add(broker, Task::new(name, QueueAction::Collect));
+        }
+    }
+
+    pub(super) fn on_used(&mut self, broker: &mut Broker<'_>, queue: QueueId) {
+        if let Some(Address::Queue(name)) = broker.topology.address_of(queue) {
+            self.leases.renew(broker, &name, false);
         }
     }
 

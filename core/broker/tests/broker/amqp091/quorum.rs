@@ -282,3 +282,29 @@ fn a_full_quorum_queue_drops_the_message_that_returned_first() {
         c.drain(world, "q", "*a c");
     });
 }
+
+#[test]
+fn a_quorum_queue_does_not_expire_while_a_client_holds_a_message() {
+    for (receive, end) in [("get q", ""), ("qos 1; consume q", "cancel q")] {
+        for held_ms in [1_500, 9_000] {
+            each(|world| {
+                let mut c = Rabbit::connect(world);
+                c.expect(
+                    world,
+                    "queue q x-queue-type=quorum x-expires=2000; send - q a b",
+                    "",
+                );
+                c.expect(world, receive, "a");
+                c.expect(world, end, "");
+
+                world.pass(held_ms);
+                c.expect(world, "ack 1", "");
+
+                for exists in [true, false] {
+                    world.pass(1_500);
+                    assert_eq!(world.exists("q"), exists, "{receive}, {held_ms} ms");
+                }
+            });
+        }
+    }
+}
