@@ -143,6 +143,8 @@ pub struct Vhost {
     pub prefix: String,
     pub max_connections: Option<u32>,
     pub max_queues: Option<u32>,
+    /// The type of a durable queue that is declared without one: `quorum`, or by default `classic`.
+    pub default_queue_type: Option<String>,
 }
 
 /// One page of virtual hosts.
@@ -154,7 +156,7 @@ pub struct VhostPage {
     pub next: Option<String>,
 }
 
-/// The limits of a virtual host. An omitted one is lifted.
+/// The settings of a virtual host. An omitted one returns to its default.
 #[derive(Default, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -162,6 +164,8 @@ pub struct VhostArguments {
     /// Connections of AMQP 0-9-1 on each node.
     pub max_connections: Option<u32>,
     pub max_queues: Option<u32>,
+    /// The type of a durable queue that is declared without one: `quorum`, or by default `classic`.
+    pub default_queue_type: Option<String>,
 }
 
 responses!(

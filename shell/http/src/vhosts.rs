@@ -25,6 +25,7 @@ impl Arguments for VhostArguments {
     const RULES: &[(&str, &str)] = &[
         ("max_connections", "a whole number or null"),
         ("max_queues", "a whole number or null"),
+        ("default_queue_type", "classic, quorum or null"),
     ];
 }
 
@@ -33,6 +34,10 @@ pub(crate) fn definition(name: String, given: &VhostArguments) -> VirtualHost {
     host.name = name;
     host.max_connections = given.max_connections;
     host.max_queues = given.max_queues;
+    host.default_queue_type = given
+        .default_queue_type
+        .clone()
+        .filter(|kind| kind != "classic");
     host
 }
 
@@ -42,6 +47,7 @@ fn shape(host: VirtualHost) -> Vhost {
         name: host.name,
         max_connections: host.max_connections,
         max_queues: host.max_queues,
+        default_queue_type: host.default_queue_type,
     }
 }
 
@@ -90,7 +96,7 @@ pub(crate) async fn list_vhosts(
     Ok(Json(VhostPage { vhosts, next }))
 }
 
-/// Create a virtual host, or replace its limits
+/// Create a virtual host, or replace its settings
 #[cfg_attr(test, utoipa::path(
     put, path = "/api/v1/vhosts/{name}",
     params(("name" = String, Path, description = "Name of the virtual host, percent-encoded")),

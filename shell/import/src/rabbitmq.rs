@@ -204,13 +204,37 @@ impl Translator<'_> {
             });
             let limits = Vec::from_iter(own.chain(parameters.map(|parameter| &parameter["value"])));
             let limit = |key: &str| limits.iter().find_map(|limits| limits[key].as_u64());
+            let default_queue_type = self.default_queue_type(root, name);
 
             let fields = json!({
                 "name": name,
                 "max_connections": limit("max-connections"),
                 "max_queues": limit("max-queues"),
+                "default_queue_type": default_queue_type,
             });
             self.define("vhost", name.into(), &format!("vhost {name:?}"), &fields);
+        }
+    }
+
+    /// Returns the default queue type of a virtual host, unless that is classic.
+    fn default_queue_type(&mut self, root: &Value, name: &str) -> Option<&'static str> {
+        let vhost = match list(&root["vhosts"]) {
+            // The export of a single host has the host's fields at its top level.
+            [] => root,
+            all => all.iter().find(|vhost| vhost["name"] == name)?,
+        };
+        let given = vhost["metadata"]["default_queue_type"]
+            .as_str()
+            .or(vhost["default_queue_type"].as_str())?;
+
+        match given {
+            "quorum" | "rabbit_quorum_queue" => Some("quorum"),
+            "classic" | "rabbit_classic_queue" | "undefined" => None,
+            other => {
+                let why = format!("its default queue type {other:?} is not supported");
+                self.omit(&format!("vhost {name:?}"), &why);
+                None
+            }
         }
     }
 

@@ -15,7 +15,7 @@ const PATH: &str = "/api/v1/vhosts";
 pub(crate) enum VhostVerb {
     /// List virtual hosts
     List(Paging),
-    /// Create a virtual host, or replace its limits
+    /// Create a virtual host, or replace its settings
     #[command(aliases = ["add", "set"])]
     Create {
         /// Name of the virtual host
@@ -26,6 +26,9 @@ pub(crate) enum VhostVerb {
         /// Maximum queues
         #[arg(long, value_name = "N")]
         max_queues: Option<u32>,
+        /// Type of a durable queue that is declared without one: classic or quorum
+        #[arg(long, value_name = "TYPE")]
+        default_queue_type: Option<String>,
         #[command(flatten)]
         online: Online,
     },
@@ -46,13 +49,20 @@ pub(crate) fn run(verb: VhostVerb) -> CommandResult {
         VhostVerb::List(list) => list.print::<VhostPage>(
             PATH,
             &[],
-            &["VHOST", "PREFIX", "MAX CONNECTIONS", "MAX QUEUES"],
+            &[
+                "VHOST",
+                "PREFIX",
+                "MAX CONNECTIONS",
+                "MAX QUEUES",
+                "DEFAULT QUEUE TYPE",
+            ],
             |vhost| {
                 cells![
                     vhost.name,
                     vhost.prefix,
                     vhost.max_connections,
-                    vhost.max_queues
+                    vhost.max_queues,
+                    vhost.default_queue_type
                 ]
             },
         ),
@@ -60,11 +70,13 @@ pub(crate) fn run(verb: VhostVerb) -> CommandResult {
             name,
             max_connections,
             max_queues,
+            default_queue_type,
             online,
         } => {
             let limits = body(&VhostArguments {
                 max_connections,
                 max_queues,
+                default_queue_type,
             });
             request(
                 &online,

@@ -15,7 +15,7 @@ use crate::mail::{
 use crate::topology::{ExchangeEditor, Rule, Search, Topology};
 use packhorse_access::Role;
 use packhorse_amqp091::Table;
-use packhorse_model::{QueueName, SortedSet, host_prefix, sort_by};
+use packhorse_model::{QueueName, SortedSet, host_prefix, sort_by, split_host};
 use std::sync::Arc;
 
 const MAX_HOSTS: usize = 10_000;
@@ -51,7 +51,14 @@ impl Executor<'_> {
     ) -> Step {
         let parse = |name: &str| QueueName::new(name).map_err(Error::from);
         let (name, action) = match command {
-            RoutingCommand::QueueDeclare(name, declaration) => {
+            RoutingCommand::QueueDeclare(name, mut declaration) => {
+                if self
+                    .topology
+                    .hosts()
+                    .defaults_to_quorum(split_host(&name).0)
+                {
+                    declaration.default_to_quorum();
+                }
                 let (queue, settings) = declaration
                     .stored(&parse(&name)?)
                     .map_err(|why| invalid("invalid-argument", why))?;
@@ -149,7 +156,7 @@ fn query(topology: &Topology, command: &RoutingCommand) -> Result<Option<Routing
                     .hosts()
                     .by_prefix()
                     .iter()
-                    .map(|(prefix, limits)| VirtualHost::of(prefix, *limits)),
+                    .map(|(prefix, limits)| VirtualHost::of(topology, prefix, *limits)),
             );
             sort_by(&mut hosts, |a, b| a.name.cmp(&b.name));
             RoutingReply::Hosts(hosts)
@@ -274,6 +281,9 @@ fn put_host(
     ExchangeEditor { cx, topology }: ExchangeEditor<'_>,
     host: VirtualHost,
 ) -> Result<RoutingReply, Refusal> {
+    let defaults_to_quorum = host
+        .defaults_to_quorum()
+        .map_err(|why| invalid("invalid-argument", why))?;
     host.check().map_err(|why| invalid("invalid-name", why))?;
     let is_new = !topology
         .hosts()
@@ -290,7 +300,7 @@ fn put_host(
         connections: host.max_connections,
         queues: host.max_queues,
     };
-    topology.define_host(cx, &host.name, limits);
+    topology.define_host(cx, &host.name, limits, defaults_to_quorum);
     Ok(RoutingReply::Host(host, is_new))
 }
 
@@ -333,8 +343,9 @@ fn delete_host(mut editor: ExchangeEditor<'_>, name: &str) -> Result<RoutingRepl
             format!("virtual host {name:?} has {count} queues; use force to delete them too"),
         )),
         0 => {
+            let host = VirtualHost::of(editor.topology, &prefix, limits);
             editor.remove_host(&prefix);
-            Ok(RoutingReply::Host(VirtualHost::of(&prefix, limits), false))
+            Ok(RoutingReply::Host(host, false))
         }
     }
 }

@@ -42,6 +42,9 @@ pub struct VirtualHost {
     pub max_connections: Option<u32>,
     /// Maximum queues.
     pub max_queues: Option<u32>,
+    /// The type of a durable queue that is declared without one: `quorum` or `classic`. The broker
+    /// reports `classic` as `None`.
+    pub default_queue_type: Option<String>,
 }
 
 /// How clients of AMQP 0-9-1 must declare a queue.

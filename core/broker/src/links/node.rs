@@ -59,6 +59,11 @@ pub(crate) struct FoundSubscription {
 }
 
 impl Broker<'_> {
+    /// Returns whether quorum is the default queue type in the virtual host with this prefix.
+    pub(crate) fn defaults_to_quorum(&self, prefix: &str) -> bool {
+        self.topology.hosts().defaults_to_quorum(prefix)
+    }
+
     /// Looks up a name, and a durable subscription. What is in a virtual host that is closed to the
     /// user does not exist.
     pub(crate) fn find_existing(

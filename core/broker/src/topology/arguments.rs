@@ -103,6 +103,15 @@ impl<'a> Argument<'a> {
     }
 }
 
+/// Encodes a queue's arguments with the type quorum, unless they name a type.
+pub(crate) fn default_to_quorum(table: Table<'_>) -> Vec<u8> {
+    let mut entries = Vec::from_iter(table.iter().filter(|(_, value)| *value != Value::Void));
+    if !entries.iter().any(|(name, _)| *name == "x-queue-type") {
+        entries.push(("x-queue-type", "quorum".into()));
+    }
+    Table::encode(entries)
+}
+
 /// Returns a queue's arguments as text, and the settings that they stand for.
 pub(crate) fn queue(
     name: &QueueName,

@@ -8,13 +8,17 @@ use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{HostLimits, Kind};
 use packhorse_lane::wire::Wire;
-use packhorse_model::{QueueKind, QueueName, SortedMap, host_of, host_prefix, split_host};
+use packhorse_model::{
+    QueueKind, QueueName, SortedMap, SortedSet, host_of, host_prefix, split_host,
+};
 
 /// The limits and the generation of each virtual host, by its prefix.
 #[derive(Debug)]
 pub(crate) struct VirtualHosts {
     limits: SortedMap<String, HostLimits>,
     generations: SortedMap<String, u64>,
+    /// The hosts whose default queue type is quorum.
+    quorum_hosts: SortedSet<String>,
 }
 
 impl Default for VirtualHosts {
@@ -22,13 +26,20 @@ impl Default for VirtualHosts {
         VirtualHosts {
             limits: [Default::default()].into_iter().collect(),
             generations: SortedMap::new(),
+            quorum_hosts: SortedSet::new(),
         }
     }
 }
 
 impl Topology {
-    /// Registry only: creates a virtual host, or replaces its limits.
-    pub(crate) fn define_host(&mut self, cx: &mut Context, name: &str, limits: HostLimits) {
+    /// Registry only: creates a virtual host, or replaces its settings.
+    pub(crate) fn define_host(
+        &mut self,
+        cx: &mut Context,
+        name: &str,
+        limits: HostLimits,
+        defaults_to_quorum: bool,
+    ) {
         // A new generation is the version of the host's tombstone, so nodes that create the same
         // host at once agree on it.
         let next_generation = || {
@@ -40,8 +51,13 @@ impl Topology {
             .hosts
             .find_generation(&host_prefix(name))
             .unwrap_or_else(next_generation);
-        let record = Some((limits, generation).encode());
-        self.define_route(cx, Kind::VirtualHost, name, record);
+
+        // Joining brokers compare records as bytes, so an unset flag is omitted.
+        let mut record = (limits, generation).encode();
+        if defaults_to_quorum {
+            defaults_to_quorum.put(&mut record);
+        }
+        self.define_route(cx, Kind::VirtualHost, name, Some(record));
     }
 }
 
@@ -50,12 +66,16 @@ impl VirtualHosts {
         let prefix = host_prefix(host);
         self.limits.remove(&prefix);
         self.generations.remove(&prefix);
+        self.quorum_hosts.remove(&prefix);
 
         let mut value = value.unwrap_or_default();
         if let Ok(limits) = HostLimits::get(&mut value) {
             // Earlier releases stored no generation.
             self.generations
                 .insert(prefix.clone(), u64::get(&mut value).unwrap_or(0));
+            if bool::get(&mut value).unwrap_or(false) {
+                self.quorum_hosts.insert(prefix.clone());
+            }
             self.limits.insert(prefix, limits);
         } else if host == "/" {
             self.limits.insert(prefix, HostLimits::default());
@@ -64,6 +84,11 @@ impl VirtualHosts {
 
     pub(crate) fn by_prefix(&self) -> &SortedMap<String, HostLimits> {
         &self.limits
+    }
+
+    /// Returns whether quorum is the default queue type in the host with this prefix.
+    pub(crate) fn defaults_to_quorum(&self, prefix: &str) -> bool {
+        self.quorum_hosts.contains(prefix)
     }
 
     pub(super) fn find_generation(&self, prefix: &str) -> Option<u64> {

@@ -259,6 +259,7 @@ pub(super) fn limits_of(host: &packhorse_broker::VirtualHost) -> Map<String, Val
     fields_of(VhostArguments {
         max_connections: host.max_connections,
         max_queues: host.max_queues,
+        default_queue_type: host.default_queue_type.clone(),
     })
 }
 

@@ -391,7 +391,12 @@ impl Change {
 }
 
 async fn create_queue(app: &App, name: String, state: QueueState) -> Result<(), Problem> {
-    if let Some(declaration) = state.declaration.clone() {
+    if let Some(mut declaration) = state.declaration.clone() {
+        // An export names no type for a classic queue, so the host's default must not apply.
+        declaration
+            .arguments
+            .entry("queue-type".into())
+            .or_insert_with(|| packhorse_broker::Argument::Text("classic".into()));
         forwards::ask(app, RoutingCommand::QueueDeclare(name.clone(), declaration)).await?;
         let has_own_settings = state.own.iter().next().is_some();
         if state.paused || has_own_settings {

@@ -58,7 +58,10 @@ pub(super) async fn hosts(call: &Call) -> Result<Vec<Value>, Problem> {
     let all = call.list(routes::list_vhosts(), "").await?;
     Ok(all
         .iter()
-        .map(|host| json!({ "name": host.name, "default_queue_type": "classic", "tracing": false }))
+        .map(|host| {
+            let queue_type = host.default_queue_type.as_deref().unwrap_or("classic");
+            json!({ "name": host.name, "default_queue_type": queue_type, "tracing": false })
+        })
         .collect())
 }
 
@@ -70,12 +73,18 @@ pub(super) async fn put_host(call: &Call, name: &str) -> Result<StatusCode, Prob
         .into_iter()
         .find(|host| host.name == name)
         .unwrap_or_default();
-    let limits = VhostArguments {
+    let default_queue_type = match call.body["default_queue_type"].as_str() {
+        None | Some("undefined") => old.default_queue_type,
+        Some(given) => Some(given.to_owned()),
+    };
+
+    let settings = VhostArguments {
         max_connections: old.max_connections,
         max_queues: old.max_queues,
+        default_queue_type,
     };
     call.client
-        .execute(routes::put_vhost(name).json(&limits))
+        .execute(routes::put_vhost(name).json(&settings))
         .await
 }
 

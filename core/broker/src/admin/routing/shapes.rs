@@ -4,7 +4,7 @@ use crate::command::{
     Argument, Arguments, BindingDefinition, ExchangeDefinition, QueueDeclaration, VirtualHost,
 };
 use crate::mail::{DeclaredQueue, Exchange, ExchangeBinding, ExchangeKind, HostLimits};
-use crate::topology::arguments;
+use crate::topology::{Topology, arguments};
 use packhorse_amqp091::{Array, Table, Value};
 use packhorse_model::{PolicyPatch, QueueName, host_of, host_prefix, split_host};
 
@@ -53,19 +53,32 @@ fn decode(value: Value<'_>) -> Argument {
 }
 
 impl VirtualHost {
-    pub(super) fn of(prefix: &str, limits: HostLimits) -> VirtualHost {
+    pub(super) fn of(topology: &Topology, prefix: &str, limits: HostLimits) -> VirtualHost {
+        let is_quorum = topology.hosts().defaults_to_quorum(prefix);
         VirtualHost {
             name: host_of(prefix).into(),
             max_connections: limits.connections,
             max_queues: limits.queues,
+            default_queue_type: is_quorum.then(|| "quorum".into()),
         }
     }
 
-    /// Checks the name.
+    pub(super) fn defaults_to_quorum(&self) -> Result<bool, String> {
+        match self.default_queue_type.as_deref() {
+            None | Some("classic") => Ok(false),
+            Some("quorum") => Ok(true),
+            Some(other) => Err(format!(
+                "default_queue_type must be classic or quorum, got {other:?}"
+            )),
+        }
+    }
+
+    /// Checks the name and the default queue type.
     ///
     /// # Errors
     /// The rule that it breaks.
     pub fn check(&self) -> Result<(), String> {
+        self.defaults_to_quorum()?;
         QueueName::new(&self.name).map_err(|why| why.to_string())?;
         match host_prefix(&self.name).len() {
             ..=MAX_PREFIX_BYTES => Ok(()),
@@ -214,6 +227,16 @@ impl QueueDeclaration {
             auto_delete,
             exclusive: owner.is_some(),
             arguments: arguments.into_iter().map(typed).collect(),
+        }
+    }
+
+    /// Makes this a quorum queue, if it can be one and names no type.
+    pub(super) fn default_to_quorum(&mut self) {
+        let has_type = self.arguments.contains_key("x-queue-type")
+            || self.arguments.contains_key("queue-type");
+        if self.durable && !self.auto_delete && !has_type {
+            self.arguments
+                .insert("x-queue-type".into(), Argument::Text("quorum".into()));
         }
     }
 

@@ -212,7 +212,7 @@ impl Declarer {
                 let name = &*self.latest.insert(name);
 
                 let env = broker.env();
-                let local = split_host(name.as_str()).1;
+                let (prefix, local) = split_host(name.as_str());
                 let action = if passive {
                     QueueAction::Inspect
                 } else if local.starts_with("amq.") && !queue.is_empty() {
@@ -221,7 +221,14 @@ impl Declarer {
                     let text = format!("queue name '{local}' contains reserved prefix 'amq.*'");
                     return refuse(ACCESS_REFUSED, text);
                 } else {
-                    let (arguments, settings) = arguments::queue(name, arguments)?;
+                    let can_be_quorum = durable && !exclusive && !auto_delete;
+                    let (arguments, settings) =
+                        if can_be_quorum && broker.defaults_to_quorum(prefix) {
+                            arguments::queue(name, Table(&arguments::default_to_quorum(arguments)))?
+                        } else {
+                            arguments::queue(name, arguments)?
+                        };
+
                     let owner = exclusive.then_some((
                         env.id,
                         (env.incarnation, shared.session.peer.origin.connection.0),

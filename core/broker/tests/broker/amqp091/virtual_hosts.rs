@@ -244,3 +244,49 @@ fn forwarding_rules_end_with_their_host() {
         assert_eq!(routes, ["queue://both queue://kept"]);
     });
 }
+
+#[test]
+fn a_declaration_without_a_type_gets_the_default_of_its_host() {
+    each(|world| {
+        let routing = |command| Command::Topics(TopicCommand::Routing(command));
+        let mut host = VirtualHost::default();
+        host.name = "a".into();
+        host.default_queue_type = Some("quorum".into());
+        world.ask(routing(RoutingCommand::HostPut(host.clone())));
+        world.restart();
+
+        let listed = world.ask(routing(RoutingCommand::HostList));
+        let Reply::Topics(TopicReply::Routing(RoutingReply::Hosts(hosts))) = listed else {
+            panic!("{listed:?}")
+        };
+        assert_eq!(hosts[1], host);
+
+        let mut declaration = packhorse_broker::QueueDeclaration::default();
+        declaration.durable = true;
+        world.ask(routing(RoutingCommand::QueueDeclare(
+            "vhost:a.http".into(),
+            declaration,
+        )));
+
+        let mut c = Rabbit::enter(world, "guest", "a", "");
+        c.expect(world, "queue q; queue q x-queue-type=quorum; queue q", "");
+        c.expect(
+            world,
+            "queue classic x-queue-type=classic; queue brief +auto-delete",
+            "",
+        );
+        c.expect(world, "queue classic", "406");
+        c.expect(world, "queue q x-queue-type=classic", "406");
+
+        let survivors = [("q", "x"), ("http", "x"), ("classic", ""), ("brief", "")];
+        for (queue, _) in survivors {
+            c.expect(world, &format!("send - {queue} x mode=1"), "");
+        }
+        world.restart();
+
+        let mut c = Rabbit::enter(world, "guest", "a", "");
+        for (queue, bodies) in survivors {
+            c.drain(world, queue, bodies);
+        }
+    });
+}

@@ -88,6 +88,11 @@ pub(super) fn create_vhost(form: &Fields) -> Action {
             Kind::Count,
         )
         .hint("Empty for none."),
+        Input::new(
+            field!(VhostArguments.default_queue_type),
+            "Default queue type",
+            Kind::Choice(&["classic", "quorum"]),
+        ),
     ];
 
     Action {
