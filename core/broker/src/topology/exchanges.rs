@@ -81,6 +81,15 @@ pub(crate) fn exchange_address(text: &str) -> Option<(String, String)> {
     decode(exchange).zip(decode(key))
 }
 
+/// Returns a header's value in the form in which bindings compare it: integers have one width, and
+/// a byte array equals the string with the same bytes.
+fn comparable(value: Value<'_>) -> Value<'_> {
+    match value {
+        Value::Bytes(bytes) => Value::String(bytes),
+        _ => value.as_integer().map_or(value, Value::I64),
+    }
+}
+
 impl ExchangeBinding {
     /// Estimates the binding's memory on one shard, in bytes.
     pub(super) fn weight(&self) -> usize {
@@ -100,15 +109,9 @@ impl ExchangeBinding {
         });
 
         let is_met = |(name, wanted): (&str, Value<'_>)| {
-            let is_equal = |found: Value<'_>| {
-                found == wanted
-                    || found
-                        .as_integer()
-                        .is_some_and(|number| wanted.as_integer() == Some(number))
-            };
-            headers
-                .get(name)
-                .is_some_and(|found| wanted == Value::Void || is_equal(found))
+            headers.get(name).is_some_and(|found| {
+                wanted == Value::Void || comparable(found) == comparable(wanted)
+            })
         };
 
         if mode.starts_with("any") {

@@ -309,6 +309,8 @@ fn encode(command: &str, out: &mut Vec<u8>) {
 fn argument(text: &str) -> Value<'_> {
     if text == "true" {
         Value::Bool(true)
+    } else if let Some(bytes) = text.strip_prefix("bytes:") {
+        Value::Bytes(bytes.as_bytes())
     } else {
         text.parse().map_or(text.into(), Value::I32)
     }

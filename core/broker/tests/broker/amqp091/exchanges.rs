@@ -211,3 +211,26 @@ fn a_returned_message_has_no_blind_routing_keys() {
         assert_eq!(names, ["CC"]);
     });
 }
+
+#[test]
+fn a_byte_array_in_a_header_equals_the_string_with_the_same_bytes() {
+    for bound in ["red", "bytes:red"] {
+        each(|world| {
+            let mut c = Rabbit::connect(world);
+            c.expect(
+                world,
+                &format!("queue q; bind amq.headers q - color={bound}"),
+                "",
+            );
+
+            for (body, color) in [("a", "red"), ("b", "bytes:red"), ("c", "bytes:blue")] {
+                c.expect(
+                    world,
+                    &format!("send amq.headers - {body} color={color}"),
+                    "",
+                );
+            }
+            c.drain(world, "q", "a b");
+        });
+    }
+}
