@@ -62,6 +62,7 @@ pub(super) struct Ledger {
     /// A subscriber has given up its claim, so the others may have more credit.
     pub(super) has_released_claim: bool,
     /// A count that was set after the latest consumer began, and so is meant for those that run.
+    /// It only raises their own counts, or messages could expire that RabbitMQ delivers.
     pub(super) late_prefetch: Option<u32>,
 }
 
@@ -116,7 +117,7 @@ impl Terms {
     fn own_credit(&self, ledger: &Ledger) -> u32 {
         ledger
             .late_prefetch
-            .unwrap_or(self.prefetch)
+            .map_or(self.prefetch, |late| late.max(self.prefetch))
             .saturating_sub(self.unacked)
     }
 

@@ -121,3 +121,19 @@ fn a_message_that_a_transaction_requeues_is_not_overtaken() {
         c.expect(world, "ack 2; commit", "b");
     });
 }
+
+#[test]
+fn a_running_consumer_keeps_at_least_the_count_with_which_it_began() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(
+            world,
+            "queue q; qos 2; consume q; qos 1; send - q a b c d",
+            "a b",
+        );
+
+        c.expect(world, "qos 3", "c");
+        c.expect(world, "qos 2; ack 1", "");
+        c.expect(world, "ack 2", "d");
+    });
+}
