@@ -269,6 +269,9 @@ impl Topology {
     pub(crate) fn on_redeclared(&mut self, cx: &mut Context, name: &str) {
         if let Some(id) = self.directory.by_name(name).map(|queue| queue.id) {
             self.refresh_policy(cx, id);
+            if self.is_default_target(&cx.config, name) {
+                self.update_dead_letter_role(cx, name);
+            }
         }
     }
 
@@ -404,11 +407,31 @@ impl Topology {
         }
     }
 
-    /// Returns whether any setting names this queue as a dead-letter or expiry queue.
+    /// Returns whether a name is that of the default dead-letter or expiry queue in its host.
+    fn is_default_target(&self, config: &Config, name: &str) -> bool {
+        let local = split_host(name).1;
+        local == config.dead_letter_queue || local == self.policies.expiry_queue.as_str()
+    }
+
+    fn has_dead_letter_exchange(&self, name: &str) -> bool {
+        let declaration = self.exchanges.queues().get(name);
+        declaration.is_some_and(|declared| declared.dead_letter_route().is_some())
+    }
+
+    /// Returns whether an application uses the name of a default dead-letter or expiry queue for an
+    /// ordinary queue. The broker's letters would not be safe there.
+    pub(crate) fn is_taken_by_application(&self, config: &Config, name: &str) -> bool {
+        self.is_default_target(config, name)
+            && self.has_dead_letter_exchange(name)
+            && QueueName::new(name).is_ok_and(|name| !self.is_dead_letter_queue(config, &name))
+    }
+
+    /// Returns whether any setting names this queue as a dead-letter or expiry queue. The broker's
+    /// defaults do not count for a queue that is declared with a dead-letter exchange.
     pub(crate) fn is_dead_letter_queue(&self, config: &Config, name: &QueueName) -> bool {
         let local = split_host(name.as_str()).1;
-        local == config.dead_letter_queue
-            || local == self.policies.expiry_queue.as_str()
+        (self.is_default_target(config, name.as_str())
+            && !self.has_dead_letter_exchange(name.as_str()))
             || holds_private_letters(name.as_str())
             || self.policies.source_of(name).is_some()
             || self
@@ -418,10 +441,28 @@ impl Topology {
                 .any(|target| target == name.as_str() || target == local)
     }
 
-    /// Returns the name of the queue that takes the messages that leave `source` for `reason`. That
-    /// is the broker's default if the user who chose another has lost the right to send there. It
-    /// is always in the source's virtual host.
+    /// Returns the name of the queue that takes the messages that leave `source` for `reason`.
     pub(crate) fn dead_letter_target<'a>(
+        &'a self,
+        cx: &'a Context,
+        source: QueueId,
+        reason: Reason,
+    ) -> Cow<'a, str> {
+        let target = self.configured_target(cx, source, reason);
+        if !self.is_taken_by_application(&cx.config, &target) {
+            return target;
+        }
+
+        match reason {
+            Reason::Expired => PRIVATE_EXPIRY_QUEUE.into(),
+            _ => PRIVATE_DEAD_LETTER_QUEUE.into(),
+        }
+    }
+
+    /// Returns the target that the settings of `source` give for `reason`. That is the broker's
+    /// default if the user who chose another has lost the right to send there. It is always in the
+    /// source's virtual host.
+    fn configured_target<'a>(
         &'a self,
         cx: &'a Context,
         source: QueueId,

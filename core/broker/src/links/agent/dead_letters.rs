@@ -200,10 +200,15 @@ fn choose_queues(
     }
 
     // What RabbitMQ would drop by accident goes to the broker's dead-letter queue instead.
-    let fallback = if origin.is_exclusive && !broker.cx.access.is_open() {
+    let default = [origin.prefix, &broker.cx.config.dead_letter_queue].concat();
+    let is_private = origin.is_exclusive && !broker.cx.access.is_open();
+    let is_taken = broker
+        .topology
+        .is_taken_by_application(&broker.cx.config, &default);
+    let fallback = if is_private || is_taken {
         QueueName::new(PRIVATE_DEAD_LETTER_QUEUE)?
     } else {
-        QueueName::new(&[origin.prefix, &broker.cx.config.dead_letter_queue].concat())?
+        QueueName::new(&default)?
     };
     producer.address_next(Addressee::Several(vec![Address::Queue(fallback)]));
     Ok(())

@@ -5,7 +5,7 @@ use crate::permissions::users;
 use crate::world::{World, each, four_shards, in_one};
 use packhorse_amqp091::{Frame, Method, Properties, Table, Value};
 use packhorse_broker::{Command, Lost, MessageCommand};
-use packhorse_model::REROUTING_QUEUE;
+use packhorse_model::{PRIVATE_DEAD_LETTER_QUEUE, PRIVATE_EXPIRY_QUEUE, REROUTING_QUEUE};
 
 const TO_TARGET: &str = "x-dead-letter-exchange= x-dead-letter-routing-key=target";
 
@@ -516,4 +516,58 @@ fn retries_for_a_full_target_have_a_limited_rate_and_all_arrive() {
             assert_eq!(world.queue("full").counters.depth, LETTERS);
         },
     );
+}
+
+#[test]
+fn a_retry_queue_can_have_the_name_of_a_default_target() {
+    for name in ["DLQ", "Expiry"] {
+        each(|world| {
+            let mut c = Rabbit::connect(world);
+            c.expect(
+                world,
+                &format!("queue target; queue {name} x-message-ttl=500 {TO_TARGET}"),
+                "",
+            );
+            c.expect(world, &format!("send - {name} a"), "");
+            world.pass(1_000);
+            c.drain(world, "target", "a");
+
+            c.expect(world, &format!("send - {name} b"), "");
+            world.restart();
+            world.pass(1_000);
+            Rabbit::connect(world).drain(world, "target", "b");
+        });
+    }
+}
+
+#[test]
+fn the_arguments_of_a_client_never_remove_the_letters_of_the_broker() {
+    for (route, keepers) in [
+        ("", ["DLQ", "Expiry"]),
+        (TO_TARGET, [PRIVATE_DEAD_LETTER_QUEUE, PRIVATE_EXPIRY_QUEUE]),
+    ] {
+        each(|world| {
+            let mut c = Rabbit::connect(world);
+            for name in ["DLQ", "Expiry"] {
+                c.expect(world, &format!("queue {name} x-message-ttl=10 {route}"), "");
+            }
+            c.expect(
+                world,
+                "queue target; queue q x-dead-letter-exchange=none",
+                "",
+            );
+            world
+                .stomp("")
+                .expect(world, "SEND destination:undeclared receipt:r", "RECEIPT r");
+
+            c.expect(
+                world,
+                "send - q x expiration=10; send - undeclared y expiration=10",
+                "",
+            );
+            world.pass(3_000);
+
+            assert_eq!(keepers.map(|queue| world.counts(queue).0), [1, 1]);
+        });
+    }
 }
