@@ -19,6 +19,7 @@ const UNSUPPORTED: [&str; 6] = [
 ];
 
 pub(crate) const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
+pub(crate) const DEAD_LETTER_STRATEGY: &str = "x-dead-letter-strategy";
 
 /// The settings that match the defaults of RabbitMQ's classic queues.
 const CLASSIC: [(&str, &str); 4] = [
@@ -146,7 +147,9 @@ pub(crate) fn queue(
         let value = argument.value;
         match (argument.name, value.as_text()) {
             ("x-queue-type", Some("classic")) | ("alternate-exchange", _) => continue,
-            ("x-queue-type", Some("quorum")) | ("x-overflow", Some("drop-head")) => {}
+            ("x-queue-type", Some("quorum"))
+            | ("x-overflow", Some("drop-head"))
+            | (DEAD_LETTER_STRATEGY, Some("at-least-once")) => {}
             ("x-queue-type", _) => argument.invalid("must be classic or quorum")?,
             ("x-overflow", Some("reject-publish")) => set("full", &"reject")?,
             ("x-overflow", _) => argument.invalid("must be drop-head or reject-publish")?,

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 
 /// The keys of a policy that are also arguments of a queue. A routing key follows its exchange,
 /// which it needs.
-const QUEUE_KEYS: [&str; 9] = [
+const QUEUE_KEYS: [&str; 10] = [
     "message-ttl",
     "expires",
     "max-length",
@@ -16,6 +16,7 @@ const QUEUE_KEYS: [&str; 9] = [
     "consumer-timeout",
     "dead-letter-exchange",
     "dead-letter-routing-key",
+    "dead-letter-strategy",
 ];
 
 /// RabbitMQ passes over a whole policy if it has a key that the type of the queue does not support.

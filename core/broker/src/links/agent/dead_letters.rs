@@ -10,7 +10,8 @@ use crate::error::{Error, ErrorKind};
 use crate::links::relay::Addressee;
 use crate::links::{Broker, Producer, UNCONVERTIBLE};
 use crate::mail::stable_hash;
-use crate::topology::{DeadLetterMark, DeadLetterRoute};
+use crate::topology::arguments::DEAD_LETTER_STRATEGY;
+use crate::topology::{DeadLetterMark, DeadLetterRoute, Search};
 use bytes::Bytes;
 use packhorse_amqp091::Table;
 use packhorse_lane::wire::Wire;
@@ -187,6 +188,14 @@ fn choose_queues(
     };
 
     if is_allowed {
+        if is_at_least_once(broker, origin) && !has_route(broker, origin.prefix, to, headers) {
+            let text = format!(
+                "queue '{}{}' dead-letters at least once, and exchange {:?} has no route for key {:?}",
+                origin.prefix, origin.queue, to.exchange, to.key
+            );
+            return Err(Error::new(ErrorKind::NotFound, text));
+        }
+
         match producer.address_exchange(
             broker,
             (origin.prefix, to),
@@ -212,6 +221,37 @@ fn choose_queues(
     };
     producer.address_next(Addressee::Several(vec![Address::Queue(fallback)]));
     Ok(())
+}
+
+/// Returns whether a letter without a route must wait for one. The wait ends with its queue.
+fn is_at_least_once(broker: &Broker<'_>, origin: &Origin<'_>) -> bool {
+    let name = [origin.prefix, origin.queue].concat();
+    let Some(declared) = broker.topology.exchanges().queues().get(&name) else {
+        return false;
+    };
+
+    declared.effective(DEAD_LETTER_STRATEGY) == Some("at-least-once")
+        && declared.effective("x-queue-type") == Some("quorum")
+        && declared.effective("x-overflow") == Some("reject-publish")
+}
+
+/// Returns whether a letter's exchange leads it to any queue, even one that would close a cycle.
+fn has_route(broker: &Broker<'_>, prefix: &str, to: Envelope<'_>, headers: Table<'_>) -> bool {
+    let keys = Vec::from_iter(routing_keys(headers).chain([to.key]));
+    let exists = |queue: &str| broker.topology.directory().by_name(queue).is_some();
+    if to.exchange.is_empty() {
+        return keys.iter().any(|key| exists(&[prefix, key].concat()));
+    }
+
+    let mut is_routed = false;
+    broker.topology.exchanges().route(
+        &[prefix, to.exchange].concat(),
+        &keys,
+        Some(headers),
+        &mut Search::default(),
+        |queue| is_routed |= exists(queue),
+    );
+    is_routed
 }
 
 /// Returns the queues in which a letter has died since it was last rejected. A return to them would

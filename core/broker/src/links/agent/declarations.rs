@@ -17,7 +17,7 @@ use crate::mail::{
     Requester, Service, ServiceEvent,
 };
 use crate::storage::Due;
-use crate::topology::arguments::CONSUMER_TIMEOUT;
+use crate::topology::arguments::{CONSUMER_TIMEOUT, DEAD_LETTER_STRATEGY};
 use crate::topology::{ExchangeEditor, Waiter, check_equivalent, located, missing};
 use packhorse_access::Right;
 use packhorse_lane::wire::Wire;
@@ -386,7 +386,9 @@ fn compare(name: &str, new: &DeclaredQueue, old: Option<DeclaredQueue>) -> Resul
     )?;
 
     for (key, _) in both.iter().flat_map(|queue| &queue.arguments) {
-        let must_match = key.starts_with("x-") && key != CONSUMER_TIMEOUT;
+        // Earlier releases did not store the dead-letter strategy.
+        let must_match =
+            key.starts_with("x-") && key != CONSUMER_TIMEOUT && key != DEAD_LETTER_STRATEGY;
         if must_match && new.argument(key) != old.effective(key) {
             check_equivalent("queue", name, key, both.map(|queue| queue.argument(key)))?;
         }

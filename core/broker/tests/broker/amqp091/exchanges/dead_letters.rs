@@ -571,3 +571,34 @@ fn the_arguments_of_a_client_never_remove_the_letters_of_the_broker() {
         });
     }
 }
+
+#[test]
+fn an_at_least_once_letter_waits_for_a_route_while_its_queue_exists() {
+    const QUEUE: &str = "queue q x-queue-type=quorum x-overflow=reject-publish \
+                         x-dead-letter-strategy=at-least-once x-message-ttl=10";
+
+    for (route, change, recipient) in [
+        (TO_TARGET, "queue target", "target"),
+        (
+            "x-dead-letter-exchange=e",
+            "exchange e fanout; queue target; bind e target -",
+            "target",
+        ),
+        (TO_TARGET, "delete q", "DLQ"),
+    ] {
+        each(|world| {
+            Rabbit::connect(world).expect(
+                world,
+                &format!("{QUEUE} {route}; send - q x 1500000"),
+                "",
+            );
+            world.pass(2_000);
+            world.restart();
+            assert!(!world.exists("DLQ"));
+
+            Rabbit::connect(world).expect(world, change, "");
+            world.pass(3_000);
+            assert_eq!(world.counts(recipient).0, 2, "{change}");
+        });
+    }
+}
