@@ -126,6 +126,7 @@ impl Broker<'_> {
         mut deliver: impl FnMut(&mut Self, ConnectionId, Event),
     ) {
         let before = std::mem::replace(&mut self.cx.access, access);
+        self.topology.record_rights_of_declarers(self.cx);
 
         let mut revoked = Vec::new();
         for (link, grant) in self.links.grants.iter() {

@@ -2,12 +2,12 @@
 //! rests.
 //!
 //! A route is open while any user who has declared the queue may send there. A user who is removed
-//! keeps the rights that it had at its declaration, so that removing a user neither stops its
-//! queues nor widens their routes.
+//! keeps the rights that it had last, so that removing a user neither stops its queues
+//! nor widens their routes.
 
 use super::{Search, Topology};
 use crate::context::Context;
-use crate::mail::{DeclaredQueue, Kind, Principal};
+use crate::mail::{DeclaredQueue, Kind, Principal, REGISTRY};
 use packhorse_access::{Access, Right, Role};
 use packhorse_lane::wire::Wire;
 use packhorse_lane::{wire_enum, wire_struct};
@@ -56,7 +56,7 @@ wire_struct! {
     /// route.
     pub(crate) struct Declarer {
         user: StoredUser,
-        /// Where the user could send at the time of the declaration. Only kept for
+        /// Where the user could send when it last existed. Only kept for
         /// [`DeadLetterRoute::ByRoutingKey`].
         targets: Vec<Pattern>,
     }
@@ -88,16 +88,58 @@ impl Declarer {
             None => self.targets.iter().any(|pattern| pattern.covers(queue)),
         }
     }
+}
 
-    fn has_lost_right(&self, access: &Access, target: &str, is_exchange: bool) -> bool {
-        let Some(user) = self.user.principal(access) else {
-            return false;
+wire_struct! {
+    /// The users on whom the dead-letter route of one queue rests.
+    pub(super) struct Declarers {
+        all: Vec<Declarer>,
+        /// Those who had lost the right for the route when they last existed.
+        revoked: Vec<StoredUser>,
+    }
+}
+
+impl Declarers {
+    /// Returns whether a user has lost the right for a route that is the same for all letters.
+    fn is_revoked(
+        &self,
+        access: &Access,
+        user: &StoredUser,
+        queue: &str,
+        declared: &DeclaredQueue,
+    ) -> bool {
+        let Some(principal) = user.principal(access) else {
+            return self.revoked.contains(user);
         };
-        if is_exchange {
-            access.authorize_route(&user, target).is_err()
-        } else {
-            !access.rights(&user, target).contains(Right::Send)
+
+        let prefix = split_host(queue).0;
+        match declared.dead_letter_route() {
+            None | Some(("", None)) => false,
+            Some(("", Some(target))) => !access
+                .rights(&principal, &[prefix, target].concat())
+                .contains(Right::Send),
+            Some((exchange, _)) => access
+                .authorize_route(&principal, &[prefix, exchange].concat())
+                .is_err(),
         }
+    }
+
+    /// Returns a copy with the present rights of the users who still exist.
+    fn with_rights(&self, access: &Access, queue: &str, declared: &DeclaredQueue) -> Declarers {
+        let mut all = self.all.clone();
+        let mut revoked = Vec::new();
+
+        for declarer in &mut all {
+            if let Some(user) = declarer.user.principal(access)
+                && let Some(present) = Declarer::new(access, &user, queue, declared)
+            {
+                declarer.targets = present.targets;
+            }
+            if self.is_revoked(access, &declarer.user, queue, declared) {
+                revoked.push(declarer.user.clone());
+            }
+        }
+        Declarers { all, revoked }
     }
 }
 
@@ -128,20 +170,19 @@ fn send_patterns(access: &Access, user: &Principal, prefix: &str) -> Vec<Pattern
 
 /// Reads what follows a declaration in its record. A record of an earlier release names only the
 /// creator.
-pub(super) fn read_declarers(declared: &DeclaredQueue, rest: &[u8]) -> Vec<Declarer> {
-    if let Ok(declarers) = Vec::<Declarer>::decode(rest)
-        && !declarers.is_empty()
-    {
-        return declarers;
-    }
+pub(super) fn read_declarers(declared: &DeclaredQueue, mut rest: &[u8]) -> Declarers {
+    let mut all = Vec::<Declarer>::get(&mut rest).unwrap_or_default();
+    let revoked = Vec::<StoredUser>::get(&mut rest).unwrap_or_default();
 
-    let Some(login) = declared.creator.clone() else {
-        return Vec::new();
-    };
-    vec![Declarer {
-        user: StoredUser { login, id: None },
-        targets: Vec::new(),
-    }]
+    if all.is_empty()
+        && let Some(login) = declared.creator.clone()
+    {
+        all.push(Declarer {
+            user: StoredUser { login, id: None },
+            targets: Vec::new(),
+        });
+    }
+    Declarers { all, revoked }
 }
 
 wire_enum! {
@@ -186,18 +227,18 @@ impl Topology {
         };
 
         // A queue of the broker itself or of a guest rests on nobody's rights.
-        let declarers = self.exchanges.declarers(queue);
-        if declarers.is_empty() {
+        let declarers = &self.exchanges.declarers()[queue];
+        if declarers.all.is_empty() {
             return allowed;
         }
 
-        let target = match (exchange, key) {
-            ("", None) => return DeadLetterRoute::ByRoutingKey(declarers.to_vec()),
-            ("", Some(target)) | (target, _) => [split_host(queue).0, target].concat(),
-        };
+        if exchange.is_empty() && key.is_none() {
+            return DeadLetterRoute::ByRoutingKey(declarers.all.clone());
+        }
         if declarers
+            .all
             .iter()
-            .all(|declarer| declarer.has_lost_right(access, &target, !exchange.is_empty()))
+            .all(|declarer| declarers.is_revoked(access, &declarer.user, queue, declared))
         {
             return DeadLetterRoute::Denied;
         }
@@ -269,20 +310,43 @@ impl Topology {
         let Some(new) = Declarer::new(&cx.access, user, name, declared) else {
             return;
         };
-        let known = self.exchanges.declarers(name);
-        if known.is_empty() || known.contains(&new) {
+        let known = &self.exchanges.declarers()[name];
+        if known.all.is_empty() || known.all.contains(&new) {
             return;
         }
 
-        let mut declarers = known.to_vec();
-        declarers.retain(|old| old.user.login != new.user.login);
-        if declarers.len() >= MAX_DECLARERS {
-            declarers.remove(0);
+        let mut declarers = known.clone();
+        declarers.all.retain(|old| old.user.login != new.user.login);
+        if declarers.all.len() >= MAX_DECLARERS {
+            declarers.all.remove(0);
         }
-        declarers.push(new);
+        declarers.all.push(new);
 
         let record = (declared.clone(), declarers).encode();
         self.define_route(cx, Kind::DeclaredQueue, name, Some(record));
+    }
+
+    /// Stores the rights of the declarers where they have changed, because the stored ones count
+    /// once a user is removed. Has an effect only on the registry.
+    pub(crate) fn record_rights_of_declarers(&mut self, cx: &mut Context) {
+        // A node that has not caught up would overwrite newer declarations.
+        let is_behind = cx.network.cluster.is_some() && !cx.members.is_complete;
+        if cx.shard() != REGISTRY || is_behind {
+            return;
+        }
+
+        let mut changed = Vec::new();
+        for (name, stored) in self.exchanges.declarers().iter() {
+            let declared = &self.exchanges.queues()[name];
+            let present = stored.with_rights(&cx.access, name, declared);
+            if present != *stored {
+                changed.push((name.clone(), (declared.clone(), present).encode()));
+            }
+        }
+
+        for (name, record) in changed {
+            self.define_route(cx, Kind::DeclaredQueue, &name, Some(record));
+        }
     }
 }
 
@@ -303,6 +367,6 @@ mod tests {
             },
             targets: Vec::new(),
         };
-        assert_eq!(read_declarers(&declared, &[]), [creator]);
+        assert_eq!(read_declarers(&declared, &[]).all, [creator]);
     }
 }

@@ -1,7 +1,7 @@
 //! Each shard's copy of the exchanges, the bindings and the queue declarations, and the search for
 //! a message's queues.
 
-use super::dead_letter_routes::{Declarer, read_declarers};
+use super::dead_letter_routes::{Declarers, read_declarers};
 use crate::content::amqp091::Mark;
 use crate::mail::{DeclaredQueue, Exchange, ExchangeBinding, ExchangeKind, Kind};
 use packhorse_amqp091::{Table, Value};
@@ -28,7 +28,7 @@ pub(crate) struct Exchanges {
     by_name: SortedMap<Arc<str>, Exchange>,
     queues: SortedMap<String, DeclaredQueue>,
     /// The users who have declared each queue that has a dead-letter exchange.
-    declarers: SortedMap<String, Vec<Declarer>>,
+    declarers: SortedMap<String, Declarers>,
     /// The exclusive queues, by the number of their connection on whichever node.
     exclusive: SortedSet<(u64, String)>,
     /// The bindings, by the names of their records.
@@ -169,8 +169,8 @@ impl Exchanges {
             .is_some_and(|declared| declared.owner.is_some())
     }
 
-    pub(super) fn declarers(&self, queue: &str) -> &[Declarer] {
-        self.declarers.get(queue).map_or(&[], Vec::as_slice)
+    pub(super) fn declarers(&self) -> &SortedMap<String, Declarers> {
+        &self.declarers
     }
 
     pub(crate) fn owned_by(&self, connection: u64) -> impl Iterator<Item = &str> {

@@ -419,6 +419,9 @@ impl Declarations {
             return;
         }
 
+        // The users may have been edited while the broker was stopped.
+        broker.topology.record_rights_of_declarers(broker.cx);
+
         let declared = broker.topology.exchanges().queues().keys();
         let names: Vec<_> = declared.flat_map(|name| QueueName::new(name)).collect();
         for name in names {

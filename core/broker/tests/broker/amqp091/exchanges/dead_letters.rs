@@ -602,3 +602,40 @@ fn an_at_least_once_letter_waits_for_a_route_while_its_queue_exists() {
         });
     }
 }
+
+#[test]
+fn a_removed_user_counts_with_its_last_rights() {
+    for route in [
+        "x-dead-letter-exchange=work",
+        TO_TARGET,
+        "x-dead-letter-exchange=",
+    ] {
+        for (last_rights, recipient) in [("none=all", "DLQ"), ("", "target")] {
+            each(|world| {
+                world.set_users(users(&[("root", "admin"), ("ann", "")]));
+                let mut ann = Rabbit::connect_as(world, "ann");
+                ann.expect(
+                    world,
+                    "exchange work fanout; queue target; bind work target -",
+                    "",
+                );
+                ann.expect(
+                    world,
+                    &format!("queue q x-message-ttl=10 {route}; bind amq.fanout q -"),
+                    "",
+                );
+
+                for rights in ["none=all", last_rights] {
+                    world.set_users(users(&[("root", "admin"), ("ann", rights)]));
+                }
+                world.restart();
+                world.set_users(users(&[("root", "admin")]));
+
+                let mut root = Rabbit::connect_as(world, "root");
+                root.expect(world, "send amq.fanout target x", "");
+                world.pass(100);
+                root.drain(world, recipient, "x");
+            });
+        }
+    }
+}
