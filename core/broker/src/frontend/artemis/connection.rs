@@ -580,6 +580,7 @@ impl Frontend for Connection {
         let mut buffered_bytes = self.unread.len();
         let mut reply_bytes = 0;
         self.channels.retain(|_, channel| {
+            channel.consumers.resume(broker, shared, &self.names);
             buffered_bytes += channel.sender.buffered_bytes();
             reply_bytes += channel.replies.waiting_bytes();
             !channel.is_closed || channel.replies.waiting_bytes() > 0

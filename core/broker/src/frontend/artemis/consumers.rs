@@ -10,6 +10,7 @@ use crate::mail::{CloseReason, LinkRef};
 use crate::session::Link;
 use packhorse_artemis::NewConsumer;
 use packhorse_model::SortedMap;
+use std::collections::VecDeque;
 
 #[derive(Default)]
 pub(super) struct Consumers {
@@ -17,6 +18,8 @@ pub(super) struct Consumers {
     pub(super) all: SortedMap<i64, Subscriber>,
     /// The client's id of each consumer, by the generation of its link.
     ids: SortedMap<u32, i64>,
+    /// The consumers that have yet to resume after a listener's failure, in order.
+    resuming: VecDeque<i64>,
     is_started: bool,
     pre_acknowledges: bool,
 }
@@ -173,9 +176,50 @@ impl Consumers {
         for subscriber in self.all.values_mut() {
             if subscriber.oldest_unacknowledged() == Some(oldest) {
                 subscriber.acknowledge(oldest, false);
+                subscriber.last_failed = oldest;
             } else {
                 subscriber.flag_next(broker, shared);
             }
+        }
+        if self.all.len() > 1 {
+            self.order_resumption();
+        }
+    }
+
+    /// Makes the consumers resume in the order of their latest failures.
+    ///
+    /// A healthy listener then runs before the failing one. A consumer that nobody reads looks like
+    /// a failing listener, so the two alternate, and it uses no more attempts than that listener.
+    fn order_resumption(&mut self) {
+        let mut order = Vec::new();
+        for (id, subscriber) in self
+            .all
+            .iter_mut()
+            .filter(|(_, consumer)| !consumer.browses())
+        {
+            subscriber.wait_to_resume();
+            order.push(*id);
+        }
+        order.sort_by_key(|id| self.all[id].last_failed);
+        self.resuming = order.into();
+    }
+
+    /// Resumes the consumers whose turn has come.
+    pub(super) fn resume(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &Destinations,
+    ) {
+        while let Some(id) = self.resuming.front()
+            && self.is_started
+        {
+            if let Some(subscriber) = self.all.get_mut(id)
+                && !subscriber.resume(broker, shared, names)
+            {
+                return;
+            }
+            self.resuming.pop_front();
         }
     }
 

@@ -23,12 +23,24 @@ struct Sent {
     is_first: bool,
 }
 
+/// A consumer's place while the consumers of a session resume one after the other.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Resumption {
+    #[default]
+    Done,
+    /// The consumer writes nothing, because another one goes first.
+    Waiting,
+    /// The others wait until this consumer has written a message, or its queue is empty.
+    Leading,
+}
+
 /// The state that encoding a delivery reads and changes.
 #[derive(Default)]
 struct Flow {
     channel: u32,
     consumer: i64,
     is_stopped: bool,
+    resumption: Resumption,
     browses: bool,
     /// Deliveries are settled when written, as for a browser or a session that pre-acknowledges.
     needs_no_acks: bool,
@@ -92,6 +104,8 @@ pub(super) struct Subscriber {
     pub(super) pump: Pump,
     pub(super) source: Source,
     pub(super) awaits_turn: bool,
+    /// The number of the latest delivery that was taken for a listener's failure, or 0.
+    pub(super) last_failed: i64,
     flow: Flow,
     /// Acknowledged, but neither settled nor part of a transaction yet.
     held: Vec<DeliveryId>,
@@ -120,6 +134,7 @@ impl Subscriber {
             pump,
             source,
             awaits_turn: false,
+            last_failed: 0,
             flow,
             held: Vec::new(),
             deferred: None,
@@ -149,6 +164,34 @@ impl Subscriber {
     /// A browser works in a stopped session too.
     pub(super) fn set_stopped(&mut self, is_stopped: bool) {
         self.flow.is_stopped = is_stopped && !self.browses();
+    }
+
+    /// Holds deliveries back until [`Subscriber::resume`].
+    pub(super) fn wait_to_resume(&mut self) {
+        self.flow.resumption = Resumption::Waiting;
+    }
+
+    /// Ends the wait. Returns true once the consumer has written a message, or has none to write.
+    pub(super) fn resume(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &Destinations,
+    ) -> bool {
+        if self.flow.resumption == Resumption::Waiting {
+            self.flow.resumption = Resumption::Leading;
+            // An earlier drain does not show that the queue is empty now.
+            self.pump.consumer.on_credit(&mut shared.session.txns, None);
+            self.run(broker, shared, names, None);
+        }
+        if self.flow.resumption == Resumption::Leading && self.allowed() > 0 {
+            return false;
+        }
+
+        // Renew the credit that the drain has used up.
+        self.flow.resumption = Resumption::Done;
+        self.run(broker, shared, names, None);
+        true
     }
 
     pub(super) fn add_credit(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, bytes: i32) {
@@ -431,6 +474,7 @@ impl Writer<'_> {
 
         let size = packet.encode(flow.channel.into(), self.output.next_frame()) as i64;
         flow.credit -= size;
+        flow.resumption = Resumption::Done;
         let decayed = flow.mean_bytes.map_or(0, |mean| mean - mean / 8);
         flow.mean_bytes = Some(decayed.max(size + unsent));
 
@@ -459,14 +503,19 @@ impl Sink for Writer<'_> {
     /// waits for credit.
     fn window(&self) -> Window {
         let credit = self.flow.allowed();
+        let is_awaited = self.flow.forced.is_some() || self.flow.resumption == Resumption::Leading;
         Window {
             credit,
-            drain: self.flow.forced.is_some() && credit > 0,
+            drain: is_awaited && credit > 0,
         }
     }
 
     fn can_begin(&self) -> bool {
-        self.is_open && !self.is_suspended() && !self.flow.is_stopped && self.flow.credit > 0
+        self.is_open
+            && !self.is_suspended()
+            && !self.flow.is_stopped
+            && self.flow.credit > 0
+            && self.flow.resumption != Resumption::Waiting
     }
 
     /// Only a message that has begun continues in a stopped session.
@@ -532,6 +581,9 @@ impl Sink for Writer<'_> {
     }
 
     fn drained(&mut self) {
+        if self.flow.resumption == Resumption::Leading {
+            self.flow.resumption = Resumption::Done;
+        }
         self.flow.end_forced(self.output);
     }
 }

@@ -97,6 +97,56 @@ fn a_listener_that_throws_uses_no_attempt_of_another_listeners_message() {
 }
 
 #[test]
+fn an_idle_consumer_uses_no_more_attempts_than_the_listener_that_throws() {
+    each_with(
+        |config| config.delivery_limit = 3,
+        |world| {
+            world.declare("empty");
+            world.fill("idle", 1..=5);
+            world.fill("failing", [6, 7]);
+            let mut core = Core::connect(world);
+            core.consume(world, "empty");
+            core.consume(world, "idle");
+            let listener = core.consume(world, "failing");
+
+            for _ in 0..50 {
+                if core
+                    .deliveries
+                    .iter()
+                    .any(|delivery| delivery.consumer == listener)
+                {
+                    throw(world, &mut core);
+                    core.read(world);
+                }
+            }
+            assert_eq!(world.queue("failing").counters.depth, 0);
+            assert_eq!(world.queue("idle").counters.depth, 3);
+
+            core.events(world);
+            world.fill("empty", [8]);
+            world.fill("idle", [9]);
+            world.fill("failing", [10]);
+            assert_eq!(core.events(world), "8 9 10");
+        },
+    );
+}
+
+#[test]
+fn a_healthy_listener_does_not_wait_for_the_retries_of_another() {
+    each_with(
+        |config| config.delivery_limit = 3,
+        |world| {
+            world.fill("a", [1, 2]);
+            world.fill("b", [3]);
+
+            let seen = run_listeners(world, &[1, 2]);
+            assert_eq!(seen[1].0, 3);
+            assert_eq!(peek(world, "DLQ"), "1 2");
+        },
+    );
+}
+
+#[test]
 fn a_listener_that_throws_fails_only_the_message_that_it_was_given() {
     each(|world| {
         let mut core = receiving(world, Mode::AutoCommit);
