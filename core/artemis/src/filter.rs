@@ -25,6 +25,27 @@ const DELIVERY_MODES: [Synonym; 2] = [
     synonym("'NON_DURABLE'", "'NON_PERSISTENT'"),
 ];
 
+/// Identifiers that have a value in Artemis's filters, and none in ours.
+const UNSUPPORTED: [&str; 10] = [
+    "AMQSize",
+    "AMQFullSize",
+    "AMQAddress",
+    "__AMQ_CID",
+    "_AMQ_ACTUAL_EXPIRY",
+    "_AMQ_INGRESS_TIMESTAMP",
+    "_AMQ_LARGE_COMPRESSED",
+    "_AMQ_LARGE_SIZE",
+    "_AMQ_ORIG_MESSAGE_ID",
+    "_AMQ_ORIG_ROUTING_TYPE",
+];
+/// Headers that are null in Artemis's filters, and never in ours.
+const NEVER_NULL: [&str; 4] = [
+    "JMSXDeliveryCount",
+    "JMSRedelivered",
+    "JMSDeliveryTime",
+    "JMSDestination",
+];
+
 /// The start of the term that implements `noLocal`. A connection id and a closing quote follow.
 const NO_LOCAL: &str = "__AMQ_CID<>'";
 const AND: &str = " AND ";
@@ -150,8 +171,18 @@ impl Filter {
 
     /// Returns the first identifier in the selector that has a meaning only in Artemis.
     pub fn unsupported(&self) -> Option<&str> {
-        words(&self.selector)
-            .find(|word| ["AMQSize", "AMQFullSize", "AMQAddress", "__AMQ_CID"].contains(word))
+        words(&self.selector).find(|word| UNSUPPORTED.contains(word))
+    }
+
+    /// Returns the first header whose test `IS NULL` would hold in Artemis, but never does here.
+    pub fn impossible_null_test(&self) -> Option<&str> {
+        let words = Vec::from_iter(words(&self.selector).filter(|word| !word.trim().is_empty()));
+        let test = words.windows(3).find(|test| {
+            NEVER_NULL.contains(&test[0])
+                && test[1].eq_ignore_ascii_case("IS")
+                && test[2].eq_ignore_ascii_case("NULL")
+        })?;
+        Some(test[0])
     }
 }
 

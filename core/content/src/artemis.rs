@@ -11,6 +11,9 @@ pub use outgoing::Outgoing;
 
 use packhorse_artemis::kind;
 
+/// The properties that name the origin of a dead letter.
+pub(crate) const ORIGINAL_ADDRESS: &str = "_AMQ_ORIG_ADDRESS";
+pub(crate) const ORIGINAL_QUEUE: &str = "_AMQ_ORIG_QUEUE";
 /// Holds the Core type of a message whose body is stored unchanged, because no AMQP value can
 /// represent it exactly.
 const RAW_KIND: &str = "x-opt-packhorse-core-type";

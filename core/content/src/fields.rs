@@ -1,10 +1,12 @@
 //! Reads the fields of a stored message of either format.
 
+use super::artemis::{ORIGINAL_ADDRESS, ORIGINAL_QUEUE};
 use super::derived::{self, FAILURE_CAUSE, ORIGINAL_EXPIRATION};
 use super::stomp::Target;
 use super::{amqp10, openwire};
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::message::MessageView;
+use packhorse_artemis::{ANYCAST, MULTICAST, property};
 use packhorse_model::{
     BrokerId, ContentFormat, DuplicateId, EntryKey, Head, HeadFlags, Overlay, QueueKind, QueueName,
 };
@@ -96,13 +98,19 @@ impl<'a> MessageFields<'a> {
     }
 
     /// Returns a property that the overlay adds. A dead letter has its history under the names of
-    /// both OpenWire and AMQP.
+    /// OpenWire, Core and AMQP.
     #[cold]
-    fn added_property(&self, overlay: &'a Overlay, name: &str) -> Option<Value<'a>> {
+    fn added_property(&self, overlay: &'a Overlay, name: &str) -> Option<Value<'_>> {
         if let Some(letter) = overlay.dead_letter.as_deref() {
             let value = match name {
                 FAILURE_CAUSE => Some(Value::Text(derived::failure_cause(letter).into())),
                 ORIGINAL_EXPIRATION => Some(Value::Integer(self.stated_expiration())),
+                ORIGINAL_ADDRESS => {
+                    let target =
+                        derived::sent_to(letter.address.as_str(), self.stated_destination());
+                    Some(Value::Text(target.name.into()))
+                }
+                ORIGINAL_QUEUE => Some(Value::Text(letter.address.as_str().into())),
                 _ => amqp10::letter_annotation(letter, name),
             };
             if value.is_some() {
@@ -118,18 +126,77 @@ impl<'a> MessageFields<'a> {
         }
     }
 
-    /// Returns `JMSDestination`. As in ActiveMQ Classic, it is where the message was first sent,
-    /// also for a dead letter.
-    fn destination(&self) -> Value<'_> {
-        let stated = match &self.stored {
+    /// Returns an application property, or else the header that Core shows under this name.
+    #[inline]
+    fn property(&self, name: &str) -> Value<'_> {
+        match self.stored(Field::Property(name)) {
+            Value::Null if name.starts_with("_AMQ_") => self.core_header(name),
+            value => value,
+        }
+    }
+
+    #[cold]
+    fn core_header(&self, name: &str) -> Value<'_> {
+        match name {
+            property::GROUP_ID => self.stored(Field::GroupId),
+            property::USER_ID => self.stored(Field::UserId),
+            property::CONTENT_TYPE => self.stored(Field::Property(amqp10::CONTENT_TYPE)),
+            property::ROUTING_TYPE => Value::Integer(self.routing_type().into()),
+            // Unlike the JMS headers, these two are null unless the producer has set them.
+            property::GROUP_SEQUENCE if self.has_group_sequence() => {
+                self.stored(Field::GroupSequence)
+            }
+            property::DELIVERY_TIME => match (
+                self.stored(Field::DeliveryTime),
+                self.stored(Field::Timestamp),
+            ) {
+                (Value::Integer(due_ms), Value::Integer(sent_ms)) if due_ms != sent_ms => {
+                    Value::Integer(due_ms)
+                }
+                _ => Value::Null,
+            },
+            _ => Value::Null,
+        }
+    }
+
+    fn has_group_sequence(&self) -> bool {
+        match &self.stored {
+            Stored::Amqp10(view) => view.properties().group_sequence.is_some(),
+            Stored::OpenWire(fields) => {
+                !matches!(fields.get(Field::GroupSequence), Value::Integer(0))
+            }
+        }
+    }
+
+    fn routing_type(&self) -> i8 {
+        let is_dead_letter = self
+            .overlay
+            .is_some_and(|overlay| overlay.dead_letter.is_some());
+        let is_topic =
+            |name: &str| name.starts_with("topic://") || name.starts_with("temp-topic://");
+        match self.destination() {
+            Value::Text(name) if is_topic(&name) && !is_dead_letter => MULTICAST,
+            _ => ANYCAST,
+        }
+    }
+
+    fn stated_destination(&self) -> Option<Target<'_>> {
+        match &self.stored {
             Stored::Amqp10(view) => {
                 derived::annotated_topic(self.overlay).or(amqp10::destination(view))
             }
-            Stored::OpenWire(fields) => match fields.destination() {
-                None => return self.stored(Field::Destination),
-                stated => stated,
-            },
-        };
+            Stored::OpenWire(fields) => fields.destination(),
+        }
+    }
+
+    /// Returns `JMSDestination`. As in ActiveMQ Classic, it is where the message was first sent,
+    /// also for a dead letter.
+    fn destination(&self) -> Value<'_> {
+        let stated = self.stated_destination();
+        if stated.is_none() && matches!(self.stored, Stored::OpenWire(_)) {
+            return self.stored(Field::Destination);
+        }
+
         let letter = self
             .overlay
             .and_then(|overlay| overlay.dead_letter.as_deref());
@@ -154,7 +221,7 @@ impl Fields for MessageFields<'_> {
             Field::Property(name) => self
                 .overlay
                 .and_then(|overlay| self.added_property(overlay, name))
-                .unwrap_or_else(|| self.stored(field)),
+                .unwrap_or_else(|| self.property(name)),
             Field::DeliveryMode => {
                 let is_persistent =
                     self.head.persistent() || self.head.flags.has(HeadFlags::DURABLE_SAID);

@@ -1,7 +1,7 @@
 //! From AMQP content to a Core message.
 
 use super::body::{self, put_entry};
-use super::{Buffers, PREFIXES, RAW_KIND, parse_uuid};
+use super::{Buffers, ORIGINAL_ADDRESS, ORIGINAL_QUEUE, PREFIXES, RAW_KIND, parse_uuid};
 use crate::amqp10::{self, jms_correlation_id, jms_message_id};
 use crate::derived::{self, FAILURE_CAUSE};
 use crate::openwire::{body_scalar, property as property_scalar};
@@ -17,7 +17,7 @@ use packhorse_model::{DuplicateId, HeadFlags};
 use packhorse_openwire::MessageKind;
 
 /// The properties of a dead letter.
-const DEAD_LETTER_PROPERTIES: [&str; 3] = ["_AMQ_ORIG_ADDRESS", "_AMQ_ORIG_QUEUE", FAILURE_CAUSE];
+const DEAD_LETTER_PROPERTIES: [&str; 3] = [ORIGINAL_ADDRESS, ORIGINAL_QUEUE, FAILURE_CAUSE];
 
 /// The state of a delivery from which a Core message is made, in addition to the content.
 pub struct Outgoing<'a> {

@@ -125,6 +125,25 @@ fn check_address(address: &str) -> Result<(), Stop> {
     refuse(ErrorKind::NotImplemented, text)
 }
 
+/// Refuses a wildcard queue, to which Artemis would copy the messages of all matching queues.
+fn check_queue_name(name: &str) -> Result<(), Stop> {
+    // The queue of a virtual topic does get the messages of all matching topics.
+    if !has_wildcards(name) || name.contains(".VirtualTopic.") {
+        return Ok(());
+    }
+    let text = format!(
+        "the wildcard queue \"{}\" is not supported over Core; name each queue, or use a topic",
+        clip(name)
+    );
+    refuse(ErrorKind::NotImplemented, text)
+}
+
+fn has_wildcards(address: &str) -> bool {
+    address
+        .split('.')
+        .any(|segment| matches!(segment, "*" | "#"))
+}
+
 impl Source {
     fn is_durable_subscription(&self) -> bool {
         self.subscription.as_ref().is_some_and(|key| key.durable)
@@ -207,6 +226,10 @@ impl Source {
         browses: bool,
         priority: i32,
     ) -> Result<LinkSpec, Stop> {
+        if self.subscription.is_none() {
+            check_queue_name(&self.name)?;
+        }
+
         let filter = match &self.subscription {
             Some(key) if *filter != Filter::default() && *filter != self.filter => {
                 let text = format!("a consumer of {key} cannot have a filter of its own");
@@ -219,6 +242,11 @@ impl Source {
         let invalid = |text| Stop::Failed(INVALID_FILTER, Error::new(ErrorKind::Invalid, text));
         if let Some(word) = filter.unsupported() {
             return Err(invalid(format!("{word} is not supported in a filter")));
+        }
+        if let Some(header) = filter.impossible_null_test() {
+            return Err(invalid(format!(
+                "{header} IS NULL is not supported in a filter, because that header always has a value"
+            )));
         }
 
         let mut options = ConsumerOptions::default();
@@ -506,11 +534,7 @@ impl Destinations {
                 .map(|(name, buffer)| Text::new(name, buffer)),
         );
 
-        let exists = is_topic
-            || !queues.is_empty()
-            || address
-                .split('.')
-                .any(|segment| matches!(segment, "*" | "#"));
+        let exists = is_topic || !queues.is_empty() || has_wildcards(address);
         let info = AddressInfo {
             exists,
             queues,
@@ -568,6 +592,7 @@ impl Destinations {
         }
 
         if is_queue {
+            check_queue_name(&new.address)?;
             if has_filter || new.is_temporary || (!is_own_address && !new.is_auto_created) {
                 return refuse(
                     ErrorKind::NotImplemented,

@@ -190,6 +190,10 @@ fn a_filter_sees_properties_and_headers_under_their_core_names() {
         ("AMQDurable = 'NON_DURABLE'", "1"),
         ("AMQTimestamp = 1234", "2"),
         ("AMQGroupID = 'g'", "2"),
+        ("_AMQ_GROUP_ID = 'g' AND _AMQ_GROUP_SEQUENCE = 0", "2"),
+        ("_AMQ_GROUP_SEQUENCE IS NULL", "1"),
+        ("_AMQ_ROUTING_TYPE = 1", "1 2"),
+        ("_AMQ_SCHED_DELIVERY IS NULL", "1 2"),
         ("JMSCorrelationID = 'c' AND JMSType = 'order'", "1"),
         ("AMQUserID = 'ID:00000000-0000-0000-0000-000000000007'", "2"),
         ("color IS NULL OR color LIKE 'r%'", "1 2"),
@@ -201,6 +205,7 @@ fn a_filter_sees_properties_and_headers_under_their_core_names() {
             .with(property::TYPE, "order");
         let second = message("q", 2)
             .with("size", Value::Int(7))
+            .with(property::GROUP_SEQUENCE, Value::Int(0))
             .with(property::GROUP_ID, "g");
         let second = CoreMessage {
             priority: 6,
@@ -238,7 +243,12 @@ fn an_invalid_or_unsupported_filter_is_refused_and_creates_nothing() {
     each(|world| {
         world.declare("q");
         let mut core = Core::connect(world);
-        for (filter, words) in [("color = ", "expected"), ("AMQSize > 10", "AMQSize")] {
+        for (filter, words) in [
+            ("color = ", "expected"),
+            ("AMQSize > 10", "AMQSize"),
+            ("_AMQ_ACTUAL_EXPIRY > 0", "_AMQ_ACTUAL_EXPIRY"),
+            ("JMSXDeliveryCount is null", "JMSXDeliveryCount IS NULL"),
+        ] {
             core.create_consumer(
                 world,
                 ConsumerSpec {
@@ -369,4 +379,56 @@ fn a_client_that_does_not_read_gets_all_messages_in_order_once_it_does() {
             );
         },
     );
+}
+
+#[test]
+fn subscriptions_and_dead_letters_are_selected_by_the_internal_names_of_artemis() {
+    each_with(
+        |config| config.delivery_limit = 1,
+        |world| {
+            let mut core = Core::connect_in(world, Mode::ClientAcknowledge);
+            let filter = "_AMQ_GROUP_ID = 'g' AND _AMQ_ROUTING_TYPE = 0";
+            core.create_queue(world, QueueSpec::subscription("t", "s").filter(filter))
+                .ok();
+            core.send(
+                world,
+                &message("topic://t", 1).with(property::GROUP_ID, "g"),
+            )
+            .ok();
+            core.send(world, &message("topic://t", 2)).ok();
+            core.send(world, &message("q", 3)).ok();
+            core.consume(world, "s");
+            core.consume(world, "q");
+            assert_eq!(core.events(world), "1 3");
+
+            core.acknowledge(world, 1).ok();
+            core.acknowledge(world, 3).ok();
+            core.roll_back(world).ok();
+            for (filter, expected) in [
+                ("_AMQ_ORIG_ADDRESS = 't'", "1"),
+                ("_AMQ_ORIG_QUEUE = 'q'", "3"),
+            ] {
+                let spec = ConsumerSpec {
+                    queue: "DLQ",
+                    filter: Some(filter),
+                    ..CONSUMER
+                };
+                assert_eq!(open(world, spec, UNLIMITED).events(world), expected);
+            }
+        },
+    );
+}
+
+#[test]
+fn a_wildcard_queue_is_refused() {
+    each(|world| {
+        let mut core = Core::connect(world);
+        for name in ["a.#", "*.b"] {
+            let response = core.create_queue(world, QueueSpec::anycast(name));
+            assert!(format!("{response:?}").contains("wildcard queue"));
+            assert!(!world.exists(name));
+        }
+        core.create_queue(world, QueueSpec::subscription("a.#", "s"))
+            .ok();
+    });
 }
