@@ -40,6 +40,8 @@ pub(crate) struct Context {
     pub(crate) javax_exceptions: bool,
     /// See [`crate::Options::populates_user_id`].
     pub(crate) populates_user_id: bool,
+    /// See [`crate::Options::stomp_rabbitmq_topics`].
+    pub(crate) stomp_rabbitmq_topics: bool,
     /// Spans that await export. `None` without tracing.
     pub(crate) spans: Option<Spans>,
     /// See [`crate::Options::crashed_queue`].

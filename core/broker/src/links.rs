@@ -240,6 +240,8 @@ pub(crate) struct Environment<'a> {
     pub(crate) javax_exceptions: bool,
     /// See [`crate::Options::populates_user_id`].
     pub(crate) populates_user_id: bool,
+    /// See [`crate::Options::stomp_rabbitmq_topics`].
+    pub(crate) stomp_rabbitmq_topics: bool,
 }
 
 /// A connection's access to its shard during one call. It borrows the shard's owners and has no
@@ -336,6 +338,7 @@ impl<'a> Broker<'a> {
             has_users: !cx.access.is_open(),
             javax_exceptions: cx.javax_exceptions,
             populates_user_id: cx.populates_user_id,
+            stomp_rabbitmq_topics: cx.stomp_rabbitmq_topics,
         }
     }
 
@@ -355,6 +358,15 @@ impl<'a> Broker<'a> {
     /// Returns how far the store lags. No event tells a connection without credit when that ends.
     pub(crate) fn pressure(&self) -> Pressure {
         self.cx.storage.pressure()
+    }
+
+    /// Returns an argument with which a queue was declared over AMQP 0-9-1.
+    pub(crate) fn queue_argument(&self, queue: &str, name: &str) -> Option<&str> {
+        self.topology
+            .exchanges()
+            .queues()
+            .get(queue)?
+            .effective(name)
     }
 
     /// Returns whether a queue was declared as a classic or quorum queue of AMQP 0-9-1.

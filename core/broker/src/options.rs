@@ -32,6 +32,8 @@ pub struct Options {
     pub javax_exceptions: bool,
     /// Whether OpenWire, Core and STOMP messages get their sender's name as the user id.
     pub populates_user_id: bool,
+    /// Whether STOMP's `/topic/KEY` names a routing key of the exchange `amq.topic`.
+    pub stomp_rabbitmq_topics: bool,
     /// Records spans for [`crate::Command::TakeSpans`].
     pub tracing: bool,
     /// Bridges and the cluster.
@@ -56,6 +58,7 @@ impl Default for Options {
             overflow_bytes: 256 << 20,
             javax_exceptions: false,
             populates_user_id: false,
+            stomp_rabbitmq_topics: false,
             tracing: false,
             network: NetworkOptions::default(),
             expiry_queue: QueueName::new("Expiry").expect("the name is valid"),

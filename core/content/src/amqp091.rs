@@ -16,8 +16,8 @@ use packhorse_amqp10::message::MessageView;
 use packhorse_amqp091::Properties;
 
 /// The annotations with a message's [`Envelope`], named as in RabbitMQ.
-const EXCHANGE: &str = "x-exchange";
-const ROUTING_KEY: &str = "x-routing-key";
+pub(crate) const EXCHANGE: &str = "x-exchange";
+pub(crate) const ROUTING_KEY: &str = "x-routing-key";
 /// The annotation with the encoded properties and headers that have no exact counterpart.
 const EXTRAS: &str = "x-opt-amqp091";
 /// The queue for direct replies. With a dot and the name of a temporary queue, it is the routing

@@ -72,6 +72,7 @@ fn read_document(file: &Path) -> Result<String, End> {
     for omission in &translation.omissions {
         errln!("packhorse: warning: {}", escape(omission));
     }
+    errln!("packhorse: {}", crate::commands::import::STOMP_NOTE);
     Ok(translation.definitions)
 }
 

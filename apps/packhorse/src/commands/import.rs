@@ -80,6 +80,10 @@ impl Import {
     }
 }
 
+/// Definitions do not show whether STOMP is in use, so every import from RabbitMQ prints this.
+pub(crate) const STOMP_NOTE: &str =
+    "note: if STOMP clients use /topic/, set stomp.rabbitmq_topics = true to map it to amq.topic";
+
 pub(crate) fn run(import: &Import) -> CommandResult {
     let content = input::read(&import.file, input::Limit::CONFIGURATION)?;
     if rabbitmq::is_json(&content) {
@@ -105,6 +109,7 @@ fn import_rabbitmq(import: &Import, content: &[u8]) -> CommandResult {
         path.display(),
         omissions.len()
     );
+    outln!("{STOMP_NOTE}");
     outln!("next: packhorse definitions import {}", path.display());
     Ok(())
 }

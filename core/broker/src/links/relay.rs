@@ -68,6 +68,8 @@ pub(super) struct Relay {
     pub(super) search: crate::topology::Search,
     pub(super) routes: Vec<Route>,
     pub(super) full_name: String,
+    /// The exchange at which a message without a route is dropped instead of refused.
+    pub(super) lenient_exchange: Option<&'static str>,
     /// The queues with limits that know this link.
     limited: SortedSet<QueueId>,
 }

@@ -57,6 +57,7 @@ impl Owners {
             entropy: (seed, 0),
             javax_exceptions: false,
             populates_user_id: false,
+            stomp_rabbitmq_topics: false,
             spans: None,
             crashed_queue: None,
             delivery_marker: Default::default(),

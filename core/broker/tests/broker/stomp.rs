@@ -7,6 +7,7 @@ mod dialects;
 mod messages;
 mod nacks;
 mod overflow;
+mod rabbitmq;
 mod refusals;
 mod virtual_topics;
 

@@ -76,6 +76,17 @@ pub struct Incoming<'a> {
 impl Incoming<'_> {
     /// Replaces `out` with the content that precedes the bytes of the body.
     pub fn encode(&self, body: Body, out: &mut Vec<u8>) -> Result<Arrival, Error> {
+        self.encode_with_ttl(body, None, out)
+    }
+
+    /// As [`Incoming::encode`]. A time to live replaces the header `expiration`, so that a dead
+    /// letter does not carry that to its next queue.
+    pub fn encode_with_ttl(
+        &self,
+        body: Body,
+        ttl_ms: Option<u64>,
+        out: &mut Vec<u8>,
+    ) -> Result<Arrival, Error> {
         let durable = self
             .frame
             .flag("persistent")
@@ -86,7 +97,7 @@ impl Incoming<'_> {
         message::write_header(out, Some(durable), priority, None, None, None);
         self.put_annotations(body, self.delay_ms()?, out);
         self.properties(&mut Vec::new())?.encode(out);
-        self.put_application_properties(out);
+        self.put_application_properties(ttl_ms.is_some(), out);
 
         let view = MessageView::parse(out, &Limits::default()).map_err(|error| {
             Error::new(
@@ -95,6 +106,9 @@ impl Incoming<'_> {
             )
         })?;
         let (mut head, start) = amqp10::read(&view, durable, self.broker_ms);
+        if let Some(ttl_ms) = ttl_ms {
+            head.expire_at(self.broker_ms.saturating_add(ttl_ms));
+        }
         amqp10::read_times(&view, &mut head, self.wall_ms)?;
         let duplicate_id = amqp10::duplicate_id(&view)?;
         out.drain(..start);
@@ -165,9 +179,12 @@ impl Incoming<'_> {
         })
     }
 
-    fn put_application_properties(&self, out: &mut Vec<u8>) {
-        let is_mapped =
-            |name, value: &str| is_reserved(name) || name == "content-type" && value.is_ascii();
+    fn put_application_properties(&self, has_ttl: bool, out: &mut Vec<u8>) {
+        let is_mapped = |name, value: &str| {
+            is_reserved(name)
+                || name == "content-type" && value.is_ascii()
+                || has_ttl && name == "expiration"
+        };
         let error = match &self.transformed {
             Some(Err(text)) if self.frame.get(TRANSFORMATION_ERROR).is_none() => {
                 Some((TRANSFORMATION_ERROR, text.as_str()))

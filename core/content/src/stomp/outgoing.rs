@@ -3,6 +3,7 @@
 use super::json_map::{self, TRANSFORMATION, TRANSFORMATION_ERROR};
 use super::{Target, is_reserved};
 use crate::amqp10::{self, CONTENT_TYPE, jms_correlation_id};
+use crate::amqp091::{EXCHANGE, ROUTING_KEY};
 use crate::derived::{self, FAILURE_CAUSE, ORIGINAL_EXPIRATION};
 use crate::openwire::property_text;
 use crate::stream::Outline;
@@ -151,6 +152,18 @@ impl<'a> Outgoing<'a> {
         self.destination().map(|target| Target {
             is_topic: true,
             ..target
+        })
+    }
+
+    /// Returns the routing key as a topic, if the message was published to this exchange.
+    pub fn topic_at(&self, exchange: &str) -> Option<Target<'a>> {
+        let annotation = |name| self.view.message_annotation(name)?.as_text();
+        if annotation(EXCHANGE)? != exchange {
+            return None;
+        }
+        Some(Target {
+            name: annotation(ROUTING_KEY)?,
+            is_topic: true,
         })
     }
 

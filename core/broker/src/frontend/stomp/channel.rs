@@ -15,10 +15,11 @@ pub(crate) use groups::{Member, Sources};
 pub(crate) use links::Temporaries;
 pub(crate) use receipts::Reply;
 pub(crate) use subscriptions::{
-    AckMode, AckTarget, Encoder, Found, Heading, SubscriberTarget, Terms,
+    AckMode, AckTarget, Durable, Encoder, Found, Heading, SubscriberTarget, Terms,
 };
 pub(crate) use unacked::AckId;
 
+use super::rabbitmq::TOPIC_EXCHANGE;
 use crate::error::{Error, ErrorKind, Throttle};
 use crate::io::Level;
 use crate::links::{
@@ -26,7 +27,7 @@ use crate::links::{
     TxnResponse,
 };
 use crate::mail::{
-    Answer, CloseReason, ConsumerRole, Declaration, LinkRef, Pacing, Receipt, SubscriptionKey,
+    Answer, CloseReason, ConsumerRole, Declaration, LinkRef, Pacing, QueueAction, Receipt,
     TxnAnswer, TxnHandle,
 };
 use crate::session::{Link, Message, Output, Pause, Session, Status, Turn, Upload, clip};
@@ -61,7 +62,7 @@ pub(crate) enum Command<'a> {
     /// Closes a subscription, removes a durable one, or both.
     Unsubscribe {
         subscriber: Option<u32>,
-        durable: Option<SubscriptionKey>,
+        durable: Option<Durable>,
     },
     /// Settles a delivery, and in the cumulative mode all before it. `None` acknowledges.
     Settle {
@@ -108,6 +109,8 @@ enum Wait {
     Declaration,
     /// The removal of a durable subscription.
     Removal(LinkRef),
+    /// The deletion of the queue of a durable subscription to an exchange.
+    QueueDeletion,
     /// The message has not reached its queue: that is being created, or the message's file is being
     /// synced.
     Backlog,
@@ -249,14 +252,8 @@ impl Channel {
                 if let Some(subscriber) = subscriber {
                     self.close_subscription(broker, subscriber, CloseReason::Clean);
                 }
-                if let Some(key) = durable {
-                    let link = self.next_link()?;
-                    self.wait = Some(Wait::Removal(link));
-                    let receipt = Receipt {
-                        link,
-                        tag: self.command,
-                    };
-                    broker.remove_subscription(receipt, &self.session.peer.user, key);
+                if let Some(durable) = durable {
+                    self.remove_durable(broker, durable)?;
                 }
             }
             Command::Settle { last, failure, txn } => self.settle(broker, last, failure, txn),
@@ -312,15 +309,39 @@ impl Channel {
         }
 
         let link = self.next_link()?;
+        let durable = terms.durable.clone();
         self.subscriptions.expect(terms, receipt);
         let address = &sources.members[0].address;
         let Some((exchange, key)) = crate::links::exchange_address(address) else {
             return self.open(broker, link, Some(address), LinkSpec::Consumer(spec));
         };
 
-        self.unbound = Some(Unbound::new(broker, link, exchange, key, spec)?.into());
+        self.unbound = Some(Unbound::new(broker, link, exchange, key, durable, spec)?.into());
         self.check_link_limit(broker)?;
         self.continue_binding(broker)
+    }
+
+    fn remove_durable(&mut self, broker: &mut Broker<'_>, durable: Durable) -> Result<(), Error> {
+        match durable {
+            Durable::Subscription(key) => {
+                let link = self.next_link()?;
+                self.wait = Some(Wait::Removal(link));
+                let receipt = Receipt {
+                    link,
+                    tag: self.command,
+                };
+                broker.remove_subscription(receipt, &self.session.peer.user, key);
+            }
+            Durable::Queue(queue) => {
+                self.wait = Some(Wait::QueueDeletion);
+                let action = QueueAction::Delete {
+                    if_unused: false,
+                    if_empty: false,
+                };
+                self.declare(broker, Declaration::Queue(queue, action));
+            }
+        }
+        Ok(())
     }
 
     fn declare(&self, broker: &mut Broker<'_>, request: Declaration) {
@@ -501,12 +522,19 @@ impl Channel {
             Event::Link(link, answer) => return self.on_answer(broker, link, answer),
             Event::Transaction(answer) => self.on_txn_answer(broker, answer),
             _ if self.is_closing => {}
-            Event::ProducerOpened { producer, .. } => {
+            Event::ProducerOpened { mut producer, .. } => {
+                if broker.env().stomp_rabbitmq_topics && producer.producer_state().is_relay {
+                    producer.allow_unroutable(TOPIC_EXCHANGE);
+                }
                 self.wait = None;
                 self.producers.add(producer, &mut self.temporaries);
             }
             Event::Declared(result) if self.wait == Some(Wait::Declaration) => {
                 return result.and_then(|_| self.continue_binding(broker));
+            }
+            Event::Declared(result) if self.wait == Some(Wait::QueueDeletion) => {
+                (*result)?;
+                self.wait = None;
             }
             Event::ConsumerOpened(consumer) => {
                 if self.unbound.is_some() {

@@ -1,6 +1,7 @@
 //! `MESSAGE`, `RECEIPT` and `ERROR`.
 
 use super::channel::{AckMode, Encoder, Heading, Reply, Terms};
+use super::rabbitmq::TOPIC_EXCHANGE;
 use crate::content;
 use crate::content::stomp::{Delivery, Outgoing};
 use crate::content::stream::Target;
@@ -72,6 +73,11 @@ impl Encoder for ServerEncoder {
             .header("message-id", &message_id)
             .optional("ack", has_ack.then_some(AckToken(id.subscriber, id.number)));
         if terms.has_wildcards
+            && env.stomp_rabbitmq_topics
+            && let Some(topic) = message.topic_at(TOPIC_EXCHANGE)
+        {
+            frame.header("destination", topic);
+        } else if terms.has_wildcards
             && let Some(topic) = message.topic()
         {
             frame.header("destination", topic);

@@ -2,6 +2,7 @@
 //! private to a connection.
 
 use super::channel::{Command, Temporaries};
+use super::rabbitmq;
 use crate::content::stomp::Target;
 use crate::error::{Error, ErrorKind};
 use crate::links::Broker;
@@ -86,6 +87,16 @@ pub(super) fn destination<'a>(
     text: &'a str,
     address: &mut String,
 ) -> Result<Target<'a>, Error> {
+    if broker.env().stomp_rabbitmq_topics
+        && let Some(name) = text.strip_prefix("/topic/")
+    {
+        *address = rabbitmq::topic_address(name);
+        return Ok(Target {
+            name,
+            is_topic: true,
+        });
+    }
+
     let (plain, options) = split_options(text);
     let target = resolve(temporaries, plain, frame.is_multicast()?);
     if plain.starts_with(REMOTE) && Temporary::parse(target.name).is_none() {

@@ -7,6 +7,7 @@ mod deliver;
 mod destinations;
 mod input;
 mod login;
+mod rabbitmq;
 mod send;
 mod subscribe;
 

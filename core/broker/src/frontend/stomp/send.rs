@@ -3,7 +3,7 @@
 
 use super::channel::Command;
 use super::destinations::{destination, members, resolve};
-use super::{Connection, invalid};
+use super::{Connection, invalid, rabbitmq};
 use crate::content::MAX_WHOLE_BYTES;
 use crate::content::stomp::{
     Arrival, Body, Incoming, TRANSFORMATION, check_transformation, transform,
@@ -117,6 +117,14 @@ impl Connection {
             )?;
         }
         let default_durable = channel.producers.address_next(broker, address, others)?;
+        // For ActiveMQ's applications, `expiration` is an ordinary property.
+        let ttl_ms = if self.frame.get("expiration").is_some()
+            && channel.producers.relay().is_next_for_amqp091(broker)
+        {
+            rabbitmq::ttl_ms(&self.frame)?
+        } else {
+            None
+        };
 
         message_id.clear();
         let _ = write!(message_id, "{}:{number}", self.handshake.session);
@@ -139,7 +147,10 @@ impl Connection {
             wall_ms: env.wall_ms,
         };
 
-        match message.encode(body, content).map_err(Error::from) {
+        match message
+            .encode_with_ttl(body, ttl_ms, content)
+            .map_err(Error::from)
+        {
             // A malformed header also closes the connection in ActiveMQ Classic.
             Err(error) if error.kind == ErrorKind::Invalid => Err(self.fatal(broker, error)),
             result => result,

@@ -1,10 +1,10 @@
 //! `SUBSCRIBE`, `UNSUBSCRIBE`, `ACK` and `NACK`.
 
 use super::channel::{
-    AckId, AckMode, AckTarget, Command, Found, Member, Sources, SubscriberTarget, Terms,
+    AckId, AckMode, AckTarget, Command, Durable, Found, Member, Sources, SubscriberTarget, Terms,
 };
 use super::destinations::{destination, members};
-use super::{Connection, invalid};
+use super::{Connection, invalid, rabbitmq};
 use crate::content::stomp::{TRANSFORMATION, Target};
 use crate::error::{Error, ErrorKind};
 use crate::links::exchange_address;
@@ -46,6 +46,16 @@ fn has_wildcards(target: Target<'_>) -> bool {
     }
     target.is_topic
         || (!target.name.contains(".VirtualTopic.") && exchange_address(target.name).is_none())
+}
+
+/// Reads RabbitMQ's header `prefetch-count`, in which 0 means no limit.
+fn prefetch_count(frame: &Frame) -> Result<Option<u32>, Error> {
+    Ok(
+        match frame.value("prefetch-count", "a number of messages")? {
+            Some(0) => Some(MAX_PREFETCH),
+            count => count,
+        },
+    )
 }
 
 fn consumer_options(frame: &Frame) -> Result<ConsumerOptions, Error> {
@@ -118,6 +128,10 @@ impl Connection {
 
         let prefetch = frame.value("activemq.prefetchSize", "a number of messages")?;
         let prefetch = prefetch.or(AddressOptions::from_query(options)?.prefetch);
+        let prefetch = match prefetch {
+            None => prefetch_count(frame)?,
+            given => given,
+        };
         let destination = frame.required("destination")?;
         let window_bytes: Option<i64> =
             frame.value("consumer-window-size", "a number of bytes, or -1")?;
@@ -139,6 +153,7 @@ impl Connection {
             transformation: frame.identifier(TRANSFORMATION)?.map(Box::from),
             ack,
             browses,
+            durable: None,
             prefetch: prefetch.unwrap_or(DEFAULT_PREFETCH).clamp(1, MAX_PREFETCH),
             window_bytes: window_bytes.unwrap_or(u64::MAX),
         })
@@ -197,9 +212,18 @@ impl Connection {
 
     pub(super) fn subscribe(&self, broker: &Broker<'_>) -> Result<Command<'static>, Error> {
         let (sources, target) = self.read_sources(broker)?;
-        let terms = self.read_terms(target, &sources.options)?;
-        let key = self.durable_key()?;
-        self.check_subscription(&sources, target, &terms, key.is_some())?;
+        let mut terms = self.read_terms(target, &sources.options)?;
+        let mut key = self.durable_key()?;
+        if key.is_none()
+            && let Some(member) = sources.members.last()
+        {
+            terms.durable = rabbitmq::durable(&self.frame, &terms.name, target, &member.address)?;
+        }
+        Self::check_subscription(&sources, target, &terms, key.is_some())?;
+        rabbitmq::check_queue_arguments(broker, &self.frame, target, terms.durable.as_ref())?;
+        if let Some(Durable::Subscription(shared_key)) = &terms.durable {
+            key = Some(shared_key.clone());
+        }
 
         let no_local = is_set(&self.frame, "activemq.noLocal") || is_set(&self.frame, "no-local");
         let no_local = no_local.then(|| ClientKey::of(&self.channel.session.peer.client_id));
@@ -212,6 +236,7 @@ impl Connection {
             options: consumer_options(&self.frame)?,
             topic: Box::new(TopicSpec {
                 key,
+                shared: terms.durable.is_some(),
                 no_local,
                 // Classic replaces a subscription that differs. Artemis, whose headers are the
                 // others, does not.
@@ -230,14 +255,13 @@ impl Connection {
 
     /// Refuses the combinations of headers and destinations that are not supported.
     fn check_subscription(
-        &self,
         sources: &Sources,
         target: Target<'_>,
         terms: &Terms,
-        is_durable: bool,
+        has_durable_name: bool,
     ) -> Result<(), Error> {
         let is_group = sources.members.len() > 1 || !sources.patterns.is_empty();
-        if is_group && (is_durable || terms.browses) {
+        if is_group && (has_durable_name || terms.durable.is_some() || terms.browses) {
             let text = format!(
                 "a STOMP browser or durable subscription must have one destination, got \"{:.200}\"",
                 terms.destination
@@ -245,21 +269,13 @@ impl Connection {
             return Err(Error::new(ErrorKind::NotImplemented, text));
         }
 
-        let mut lasting = ["durable", "persistent"]
-            .into_iter()
-            .find(|header| is_set(&self.frame, header));
-        if lasting.is_none() && self.frame.get("x-queue-name").is_some() {
-            lasting = Some("x-queue-name");
-        }
-        if let Some(header) = lasting
-            && exchange_address(target.name).is_some()
-        {
-            return Err(invalid(format!(
-                "{header} is not supported for an exchange; bind a queue, and subscribe to that"
-            )));
+        if has_durable_name && exchange_address(&sources.members[0].address).is_some() {
+            return Err(invalid(
+                "a durable subscription to an exchange needs durable:true and auto-delete:false instead of a name",
+            ));
         }
 
-        if is_durable && !target.is_topic {
+        if has_durable_name && !target.is_topic {
             return Err(invalid(format!(
                 "only a topic can have a durable subscription, got \"{target}\""
             )));
@@ -267,9 +283,10 @@ impl Connection {
         Ok(())
     }
 
-    /// Translates `UNSUBSCRIBE`. With the name of a durable subscription, it also removes that.
+    /// Translates `UNSUBSCRIBE`. With `durable:true` or the name of a durable subscription, it also
+    /// removes that.
     pub(super) fn unsubscribe(&self) -> Result<Command<'static>, Error> {
-        let durable = self.durable_key()?;
+        let mut durable = self.durable_key()?.map(Durable::Subscription);
         let id = self.frame.identifier("id")?;
         let destination = self.frame.get("destination").unwrap_or_default().trim_end();
         let by_destination =
@@ -283,6 +300,15 @@ impl Connection {
                 "there is no subscription \"{}\"",
                 clip(id)
             )));
+        }
+
+        // RabbitMQ keeps the queue of a subscription to `/exchange/`.
+        if durable.is_none()
+            && rabbitmq::has_durable_header(&self.frame)
+            && let Some(terms) = subscriber.and_then(|number| self.channel.terms_of(number))
+            && exchange_address(&terms.destination).is_none()
+        {
+            durable.clone_from(&terms.durable);
         }
         Ok(Command::Unsubscribe {
             subscriber,

@@ -275,6 +275,21 @@ impl Producer {
         self.relay.as_mut().expect("the producer is a relay")
     }
 
+    /// Lets a relay's messages for this exchange succeed without a route, as those for a topic do.
+    pub(crate) fn allow_unroutable(&mut self, exchange: &'static str) {
+        self.relay_mut().lenient_exchange = Some(exchange);
+    }
+
+    /// Returns whether a relay's next message is for an exchange, or for a queue that was declared
+    /// over AMQP 0-9-1.
+    pub(crate) fn is_next_for_amqp091(&self, broker: &Broker<'_>) -> bool {
+        match self.relay.as_ref().and_then(|relay| relay.next.as_ref()) {
+            Some(Addressee::Exchange(_)) => true,
+            Some(Addressee::One(Recipient::Found(route))) => broker.has_queue_type(route.queue),
+            _ => false,
+        }
+    }
+
     /// Sets the destinations of a relay's next message.
     pub(in crate::links) fn address_next(&mut self, to: Addressee) {
         self.relay_mut().next = Some(to);
@@ -416,7 +431,7 @@ impl Producer {
             .next
             .take()
             .expect("the message was just addressed");
-        if routing.copies == 0 {
+        if routing.copies == 0 && self.relay_mut().lenient_exchange != Some(address.0.as_str()) {
             let text = format!(
                 "exchange {:?} has no queue for the routing key {:?}",
                 to.exchange, to.key

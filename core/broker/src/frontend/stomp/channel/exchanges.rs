@@ -1,5 +1,7 @@
-//! Subscriptions to exchanges. As in RabbitMQ, each has a queue that ends with it.
+//! Subscriptions to exchanges. As in RabbitMQ, each has a queue, which ends with it unless it is
+//! durable.
 
+use super::Durable;
 use crate::error::Error;
 use crate::links::{Broker, ConsumerSpec, arguments};
 use crate::mail::{
@@ -20,19 +22,22 @@ impl Unbound {
         origin: LinkRef,
         source: String,
         key: String,
+        durable: Option<Durable>,
         spec: ConsumerSpec,
     ) -> Result<Unbound, Error> {
-        let prefix = split_host(&source).0;
-        let nonce = u128::from_be_bytes(broker.nonce());
-        let queue = QueueName::new(&format!("{prefix}stomp-subscription.{nonce:032x}"))?;
-        let owner = Some((
-            broker.env().id,
-            (broker.env().incarnation, origin.connection.0),
-        ));
-        let declared = DeclaredQueue {
-            auto_delete: true,
-            owner,
-            ..DeclaredQueue::default()
+        let mut declared = DeclaredQueue::default();
+        let queue = if let Some(Durable::Queue(queue)) = durable {
+            declared.durable = true;
+            queue
+        } else {
+            declared.auto_delete = true;
+            declared.owner = Some((
+                broker.env().id,
+                (broker.env().incarnation, origin.connection.0),
+            ));
+            let prefix = split_host(&source).0;
+            let nonce = u128::from_be_bytes(broker.nonce());
+            QueueName::new(&format!("{prefix}stomp-subscription.{nonce:032x}"))?
         };
 
         let steps = [

@@ -34,7 +34,7 @@ impl Producers {
         broker.check_message(self.relay(), Some((to, Some(false))), || None)
     }
 
-    pub(super) fn relay(&mut self) -> &mut Producer {
+    pub(crate) fn relay(&mut self) -> &mut Producer {
         self.relay
             .as_mut()
             .expect("the relay opens before the first message")

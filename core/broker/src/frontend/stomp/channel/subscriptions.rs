@@ -11,7 +11,7 @@ use super::{Channel, Temporaries, Wait};
 use crate::command::ClientKind;
 use crate::content::stream::{Outline, Target};
 use crate::links::{Broker, RETURN_SEEN, Settlement, Window};
-use crate::mail::{Answer, CloseReason, TxnHandle};
+use crate::mail::{Answer, CloseReason, SubscriptionKey, TxnHandle};
 use crate::session::{
     Delivery, Link, LinkEnd, LinkPart, Output, Part, Piece, Pump, Sink, Stored, Unsent, clip,
 };
@@ -32,6 +32,14 @@ pub(crate) enum AckMode {
     Individual,
 }
 
+/// What keeps the messages of a durable subscription.
+#[derive(Clone)]
+pub(crate) enum Durable {
+    Subscription(SubscriptionKey),
+    /// A queue that is bound to an exchange.
+    Queue(QueueName),
+}
+
 /// What a client asks of a subscription.
 #[derive(Clone)]
 pub(crate) struct Terms {
@@ -43,6 +51,8 @@ pub(crate) struct Terms {
     pub(crate) transformation: Option<Box<str>>,
     pub(crate) ack: AckMode,
     pub(crate) browses: bool,
+    /// Set if RabbitMQ's headers make the subscription durable.
+    pub(crate) durable: Option<Durable>,
     /// The limits on unacknowledged messages.
     pub(crate) prefetch: u32,
     pub(crate) window_bytes: u64,
@@ -268,6 +278,10 @@ impl Channel {
                 by_name.values().copied().filter(matches).min()
             }
         }
+    }
+
+    pub(crate) fn terms_of(&self, subscriber: u32) -> Option<&Terms> {
+        self.subscriptions.terms(subscriber)
     }
 
     pub(crate) fn find_delivery(&self, target: AckTarget<'_>) -> Found {

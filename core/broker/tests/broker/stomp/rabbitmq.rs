@@ -1,0 +1,140 @@
+//! The headers and destinations of RabbitMQ's STOMP plugin.
+
+use super::{drain, sends};
+use crate::amqp091::client::Rabbit;
+use crate::world::{World, each};
+
+const DURABLE: &str = "SUBSCRIBE id:0 durable:true auto-delete:false";
+
+fn map_topics(world: &mut World, is_mapped: bool) {
+    let mut options = packhorse_broker::Options::default();
+    options.stomp_rabbitmq_topics = is_mapped;
+    world.set_options(&options);
+}
+
+#[test]
+fn a_durable_subscription_lasts_until_a_durable_unsubscribe() {
+    for is_mapped in [false, true] {
+        each(|world| {
+            map_topics(world, is_mapped);
+            let [a, b] = ["a", "b"].map(|name| format!("{DURABLE} destination:/topic/{name}"));
+            let c = world.stomp("");
+            c.expect(
+                world,
+                &format!("{a}; UNSUBSCRIBE id:0; {b}; DISCONNECT"),
+                "",
+            );
+            let c = world.stomp("");
+            c.write(world, "SEND destination:/topic/a|1");
+            c.expect(world, "SEND destination:/topic/b receipt:r|2", "RECEIPT r");
+            world.crash(1);
+            map_topics(world, is_mapped);
+
+            world.stomp("").expect(world, &b, "2");
+            world.stomp("").expect(world, &b, "");
+            let c = world.stomp("");
+            c.expect(world, &a, "1");
+            c.expect(
+                world,
+                "UNSUBSCRIBE id:0 persistent:true receipt:r",
+                "RECEIPT r",
+            );
+            c.expect(world, "SEND destination:/topic/a receipt:r|3", "RECEIPT r");
+            c.expect(world, &a, "");
+        });
+    }
+}
+
+#[test]
+fn a_subscription_is_not_durable_without_auto_delete_false() {
+    each(|world| {
+        let subscribe = "SUBSCRIBE id:0 destination:/topic/a persistent:true";
+        let c = world.stomp("");
+        c.expect(world, subscribe, "");
+        c.expect(world, "UNSUBSCRIBE id:0; SEND destination:/topic/a|1", "");
+        c.expect(world, subscribe, "");
+    });
+}
+
+#[test]
+fn a_durable_subscription_to_an_exchange_can_name_its_queue() {
+    each(|world| {
+        let c = world.stomp("");
+        let to = "destination:/exchange/amq.direct/k";
+        c.expect(world, &format!("{DURABLE} {to} x-queue-name:q"), "");
+        c.expect(world, &format!("UNSUBSCRIBE id:0; SEND {to}|1"), "");
+        drain(world, "q", "1");
+    });
+}
+
+#[test]
+fn mapped_topics_are_routing_keys_of_amq_topic() {
+    each(|world| {
+        map_topics(world, true);
+        let mut rabbit = Rabbit::connect(world);
+        rabbit.expect(world, "queue q; bind amq.topic q news", "");
+        let c = world.stomp("");
+        c.expect(world, "SEND destination:/topic/news|1", "");
+        drain(world, "q", "1");
+
+        c.expect(world, "SUBSCRIBE id:0 destination:/topic/k.#", "");
+        rabbit.expect(world, "send amq.topic k.1 x", "");
+        assert_eq!(c.expect(world, "", "x")[0].get("destination"), "/topic/k.1");
+
+        for body in ["x".into(), "x".repeat(2 << 20)] {
+            let unroutable = format!("SEND destination:/topic/50% receipt:r|{body}");
+            c.expect(world, &unroutable, "RECEIPT r");
+        }
+    });
+}
+
+#[test]
+fn expiration_applies_only_to_a_new_message_for_a_queue_of_rabbitmq() {
+    each(|world| {
+        let arguments = "x-dead-letter-exchange= x-dead-letter-routing-key=due";
+        Rabbit::connect(world).expect(world, &format!("queue due; queue q {arguments}"), "");
+        let c = world.stomp("");
+        c.write(world, "SEND destination:/amq/queue/q expiration:200|1");
+        c.write(world, "SEND destination:q expiration:200 expires:0|2");
+        c.expect(world, &sends("destination:plain expiration:200", "34"), "");
+        c.expect_refusal(world, "SEND destination:q expiration:soon", "expiration");
+        world.pass(3_000);
+
+        assert_eq!(drain(world, "due", "1")[0].get("expiration"), "absent");
+        drain(world, "q", "2");
+        assert_eq!(drain(world, "plain", "3, 4")[0].get("expiration"), "200");
+    });
+}
+
+#[test]
+fn prefetch_count_limits_unacknowledged_messages() {
+    for (count, expected) in [(2, "1, 2"), (0, "1, 2, 3")] {
+        each(|world| {
+            let c = world.stomp("");
+            c.write(world, &sends("destination:q", "123"));
+            let frame = format!("SUBSCRIBE id:0 destination:q ack:client prefetch-count:{count}");
+            c.expect(world, &frame, expected);
+        });
+    }
+}
+
+#[test]
+fn a_queue_argument_is_refused_unless_the_queue_has_it() {
+    each(|world| {
+        Rabbit::connect(world).expect(world, "queue q x-max-length=5", "");
+        let c = world.stomp("");
+        for (to, header) in [
+            ("/topic/t", "x-expires"),
+            ("/topic/t", "x-queue-name"),
+            ("/queue/q", "x-max-length"),
+        ] {
+            let frame = format!("{DURABLE} destination:{to} {header}:9");
+            c.expect_refusal(world, &frame, header);
+        }
+        c.expect(
+            world,
+            &format!("{DURABLE} destination:/queue/q x-max-length:5"),
+            "",
+        );
+    });
+}
