@@ -44,7 +44,8 @@ async fn listen_and_roll_back() -> Result<Vec<String>> {
         let text = message.text()?;
         seen.borrow_mut().push(text.to_owned());
         if text == "b" && message.delivery_count() <= 2 {
-            return session.rollback().await;
+            session.rollback().await?;
+            return Ok(());
         }
 
         session.commit().await?;

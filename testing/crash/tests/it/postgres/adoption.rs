@@ -200,6 +200,7 @@ fn a_node_answers_for_the_commits_of_another_and_takes_its_outbox_when_it_drains
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn another_node_lists_and_decides_a_branch_only_for_its_owner() -> packhorse_client::Result<()>
 {
     let site = Site::new();
