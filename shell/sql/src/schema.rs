@@ -251,10 +251,9 @@ mod tests {
     use crate::Lease;
 
     #[test]
+    #[ignore = "needs PostgreSQL"]
     fn version_11_lets_a_holder_run_on_and_keeps_older_brokers_from_starting() {
-        let Some(server) = packhorse_postgres::Postgres::start() else {
-            return;
-        };
+        let server = packhorse_postgres::Postgres::start().expect("needs PostgreSQL");
         let database = Database::parse(&server.url()).unwrap();
         let start = |known| {
             block_on(migrate(
@@ -271,10 +270,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs PostgreSQL"]
     fn a_breaking_migration_needs_an_upgrade_with_all_nodes_stopped() {
-        let Some(server) = packhorse_postgres::Postgres::start() else {
-            return;
-        };
+        let server = packhorse_postgres::Postgres::start().expect("needs PostgreSQL");
         let database = Database::parse(&server.url()).unwrap();
         let run = |sql, is_upgrade| {
             let released = MIGRATIONS

@@ -112,10 +112,6 @@ fn scenarios(text: &str) -> Vec<u32> {
             cited = rest.trim_end_matches('.').parse::<u32>().ok();
         } else if line == "#[test]" {
             found.extend(cited.take());
-        } else if let Some(rest) = line.strip_prefix("fn fs_") {
-            // Some tests under `core/` have the number in their name instead.
-            let number = rest.split('_').next().unwrap_or_default();
-            found.extend(number.parse::<u32>().ok());
         } else if !line.starts_with("#[") && !line.starts_with("//") {
             cited = None;
         }

@@ -172,3 +172,20 @@ fn failover_continues_at_the_second_broker() {
         &["before".into()],
     );
 }
+
+#[test]
+fn publish_subscribe_gives_each_subscription_its_messages() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::start(dir.path(), &[]);
+    let mut lines = Example::start("publish_subscribe", &[&url(&broker)]).finish();
+
+    lines.sort_unstable();
+    assert_eq!(
+        lines,
+        [
+            "archive: race postponed",
+            "archive: rain at noon",
+            "ticker: race postponed"
+        ]
+    );
+}

@@ -17,10 +17,10 @@ const STEPS: [(&str, &[&str]); 5] = [
 ];
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn xa_postgres_books_each_payment_once_after_a_kill_at_each_step() {
-    let Some(database) = Postgres::start_with(&["max_prepared_transactions=4"]) else {
-        return;
-    };
+    let database =
+        Postgres::start_with(&["max_prepared_transactions=4"]).expect("needs PostgreSQL");
     let dir = tempfile::tempdir().unwrap();
     let start_broker = || Broker::start(dir.path(), &["--set", "data.segment_bytes=1MiB"]);
     let mut broker = start_broker();

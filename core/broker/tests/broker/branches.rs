@@ -116,8 +116,9 @@ fn the_whole_tour() {
     });
 }
 
+/// Fault scenario FS-23.
 #[test]
-fn fs_23_a_prepared_branch_survives_and_is_committed() {
+fn a_prepared_branch_survives_and_is_committed() {
     each(|world| {
         prepared(world);
         world.crash(1);
@@ -136,8 +137,9 @@ fn fs_23_a_prepared_branch_survives_and_is_committed() {
     });
 }
 
+/// Fault scenario FS-24.
 #[test]
-fn fs_24_a_prepared_branch_survives_and_is_rolled_back() {
+fn a_prepared_branch_survives_and_is_rolled_back() {
     each(|world| {
         prepared(world);
         world.crash(2);
@@ -166,8 +168,9 @@ fn fs_24_a_prepared_branch_survives_and_is_rolled_back() {
     });
 }
 
+/// Fault scenario FS-25.
 #[test]
-fn fs_25_time_does_nothing_to_what_is_prepared() {
+fn time_does_nothing_to_what_is_prepared() {
     each_with(
         |config| config.transactions.branch_timeout_ms = 1_000,
         |world| {
@@ -183,8 +186,11 @@ fn fs_25_time_does_nothing_to_what_is_prepared() {
     );
 }
 
+/// Also covers FS-27.
+///
+/// Fault scenario FS-26.
 #[test]
-fn fs_26_fs_27_a_prepare_whose_answer_is_missing_was_written_or_never_was() {
+fn a_prepare_whose_answer_is_missing_was_written_or_never_was() {
     let (never, written) = (std::cell::Cell::new(0), std::cell::Cell::new(0));
     each(|world| {
         for seed in 0..12 {
@@ -220,8 +226,11 @@ fn fs_26_fs_27_a_prepare_whose_answer_is_missing_was_written_or_never_was() {
     );
 }
 
+/// Also covers FS-29.
+///
+/// Fault scenario FS-28.
 #[test]
-fn fs_28_fs_29_a_decision_whose_answer_is_missing_is_asked_for_again() {
+fn a_decision_whose_answer_is_missing_is_asked_for_again() {
     let (open, decided) = (std::cell::Cell::new(0), std::cell::Cell::new(0));
     each(|world| {
         for seed in 0..12 {
@@ -257,8 +266,9 @@ fn fs_28_fs_29_a_decision_whose_answer_is_missing_is_asked_for_again() {
     );
 }
 
+/// Fault scenario FS-30.
 #[test]
-fn fs_30_the_managers_connection_is_cut() {
+fn the_managers_connection_is_cut() {
     each(|world| {
         let w = prepared(world);
         world.kill(w.c);
@@ -276,8 +286,9 @@ fn fs_30_the_managers_connection_is_cut() {
     });
 }
 
+/// Fault scenario FS-31.
 #[test]
-fn fs_31_again_and_again() {
+fn again_and_again() {
     each(|world| {
         prepared(world);
         for seed in 0..5 {
@@ -299,8 +310,9 @@ fn fs_31_again_and_again() {
     });
 }
 
+/// Fault scenario FS-32.
 #[test]
-fn fs_32_what_comes_back_comes_before_what_came_meanwhile() {
+fn what_comes_back_comes_before_what_came_meanwhile() {
     each(|world| {
         let w = prepared(world);
         world.fill("q", 100..120);
@@ -312,8 +324,9 @@ fn fs_32_what_comes_back_comes_before_what_came_meanwhile() {
     });
 }
 
+/// Fault scenario FS-33.
 #[test]
-fn fs_33_two_branches_in_one_queue() {
+fn two_branches_in_one_queue() {
     each(|world| {
         world.fill("q", 0..4);
         let x = worker(world, "x", 4);
@@ -346,8 +359,9 @@ fn fs_33_two_branches_in_one_queue() {
     });
 }
 
+/// Fault scenario FS-34.
 #[test]
-fn fs_34_what_another_branch_holds_cannot_be_acknowledged() {
+fn what_another_branch_holds_cannot_be_acknowledged() {
     each(|world| {
         let w = prepared(world);
         // The same delivery, said to be acknowledged in another branch and outside of any.
@@ -388,8 +402,9 @@ fn fs_34_what_another_branch_holds_cannot_be_acknowledged() {
     });
 }
 
+/// Fault scenario FS-35.
 #[test]
-fn fs_35_an_error_in_a_branch_is_told_at_its_prepare() {
+fn an_error_in_a_branch_is_told_at_its_prepare() {
     each(|world| {
         let w = worker(world, "x", 0);
         let txn = begin(world, w.c, w.control, X);
@@ -406,8 +421,9 @@ fn fs_35_an_error_in_a_branch_is_told_at_its_prepare() {
     });
 }
 
+/// Fault scenario FS-36.
 #[test]
-fn fs_36_work_that_failed_is_undone() {
+fn work_that_failed_is_undone() {
     each(|world| {
         world.fill("q", 0..2);
         let w = worker(world, "x", 1);
@@ -425,8 +441,9 @@ fn fs_36_work_that_failed_is_undone() {
     });
 }
 
+/// Fault scenario FS-37.
 #[test]
-fn fs_37_a_branch_that_takes_too_long() {
+fn a_branch_that_takes_too_long() {
     each(|world| {
         world.fill("q", 0..1);
         let w = worker(world, "x", 1);
@@ -485,8 +502,9 @@ fn fs_37_a_branch_that_takes_too_long() {
     });
 }
 
+/// Fault scenario FS-38.
 #[test]
-fn fs_38_nothing_to_prepare_and_only_what_does_not_survive() {
+fn nothing_to_prepare_and_only_what_does_not_survive() {
     each(|world| {
         let w = worker(world, "x", 0);
         begin(world, w.c, w.control, X);
@@ -525,8 +543,9 @@ fn what_does_not_survive_is_committed_while_the_process_lives() {
     });
 }
 
+/// Fault scenario FS-39.
 #[test]
-fn fs_39_names_differ_by_their_format_and_have_bounds() {
+fn names_differ_by_their_format_and_have_bounds() {
     each(|world| {
         let (c, control) = controlled(world, "c");
         let second = world[c].controller(0, "second");
@@ -553,8 +572,9 @@ fn fs_39_names_differ_by_their_format_and_have_bounds() {
     });
 }
 
+/// Fault scenario FS-40.
 #[test]
-fn fs_40_suspended_here_and_resumed_elsewhere() {
+fn suspended_here_and_resumed_elsewhere() {
     each(|world| {
         world.fill("q", 0..2);
         let w = worker(world, "x", 2);
@@ -596,8 +616,9 @@ fn fs_40_suspended_here_and_resumed_elsewhere() {
     });
 }
 
+/// Fault scenario FS-41.
 #[test]
-fn fs_41_an_operator_decides() {
+fn an_operator_decides() {
     each(|world| {
         prepared(world);
         let decided = decide(world, packhorse_broker::TxAct::Commit);
@@ -613,8 +634,9 @@ fn fs_41_an_operator_decides() {
     });
 }
 
+/// Fault scenario FS-42.
 #[test]
-fn fs_42_one_branch_over_two_connections() {
+fn one_branch_over_two_connections() {
     each(|world| {
         world.fill("q", 0..1);
         world.declare("out");
@@ -644,8 +666,9 @@ fn fs_42_one_branch_over_two_connections() {
     });
 }
 
+/// Fault scenario FS-43.
 #[test]
-fn fs_43_a_queue_with_work_in_doubt_is_not_deleted() {
+fn a_queue_with_work_in_doubt_is_not_deleted() {
     each(|world| {
         prepared(world);
         let by = || {

@@ -71,8 +71,9 @@ fn what_comes_again_is_confirmed_and_not_stored() {
     });
 }
 
+/// Fault scenario FS-47.
 #[test]
-fn fs_47_a_retry_under_the_same_id_is_present_exactly_once() {
+fn a_retry_under_the_same_id_is_present_exactly_once() {
     for seed in 0..6 {
         each(|world| {
             let link = producer(world, "q");

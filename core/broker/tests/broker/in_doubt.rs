@@ -88,8 +88,9 @@ fn in_doubt(world: &mut World, g: &[u8], adds: &[&str]) {
     world.run();
 }
 
+/// Fault scenario FS-41.
 #[test]
-fn fs_41_the_manager_hears_what_an_operator_decided_until_it_forgets() {
+fn the_manager_hears_what_an_operator_decided_until_it_forgets() {
     for (act, code, state) in [
         (TxAct::Commit, "xa 7", TxState::HeuristicCommitted),
         (TxAct::Rollback, "xa 6", TxState::HeuristicRolledBack),
@@ -147,8 +148,9 @@ fn fs_41_the_manager_hears_what_an_operator_decided_until_it_forgets() {
     }
 }
 
+/// Fault scenario FS-43.
 #[test]
-fn fs_43_a_queue_with_work_in_doubt_goes_only_for_a_reason() {
+fn a_queue_with_work_in_doubt_goes_only_for_a_reason() {
     each(|world| {
         for queue in ["b", "d"] {
             world.declare(queue);
@@ -226,8 +228,9 @@ fn fs_43_a_queue_with_work_in_doubt_goes_only_for_a_reason() {
     });
 }
 
+/// Fault scenario FS-43.
 #[test]
-fn fs_43_a_branch_whose_only_queue_goes_is_rolled_back() {
+fn a_branch_whose_only_queue_goes_is_rolled_back() {
     each(|world| {
         in_doubt(world, b"x", &[]);
         assert!(matches!(

@@ -73,8 +73,9 @@ fn a_message_that_is_sent_again_after_a_lost_connection_is_stored_once() {
     });
 }
 
+/// Fault scenario FS-47.
 #[test]
-fn fs_47_a_retry_under_the_same_number_is_present_exactly_once() {
+fn a_retry_under_the_same_number_is_present_exactly_once() {
     for seed in 0..6 {
         each(|world| {
             // Not flushed: absent, or there; visible and not confirmed: there. In both cases once after the retry.
@@ -103,8 +104,9 @@ fn fs_47_a_retry_under_the_same_number_is_present_exactly_once() {
     }
 }
 
+/// Fault scenario FS-47.
 #[test]
-fn fs_47_a_retry_while_the_first_is_not_safe_is_confirmed_with_it() {
+fn a_retry_while_the_first_is_not_safe_is_confirmed_with_it() {
     each(|world| {
         // The client has given its connection up; the broker has not noticed.
         let first = attached(world, "first", "q", 0, 0);

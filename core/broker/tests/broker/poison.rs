@@ -34,9 +34,9 @@ fn fill(world: &mut World) {
     world.run();
 }
 
+/// Fault scenario FS-58.
 #[test]
-fn fs_58_a_message_that_kills_the_broker_four_times_is_in_the_dead_letter_queue_at_the_fifth_start()
-{
+fn a_message_that_kills_the_broker_four_times_is_in_the_dead_letter_queue_at_the_fifth_start() {
     for credit in [1, 5, 100] {
         each(|world| {
             fill(world);

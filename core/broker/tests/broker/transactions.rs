@@ -745,8 +745,9 @@ fn one_delivery_in_two_transactions_fails_both() {
 
 // ---- retirements ----
 
+/// Fault scenario FS-94.
 #[test]
-fn fs_94_what_was_answered_is_there_after_a_crash_and_nothing_else() {
+fn what_was_answered_is_there_after_a_crash_and_nothing_else() {
     each(|world| {
         let (c, control) = controlled(world, "c");
         let r = received(world, c, "a", 1..=4, 4);

@@ -185,8 +185,9 @@ fn an_undamaged_store_recovers_everything() {
     }
 }
 
+/// Fault scenario FS-63.
 #[test]
-fn fs_63_a_damaged_body_costs_that_entry_only() {
+fn a_damaged_body_costs_that_entry_only() {
     let mut disk = stopped();
     let (name, at) = block(&disk, 5);
     disk.damage(name, at + 1000, |bytes| bytes[0] ^= 1);
@@ -195,8 +196,9 @@ fn fs_63_a_damaged_body_costs_that_entry_only() {
     assert_eq!(entries(&sim), ((0..10).collect(), without(3)));
 }
 
+/// Fault scenario FS-63.
 #[test]
-fn fs_63_damaged_metadata_of_a_confirmed_block_is_refused() {
+fn damaged_metadata_of_a_confirmed_block_is_refused() {
     // Offsets in the header, and in the metadata that follows it.
     for offset in [0, 9, 50, 63, 64, 100] {
         let mut disk = crashed();
@@ -210,8 +212,9 @@ fn fs_63_damaged_metadata_of_a_confirmed_block_is_refused() {
     assert_damaged(disk, name, at, &[]);
 }
 
+/// Fault scenario FS-63.
 #[test]
-fn fs_63_one_flipped_bit_in_an_unproven_last_block_loses_nothing() {
+fn one_flipped_bit_in_an_unproven_last_block_loses_nothing() {
     let whole = crashed();
     let (name, at) = block(&whole, 11);
     let length = u32::from_le_bytes(
@@ -254,8 +257,9 @@ fn fs_63_one_flipped_bit_in_an_unproven_last_block_loses_nothing() {
     }
 }
 
+/// Fault scenario FS-63.
 #[test]
-fn fs_63_a_flipped_bit_in_the_only_block_of_a_segment_or_in_each_of_the_last_two_loses_nothing() {
+fn a_flipped_bit_in_the_only_block_of_a_segment_or_in_each_of_the_last_two_loses_nothing() {
     // The Start block is the first and only block of its segment.
     let (sim, _) = start(stopped()).unwrap();
     let mut disk = sim.disk().crash(CrashMode::Lose, 1);
@@ -282,8 +286,9 @@ fn fs_63_a_flipped_bit_in_the_only_block_of_a_segment_or_in_each_of_the_last_two
     assert_eq!(entries(&sim).1.len(), 12);
 }
 
+/// Fault scenario FS-63.
 #[test]
-fn fs_63_a_damaged_unproven_last_block_is_a_torn_tail() {
+fn a_damaged_unproven_last_block_is_a_torn_tail() {
     for offset in [0, 60, 64, 100, 1000] {
         let mut disk = crashed();
         let (name, at) = block(&disk, 11);
@@ -366,8 +371,9 @@ fn blocks_discarded_by_a_start_stay_discarded() {
     assert_eq!(entries(&sim).1, (0..9).collect::<Vec<_>>());
 }
 
+/// Fault scenario FS-63.
 #[test]
-fn fs_63_a_damaged_segment_header_is_refused() {
+fn a_damaged_segment_header_is_refused() {
     let mut disk = stopped();
     let (name, _) = block(&disk, 5);
     disk.damage(name, 20, |bytes| bytes[0] ^= 1);
@@ -512,8 +518,9 @@ fn unused_segments_and_spares_are_used_again() {
     assert!(files <= 21 + 3, "{files} files");
 }
 
+/// Fault scenario FS-63.
 #[test]
-fn fs_63_any_flipped_bit_is_noticed_or_costs_one_body() {
+fn any_flipped_bit_is_noticed_or_costs_one_body() {
     let whole = stopped();
     let names: Vec<FileName> = whole.names().collect();
     let mut seed = 1u64;
@@ -557,8 +564,9 @@ fn fs_63_any_flipped_bit_is_noticed_or_costs_one_body() {
     );
 }
 
+/// Fault scenario FS-63.
 #[test]
-fn fs_63_a_segment_cut_short_is_noticed_when_confirmed_blocks_are_missing() {
+fn a_segment_cut_short_is_noticed_when_confirmed_blocks_are_missing() {
     let whole = stopped();
     let (name, last) = block(&whole, 11);
     for length in (0..last).step_by(1024) {

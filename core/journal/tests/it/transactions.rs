@@ -238,8 +238,9 @@ fn kept(sim: &Sim) -> usize {
 /// The sequence number of the last entry from `flow`, the only one that stays.
 const LAST: u64 = RESERVE / 2 + 159;
 
+/// Fault scenario FS-31.
 #[test]
-fn fs_31_a_branch_in_doubt_survives_kills_during_recovery_and_segment_reuse() {
+fn a_branch_in_doubt_survives_kills_during_recovery_and_segment_reuse() {
     let sim = in_doubt();
     let mut recycled = 0;
     // Add more traffic, and count the recycled segments.

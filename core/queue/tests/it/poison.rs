@@ -50,9 +50,9 @@ fn dead(rig: &mut Rig) -> Vec<(u64, Reason, u32)> {
     told
 }
 
+/// Fault scenario FS-58.
 #[test]
-fn fs_58_a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_start_and_others_flow()
- {
+fn a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_start_and_others_flow() {
     for window in [1, 2, 7, 100] {
         let mut rig = Rig::new(2);
         rig.send_all(20);
@@ -488,7 +488,7 @@ fn longest_wait(consumers: u64, live: u64, blame: Blame, settles: bool) -> u64 {
 /// I9 of the checker. A queue with three consumers, of which two had gone unnoticed, gave the third
 /// nothing for 1.3 s.
 #[test]
-fn i9_a_consumer_gets_something_each_second_beside_others_that_say_nothing() {
+fn a_consumer_gets_something_each_second_beside_others_that_say_nothing() {
     for consumers in [1, 2, 3, 4, 5, 12] {
         for (live, blame, settles) in (0..consumers).flat_map(|live| {
             let blames = [

@@ -16,8 +16,9 @@ fn numbers(got: &[Got]) -> Vec<u64> {
     got.iter().map(Got::number).collect()
 }
 
+/// Fault scenario FS-48.
 #[test]
-fn fs_48_after_a_kill_all_in_flight_come_back_in_order_and_flagged_only_in_marked_ranges() {
+fn after_a_kill_all_in_flight_come_back_in_order_and_flagged_only_in_marked_ranges() {
     for seed in 0..8 {
         let mut rig = Rig::new(10);
         rig.send_all(700);
@@ -42,8 +43,9 @@ fn fs_48_after_a_kill_all_in_flight_come_back_in_order_and_flagged_only_in_marke
     }
 }
 
+/// Fault scenario FS-50.
 #[test]
-fn fs_50_acknowledgements_before_the_dispatching_step_is_over_leave_nothing_in_flight() {
+fn acknowledgements_before_the_dispatching_step_is_over_leave_nothing_in_flight() {
     let mut rig = Rig::new(10);
     let consumer = rig.subscribe(Q, 1);
     let mut sequence = 0;
@@ -75,8 +77,9 @@ fn fs_50_acknowledgements_before_the_dispatching_step_is_over_leave_nothing_in_f
     assert!(rig.queue(Q).audit().is_ok());
 }
 
+/// Fault scenario FS-50.
 #[test]
-fn fs_50_acknowledgements_between_slices_of_one_dispatch() {
+fn acknowledgements_between_slices_of_one_dispatch() {
     let mut rig = Rig::new(10);
     for number in 0..1_000 {
         rig.send(Q, number, 4, false);
@@ -99,8 +102,9 @@ fn fs_50_acknowledgements_between_slices_of_one_dispatch() {
     assert_eq!(rig.queue(Q).stats().depth, 0);
 }
 
+/// Fault scenario FS-51.
 #[test]
-fn fs_51_a_cancel_between_slices_of_a_dispatch_leaves_each_message_available_once() {
+fn a_cancel_between_slices_of_a_dispatch_leaves_each_message_available_once() {
     for slice in 1..40 {
         let mut rig = Rig::new(10);
         rig.send_all(30);
@@ -121,8 +125,9 @@ fn fs_51_a_cancel_between_slices_of_a_dispatch_leaves_each_message_available_onc
     }
 }
 
+/// Fault scenario FS-52.
 #[test]
-fn fs_52_an_acknowledgement_and_a_disconnect_race_to_one_result() {
+fn an_acknowledgement_and_a_disconnect_race_to_one_result() {
     let mut seed = 52;
     for _ in 0..100_000 {
         let mut rig = Rig::new(10);
@@ -171,8 +176,9 @@ fn fs_52_an_acknowledgement_and_a_disconnect_race_to_one_result() {
     }
 }
 
+/// Fault scenario FS-53.
 #[test]
-fn fs_53_ten_thousand_returns_in_random_order_among_a_million() {
+fn ten_thousand_returns_in_random_order_among_a_million() {
     let mut rig = Rig::new(0);
     let total = 1_000_000;
     for number in 0..total {
@@ -225,8 +231,9 @@ fn fs_53_ten_thousand_returns_in_random_order_among_a_million() {
     );
 }
 
+/// Fault scenario FS-54.
 #[test]
-fn fs_54_three_consumers_return_three_times_and_a_fourth_reads_in_order() {
+fn three_consumers_return_three_times_and_a_fourth_reads_in_order() {
     for persistent in [true, false] {
         let mut rig = Rig::new(0);
         for number in 0..100 {
@@ -264,9 +271,9 @@ fn fs_54_three_consumers_return_three_times_and_a_fourth_reads_in_order() {
     }
 }
 
+/// Fault scenario FS-55.
 #[test]
-fn fs_55_a_million_deliveries_of_a_killed_connection_come_back_in_slices_while_another_queue_flows()
-{
+fn a_million_deliveries_of_a_killed_connection_come_back_in_slices_while_another_queue_flows() {
     const SLICE: u32 = 64;
     let mut rig = Rig::new(0);
     let total = 1_000_000;
@@ -327,8 +334,9 @@ fn fs_55_a_million_deliveries_of_a_killed_connection_come_back_in_slices_while_a
     );
 }
 
+/// Fault scenario FS-56.
 #[test]
-fn fs_56_the_third_seen_return_moves_to_the_dead_letter_queue_once_whatever_a_crash_keeps() {
+fn the_third_seen_return_moves_to_the_dead_letter_queue_once_whatever_a_crash_keeps() {
     for seed in 0..16 {
         let mut rig = Rig::new(3);
         rig.send_all(2);
@@ -385,8 +393,9 @@ fn fs_56_the_third_seen_return_moves_to_the_dead_letter_queue_once_whatever_a_cr
     }
 }
 
+/// Fault scenario FS-57.
 #[test]
-fn fs_57_only_what_the_application_saw_counts_towards_the_limit() {
+fn only_what_the_application_saw_counts_towards_the_limit() {
     let mut rig = Rig::new(3);
     rig.send_all(10);
     let consumer = rig.subscribe(Q, 1);
@@ -413,8 +422,9 @@ fn fs_57_only_what_the_application_saw_counts_towards_the_limit() {
     assert_eq!(rig.drain(DLQ, 2), [(0, 0)]);
 }
 
+/// Fault scenario FS-60.
 #[test]
-fn fs_60_what_comes_back_stands_by_priority_and_then_by_number() {
+fn what_comes_back_stands_by_priority_and_then_by_number() {
     let mut rig = Rig::new(0);
     for number in 0..20 {
         rig.send(Q, number, if number % 2 == 0 { 2 } else { 7 }, true);
@@ -432,8 +442,9 @@ fn fs_60_what_comes_back_stands_by_priority_and_then_by_number() {
     );
 }
 
+/// Fault scenario FS-61.
 #[test]
-fn fs_61_late_and_unknown_words_are_ignored() {
+fn late_and_unknown_words_are_ignored() {
     let mut rig = Rig::new(10);
     rig.send_all(2);
     let consumer = rig.subscribe(Q, 1);
@@ -496,8 +507,9 @@ fn fs_61_late_and_unknown_words_are_ignored() {
     assert_eq!(rig.queue(Q).stats().depth, 1);
 }
 
+/// Fault scenario FS-96.
 #[test]
-fn fs_96_a_cut_connection_flags_all_that_it_held_and_counts_the_oldest() {
+fn a_cut_connection_flags_all_that_it_held_and_counts_the_oldest() {
     let mut rig = Rig::new(10);
     rig.send_all(20);
     let one = rig.subscribe(Q, 1);
@@ -518,8 +530,9 @@ fn fs_96_a_cut_connection_flags_all_that_it_held_and_counts_the_oldest() {
     assert!(again.iter().all(|g| g.deliveries == 1));
 }
 
+/// Fault scenario FS-97.
 #[test]
-fn fs_97_a_client_that_dies_on_its_oldest_message_loses_only_that_one() {
+fn a_client_that_dies_on_its_oldest_message_loses_only_that_one() {
     let mut rig = Rig::new(10);
     rig.send_all(150);
     for life in 1..=12 {

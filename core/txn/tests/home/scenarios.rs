@@ -7,8 +7,9 @@ use packhorse_txn::state::{State, Verb};
 use packhorse_txn::{Act, Cause, Code, Input, NoWork, Reply, Resolution, Start, TxStatus};
 use std::slice;
 
+/// Fault scenario FS-36.
 #[test]
-fn fs_36_ended_with_fail_then_prepared_and_committed() {
+fn ended_with_fail_then_prepared_and_committed() {
     let mut world = world();
     let a = A;
     let x = xid(1);
@@ -20,8 +21,9 @@ fn fs_36_ended_with_fail_then_prepared_and_committed() {
     assert!(world.log.is_empty() && world.recover(10).is_empty());
 }
 
+/// Fault scenario FS-37.
 #[test]
-fn fs_37_a_timeout_unlocks_messages_at_once_and_later_verbs_report_it() {
+fn a_timeout_unlocks_messages_at_once_and_later_verbs_report_it() {
     let mut world = world();
     let a = A;
     let x = xid(1);
@@ -54,8 +56,9 @@ fn fs_37_a_timeout_unlocks_messages_at_once_and_later_verbs_report_it() {
     );
 }
 
+/// Fault scenario FS-39.
 #[test]
-fn fs_39_every_state_and_verb_pair_is_reached_through_requests() {
+fn every_state_and_verb_pair_is_reached_through_requests() {
     // `states.rs` tests the transition function alone. This test reaches each state through verbs
     // and checks the home's replies.
     const CELLS: &str = "
@@ -168,8 +171,9 @@ fn drive_to_state(world: &mut World, case: &str) {
     }
 }
 
+/// Fault scenario FS-39.
 #[test]
-fn fs_39_xids_differ_by_each_field_and_are_bounded() {
+fn xids_differ_by_each_field_and_are_bounded() {
     let mut world = world();
     let a = A;
     let x = Xid::new(1, b"g", b"b").unwrap();
@@ -201,8 +205,9 @@ fn fs_39_xids_differ_by_each_field_and_are_bounded() {
     assert_eq!(Xid::new(-1, b"g", b"b"), Err(XidError::Null));
 }
 
+/// Fault scenario FS-39.
 #[test]
-fn fs_39_preconditions_of_start() {
+fn preconditions_of_start() {
     let mut world = world();
     let a = A;
     let x = xid(1);
@@ -244,8 +249,9 @@ fn fs_39_preconditions_of_start() {
     assert_eq!(world.code(to.question), Code::Invalid);
 }
 
+/// Fault scenario FS-40.
 #[test]
-fn fs_40_a_suspended_branch_resumes_on_the_same_or_another_connection() {
+fn a_suspended_branch_resumes_on_the_same_or_another_connection() {
     let mut world = world();
     let a = A;
     let b = B;
@@ -274,8 +280,9 @@ fn fs_40_a_suspended_branch_resumes_on_the_same_or_another_connection() {
     assert!(world.rolled_back(txn));
 }
 
+/// Fault scenario FS-40.
 #[test]
-fn fs_40_the_session_of_a_suspended_branch_closes() {
+fn the_session_of_a_suspended_branch_closes() {
     for whole_connection in [false, true] {
         let mut world = world();
         let a = A;
@@ -301,8 +308,9 @@ fn fs_40_the_session_of_a_suspended_branch_closes() {
     }
 }
 
+/// Fault scenario FS-41.
 #[test]
-fn fs_41_a_heuristic_decision_survives_a_crash() {
+fn a_heuristic_decision_survives_a_crash() {
     for (act, code, outcome) in [
         (Act::Commit, Code::HeuristicCommitted, Resolution::Commit),
         (
@@ -364,8 +372,11 @@ fn fs_41_a_heuristic_decision_survives_a_crash() {
     }
 }
 
+/// Also covers FS-43.
+///
+/// Fault scenario FS-41.
 #[test]
-fn fs_41_and_fs_43_a_part_is_rolled_back_by_force() {
+fn a_part_is_rolled_back_by_force() {
     for (decision, outcome) in [
         (Verb::Commit, Resolution::Commit),
         (Verb::Rollback, Resolution::Rollback),
@@ -429,8 +440,9 @@ fn fs_41_and_fs_43_a_part_is_rolled_back_by_force() {
     );
 }
 
+/// Fault scenario FS-42.
 #[test]
-fn fs_42_two_connections_in_one_branch() {
+fn two_connections_in_one_branch() {
     let mut world = world();
     let a = A;
     let b = B;
@@ -454,8 +466,9 @@ fn fs_42_two_connections_in_one_branch() {
     assert!(ops.iter().all(|op| committed.contains(op)));
 }
 
+/// Fault scenario FS-30.
 #[test]
-fn fs_30_the_connection_is_lost_before_during_and_after_the_prepare() {
+fn the_connection_is_lost_before_during_and_after_the_prepare() {
     // Disconnect during the prepare: the record may become durable, so the home waits for it.
     let mut world = world();
     let a = A;
@@ -503,8 +516,11 @@ fn fs_30_the_connection_is_lost_before_during_and_after_the_prepare() {
     );
 }
 
+/// Also covers the scenarios up to FS-29.
+///
+/// Fault scenario FS-26.
 #[test]
-fn fs_26_to_fs_29_crashes_around_the_records() {
+fn crashes_around_the_records() {
     let a = A;
     let x = xid(1);
     for (flushed, listed) in [(0, 0), (1, 1)] {
@@ -542,8 +558,11 @@ fn fs_26_to_fs_29_crashes_around_the_records() {
     }
 }
 
+/// Also covers FS-35.
+///
+/// Fault scenario FS-34.
 #[test]
-fn fs_34_and_fs_35_an_operation_in_the_branch_failed() {
+fn an_operation_in_the_branch_failed() {
     for cause in [Cause::Stale, Cause::Full] {
         let mut world = world();
         let a = A;
@@ -571,8 +590,9 @@ fn fs_34_and_fs_35_an_operation_in_the_branch_failed() {
     }
 }
 
+/// Fault scenario FS-38.
 #[test]
-fn fs_38_no_work_and_work_that_is_not_persistent() {
+fn no_work_and_work_that_is_not_persistent() {
     let mut world = world();
     let a = A;
     let x = xid(1);
@@ -594,8 +614,9 @@ fn fs_38_no_work_and_work_that_is_not_persistent() {
     assert_eq!(world.volatile_lost, [3], "the number is told");
 }
 
+/// Fault scenario FS-44.
 #[test]
-fn fs_44_a_lost_commit_reply_is_resolved() {
+fn a_lost_commit_reply_is_resolved() {
     let mut world = world();
     let a = A;
     world.open_session(1);

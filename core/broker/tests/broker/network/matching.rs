@@ -64,8 +64,9 @@ fn sent(mesh: &mut Mesh, node: usize) -> u64 {
         .sum()
 }
 
+/// Fault scenario FS-16.
 #[test]
-fn fs_16_each_broker_gets_the_messages_that_its_consumer_selects() {
+fn each_broker_gets_the_messages_that_its_consumer_selects() {
     networks(|mesh| {
         let (local, remote) = (
             Consumer::new(mesh, A, "x = 1", 500),
@@ -83,8 +84,9 @@ fn fs_16_each_broker_gets_the_messages_that_its_consumer_selects() {
     });
 }
 
+/// Fault scenario FS-83.
 #[test]
-fn fs_83_messages_that_nobody_selects_never_leave() {
+fn messages_that_nobody_selects_never_leave() {
     networks(|mesh| {
         send(&mut mesh[A], (0..200).map(|n| tagged(n, 1 + n % 2)));
         mesh.crash(A);
@@ -98,8 +100,9 @@ fn fs_83_messages_that_nobody_selects_never_leave() {
     });
 }
 
+/// Fault scenario FS-98.
 #[test]
-fn fs_98_a_local_consumer_that_matches_nothing_does_not_keep_messages() {
+fn a_local_consumer_that_matches_nothing_does_not_keep_messages() {
     networks(|mesh| {
         let local = Consumer::new(mesh, A, "x = 9", 500);
         send(&mut mesh[A], (0..6).map(|n| tagged(n, n % 2)));
@@ -112,8 +115,9 @@ fn fs_98_a_local_consumer_that_matches_nothing_does_not_keep_messages() {
     });
 }
 
+/// Fault scenario FS-22.
 #[test]
-fn fs_22_a_group_stays_with_its_owner_and_then_moves_whole() {
+fn a_group_stays_with_its_owner_and_then_moves_whole() {
     networks(|mesh| {
         let owner = Consumer::new(mesh, A, "", 5);
         send(&mut mesh[A], (0..50).map(|n| grouped(n, "g")));

@@ -134,8 +134,9 @@ fn a_bridge_can_exclude_replies() {
     });
 }
 
+/// Fault scenario FS-81.
 #[test]
-fn fs_81_a_thousand_short_lived_requesters_two_hops_away_leave_nothing_behind() {
+fn a_thousand_short_lived_requesters_two_hops_away_leave_nothing_behind() {
     mesh(
         4,
         3,

@@ -5,8 +5,9 @@ use crate::timers::{delayed, expiring_at, take};
 use crate::world::{Mesh, meshes};
 use packhorse_broker::BridgeProtocol;
 
+/// Fault scenario FS-18.
 #[test]
-fn fs_18_a_message_keeps_its_times_and_its_original_address_over_a_bridge() {
+fn a_message_keeps_its_times_and_its_original_address_over_a_bridge() {
     for is_plain in [false, true] {
         meshes(2, |mesh| {
             mesh.bridge(A, B, |bridge| {

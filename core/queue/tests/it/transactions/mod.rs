@@ -106,8 +106,9 @@ fn what_is_prepared_is_invisible_until_it_is_decided_and_then_wholly_visible() {
     }
 }
 
+/// Fault scenario FS-32.
 #[test]
-fn fs_32_a_rollback_restores_order_before_what_was_sent_later() {
+fn a_rollback_restores_order_before_what_was_sent_later() {
     for fault in FAULTS {
         let mut rig = prepared(fault);
         for number in 4..24 {
@@ -135,8 +136,9 @@ fn fs_32_a_rollback_restores_order_before_what_was_sent_later() {
     }
 }
 
+/// Fault scenario FS-33.
 #[test]
-fn fs_33_two_branches_interleaved_end_each_as_they_were_decided() {
+fn two_branches_interleaved_end_each_as_they_were_decided() {
     for fault in FAULTS {
         let mut rig = Rig::new(10);
         rig.send_all(4);
@@ -157,8 +159,9 @@ fn fs_33_two_branches_interleaved_end_each_as_they_were_decided() {
     }
 }
 
+/// Fault scenario FS-34.
 #[test]
-fn fs_34_an_acknowledgement_of_what_another_branch_removes_is_stale_and_changes_nothing() {
+fn an_acknowledgement_of_what_another_branch_removes_is_stale_and_changes_nothing() {
     let mut rig = Rig::new(10);
     rig.send_all(2);
     let consumer = rig.subscribe(Q, 1);
