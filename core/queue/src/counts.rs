@@ -225,6 +225,12 @@ impl Counts {
         self.states.iter().sum()
     }
 
+    /// Returns how many entries since the start have stopped waiting for a consumer.
+    pub(crate) fn dequeued(&self) -> u64 {
+        let waiting = self.of(State::Available) + self.of(State::Scheduled);
+        (self.recovered + self.enqueued).saturating_sub(waiting)
+    }
+
     /// Returns the number of entries that are not staged.
     pub(crate) fn depth(&self) -> u64 {
         State::ALL

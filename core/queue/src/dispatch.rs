@@ -102,10 +102,10 @@ impl Dispatcher<'_, '_> {
     /// Offers a consumer its next entry, from the highest priority that has one.
     #[inline(always)]
     fn offer(&mut self, index: u32) -> Offer {
-        if let Some((level, place)) = self.cx.entries.base.first_returned()
+        if let Some((level, place)) = self.cx.entries.base.preferred_entry()
             && !self.cx.entries.has_exclusions()
         {
-            return self.offer_returned(index, level, place);
+            return self.offer_preferred(index, level, place);
         }
 
         let mut remaining_levels = self.cx.entries.base.level_bits();
@@ -133,7 +133,7 @@ impl Dispatcher<'_, '_> {
 
     /// Keeps a second copy of [`Dispatcher::offer_entry`] out of the hot loop.
     #[cold]
-    fn offer_returned(&mut self, index: u32, level: u8, place: Place) -> Offer {
+    fn offer_preferred(&mut self, index: u32, level: u8, place: Place) -> Offer {
         self.offer_entry(index, level, place)
     }
 

@@ -91,8 +91,8 @@ impl IndexedEntries {
         if self.base.policy().queue_type.is_none() {
             return self.oldest_ready().map(|(level, _, place)| (level, place));
         }
-        if let Some(returned) = self.base.first_returned() {
-            return Some(returned);
+        if let Some(preferred) = self.base.preferred_entry() {
+            return Some(preferred);
         }
 
         for level in (0..10u8).rev() {

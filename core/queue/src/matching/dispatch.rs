@@ -369,7 +369,7 @@ impl Dispatcher<'_, '_> {
                 return self.deliver_interleaved(found, taker, contents);
             }
             Ok(Some(found)) => {
-                let found = self.first_returned(search).unwrap_or(found);
+                let found = self.preferred_entry(search).unwrap_or(found);
                 return self.deliver_found(found, taker);
             }
             Ok(None) => matcher.members.sleep(index),
@@ -393,11 +393,11 @@ impl Dispatcher<'_, '_> {
         Served::Passed
     }
 
-    /// Returns the entry that a quorum queue redelivers next, if nothing can keep it from a
+    /// Returns the entry that a quorum queue prefers, if nothing can keep it from a
     /// consumer with this search.
-    fn first_returned(&mut self, search: SearchId) -> Option<Found> {
+    fn preferred_entry(&mut self, search: SearchId) -> Option<Found> {
         let entries = &mut *self.cx.entries;
-        let (level, place) = entries.base.first_returned()?;
+        let (level, place) = entries.base.preferred_entry()?;
         let Slot { sequence, packed } = *entries.slot(level, place);
         if entries.has_exclusions() || packed.head().flags.has(HeadFlags::GROUPED) {
             return None;

@@ -131,6 +131,40 @@ fn a_shutdown_uses_no_delivery_attempt() {
 }
 
 #[test]
+fn a_quorum_queue_gives_every_third_turn_to_a_normal_priority() {
+    for arguments in ["", "x-single-active-consumer=true"] {
+        each(|world| {
+            let mut c = Rabbit::connect(world);
+            c.expect(
+                world,
+                &format!("queue q x-queue-type=quorum {arguments}"),
+                "",
+            );
+            c.expect(world, "send - q a b c; send - q V W X Y Z priority=9", "");
+
+            c.expect(world, "consume q", "V W a X Y b Z c");
+        });
+    }
+}
+
+#[test]
+fn a_full_quorum_queue_drops_in_the_order_of_its_turns() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(
+            world,
+            "queue q x-queue-type=quorum x-max-length=2; send - q a b",
+            "",
+        );
+        for body in ["X", "Y", "Z"] {
+            c.expect(world, &format!("send - q {body} priority=9"), "");
+        }
+
+        c.drain(world, "q", "Z b");
+    });
+}
+
+#[test]
 fn a_quorum_queue_has_two_priorities() {
     each(|world| {
         let mut c = Rabbit::connect(world);
