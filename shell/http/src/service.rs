@@ -1,5 +1,5 @@
 //! The management service, behind `/api/v1`, the console and RabbitMQ's API
-//! (`docs/decisions/0070-management-service.md`).
+//! (`docs/decisions/0054-management-service.md`).
 //!
 //! Every request passes the same layers, in this order:
 //!
