@@ -102,7 +102,7 @@ impl Dispatcher<'_, '_> {
     /// Offers a consumer its next entry, from the highest priority that has one.
     #[inline(always)]
     fn offer(&mut self, index: u32) -> Offer {
-        if let Some((level, place)) = self.cx.entries.base.preferred_entry()
+        if let Some((level, place)) = self.cx.entries.preferred_entry()
             && !self.cx.entries.has_exclusions()
         {
             return self.offer_preferred(index, level, place);

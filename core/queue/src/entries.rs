@@ -31,10 +31,6 @@ use packhorse_store::{Batch, Load, Op, OriginRun, Runs, Ticket};
 
 /// The level of messages without a priority.
 const DEFAULT_LEVEL: u8 = 4;
-/// The level of a quorum queue's high priorities. Its normal ones have the default level.
-const HIGH_LEVEL: u8 = 9;
-/// A quorum queue gives one turn in this many to a normal priority, as in RabbitMQ.
-const PRIORITY_CYCLE: u64 = 3;
 
 /// The range of a level's latest load. Once `middle` is delivered, the bodies after `last` are
 /// requested.
@@ -266,37 +262,8 @@ impl Entries {
         self.rare.return_order = order;
     }
 
-    /// Returns the priority level and the place of the ready entry that a quorum queue prefers to
-    /// its oldest of the highest priority: the first that returned, or a normal one in its turn.
-    #[inline]
-    pub(crate) fn preferred_entry(&mut self) -> Option<(u8, Place)> {
-        if self.policy.queue_type != Some(QueueType::Quorum) {
-            return None;
-        }
-        self.first_returned().or_else(|| self.overtaken_in_turn())
-    }
-
-    /// Returns the oldest normal entry, if it is its turn and a high one would overtake it.
-    #[inline(never)]
-    fn overtaken_in_turn(&mut self) -> Option<(u8, Place)> {
-        let (high, _) = self
-            .try_list_mut(HIGH_LEVEL)?
-            .first_ready(&mut 0, |_| true)?;
-        if self.counts().dequeued() % PRIORITY_CYCLE != PRIORITY_CYCLE - 1 {
-            return None;
-        }
-
-        let (normal, place) = self
-            .try_list_mut(DEFAULT_LEVEL)?
-            .first_ready(&mut 0, |_| true)?;
-        if normal > high {
-            return None;
-        }
-        Some((DEFAULT_LEVEL, place))
-    }
-
-    #[inline(never)]
-    fn first_returned(&mut self) -> Option<(u8, Place)> {
+    /// Returns the priority level and the place of the ready entry that returned first.
+    pub(crate) fn first_returned(&mut self) -> Option<(u8, Place)> {
         if self.rare.return_order.is_empty() {
             return None;
         }

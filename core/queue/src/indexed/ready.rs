@@ -6,9 +6,48 @@ use crate::entry::{Event, State};
 use crate::input::{Effect, Turn};
 use crate::list::{List, Place};
 use alloc::vec::Vec;
-use packhorse_model::{Content, Head, Sequence};
+use packhorse_model::{Content, Head, QueueType, Sequence};
+
+/// The two priority levels of a quorum queue.
+const NORMAL_LEVEL: u8 = 4;
+const HIGH_LEVEL: u8 = 9;
+/// A quorum queue gives one turn in this many to a normal priority, as in RabbitMQ.
+const PRIORITY_CYCLE: u64 = 3;
 
 impl IndexedEntries {
+    /// Returns the priority level and the place of the ready entry that a quorum queue prefers to
+    /// its oldest of the highest priority: the first that returned, or a normal one in its turn.
+    #[inline]
+    pub(crate) fn preferred_entry(&mut self) -> Option<(u8, Place)> {
+        if self.base.policy().queue_type != Some(QueueType::Quorum) {
+            return None;
+        }
+        self.base
+            .first_returned()
+            .or_else(|| self.overtaken_in_turn())
+    }
+
+    /// Returns the oldest normal entry, if it is its turn and a high one would overtake it.
+    #[inline(never)]
+    fn overtaken_in_turn(&mut self) -> Option<(u8, Place)> {
+        let high_list = self.base.try_list_mut(HIGH_LEVEL)?;
+        let (high, _) = high_list.first_ready(&mut 0, |_| true)?;
+
+        let normal_list = self.base.try_list_mut(NORMAL_LEVEL)?;
+        let Some((normal, place)) = normal_list.first_ready(&mut 0, |_| true) else {
+            // High priorities do not wait for this page, whose entries get later turns.
+            let barrier = normal_list.pages.barrier()?;
+            self.pager.want(NORMAL_LEVEL, barrier);
+            return None;
+        };
+
+        let is_last_turn = self.counts().dequeued() % PRIORITY_CYCLE == PRIORITY_CYCLE - 1;
+        if !is_last_turn || high < normal {
+            return None;
+        }
+        Some((NORMAL_LEVEL, place))
+    }
+
     /// Returns the lowest sequence number among the ready entries, or a lower bound if that entry
     /// may be paged.
     pub fn first_ready(&mut self) -> Option<Sequence> {
@@ -91,7 +130,7 @@ impl IndexedEntries {
         if self.base.policy().queue_type.is_none() {
             return self.oldest_ready().map(|(level, _, place)| (level, place));
         }
-        if let Some(preferred) = self.base.preferred_entry() {
+        if let Some(preferred) = self.preferred_entry() {
             return Some(preferred);
         }
 

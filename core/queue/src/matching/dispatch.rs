@@ -397,7 +397,7 @@ impl Dispatcher<'_, '_> {
     /// consumer with this search.
     fn preferred_entry(&mut self, search: SearchId) -> Option<Found> {
         let entries = &mut *self.cx.entries;
-        let (level, place) = entries.base.preferred_entry()?;
+        let (level, place) = entries.preferred_entry()?;
         let Slot { sequence, packed } = *entries.slot(level, place);
         if entries.has_exclusions() || packed.head().flags.has(HeadFlags::GROUPED) {
             return None;

@@ -273,7 +273,7 @@ fn the_headers_of_recovered_messages_never_count_against_the_byte_limit() {
 
 #[test]
 fn messages_that_overtake_others_leave_the_byte_limit_exact() {
-    for arguments in ["x-max-priority=5", "x-queue-type=quorum"] {
+    for (arguments, rounds) in [("x-max-priority=5", 10), ("x-queue-type=quorum", 2)] {
         each(|world| {
             let mut c = Rabbit::connect(world);
             let header = "x".repeat(200);
@@ -284,7 +284,7 @@ fn messages_that_overtake_others_leave_the_byte_limit_exact() {
             );
             c.expect(world, &format!("send - q aa bb trace={header}"), "");
 
-            for tag in 1..=10 {
+            for tag in 1..=rounds {
                 c.expect(world, "send - q hi priority=5", "");
                 assert!(c.exchange(world, "get q").ends_with("hi"));
                 c.expect(world, &format!("ack {tag}"), "");

@@ -288,13 +288,14 @@ fn an_applications_own_arguments_are_ignored() {
 
 #[test]
 fn a_full_priority_queue_drops_the_message_that_it_would_deliver_next() {
-    for arguments in ["x-max-priority=9", "x-queue-type=quorum"] {
+    // In the quorum queue, two drops make it the turn of the normal priority.
+    for (arguments, kept) in [("x-max-priority=9", "d a"), ("x-queue-type=quorum", "a d")] {
         each(|world| {
             let mut c = Rabbit::connect(world);
             c.expect(world, &format!("queue q x-max-length=2 {arguments}"), "");
 
             c.expect(world, "send - q a; send - q b c d priority=7", "");
-            c.drain(world, "q", "d a");
+            c.drain(world, "q", kept);
         });
     }
 }

@@ -142,7 +142,10 @@ fn a_quorum_queue_gives_every_third_turn_to_a_normal_priority() {
             );
             c.expect(world, "send - q a b c; send - q V W X Y Z priority=9", "");
 
-            c.expect(world, "consume q", "V W a X Y b Z c");
+            c.expect(world, "qos 1; consume q", "V");
+            for (tag, next) in (1..).zip(["W", "a", "X", "Y", "b", "Z", "c"]) {
+                c.expect(world, &format!("ack {tag}"), next);
+            }
         });
     }
 }
