@@ -105,7 +105,8 @@ pub(super) fn adapt<'a>(
     } = buffers;
 
     // Either the message has never failed, or the queue's settings govern its retries.
-    if deliver.deliveries > 0 && (!deliver.past.has_failed || deliver.past.delay_ms > 0) {
+    let queue_governs_retries = deliver.past.delay_ms > 0 || deliver.past.has_queue_type;
+    if deliver.deliveries > 0 && (!deliver.past.has_failed || queue_governs_retries) {
         let mut map = MapWriter::new(properties);
         map.copy_from(message.properties()?, |name| {
             name.as_bytes() != REDELIVERY_DELAY.as_bytes()

@@ -25,13 +25,13 @@ fn is_set(frame: &Frame, header: &str) -> bool {
 
 /// Without RabbitMQ's header `requeue`, the effect of a `NACK` depends on the queue.
 fn nack_outcome(frame: &Frame) -> Result<Outcome, Error> {
-    let detail = "NACK from a STOMP client".into();
-
     Ok(match frame.value("requeue", "true or false")? {
         Some(true) => RETURN_SEEN,
-        Some(false) => Outcome::Reject { detail },
+        Some(false) => Outcome::Reject {
+            detail: String::new(),
+        },
         None => Outcome::Fail {
-            detail,
+            detail: "NACK from a STOMP client".into(),
             is_charged: false,
         },
     })

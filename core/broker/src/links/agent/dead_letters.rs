@@ -70,8 +70,12 @@ fn find_origin<'a>(broker: &Broker<'_>, overlay: Option<&'a Overlay>) -> Origin<
             .is_exclusive(letter.address.as_str()),
     };
 
+    // A JMS client that gives up states a cause, and expects the letter to be kept.
+    let is_given_up = letter.reason == Reason::Rejected && !letter.detail.is_empty();
+
     let route = match mark.map(|mark| mark.route) {
         _ if is_for_operators => DeadLetterRoute::Unknown,
+        Some(DeadLetterRoute::Discard) if is_given_up => DeadLetterRoute::Unknown,
         // Earlier releases stored no route with the letter.
         None | Some(DeadLetterRoute::Unknown) => broker
             .topology

@@ -4,6 +4,7 @@ use super::client::*;
 use super::consuming::consuming;
 use super::failover::reconnect;
 use crate::address_settings::declare;
+use crate::amqp091::client::Rabbit;
 use crate::world::{World, each};
 use packhorse_broker::{MessageCommand, Removal};
 use packhorse_openwire::TransactionOperation::*;
@@ -274,5 +275,27 @@ fn a_retried_message_that_the_client_remembers_is_delivered_under_a_new_number()
             "the new number is durable"
         );
         assert_eq!(peek(world, "DLQ"), "");
+    });
+}
+
+#[test]
+fn a_queue_of_amqp091_lifts_the_clients_limit_and_keeps_what_the_client_gives_up() {
+    each(|world| {
+        let mut rabbit = Rabbit::connect(world);
+        rabbit.expect(world, "queue q", "");
+        let mut jms = consuming(world, 1, 9);
+        roll_back(world, &mut jms);
+        jms.close(world);
+
+        let mut jms = consuming(world, 0, 9);
+        assert_eq!(jms.events(world), "1*");
+        assert_eq!(
+            latest_property(&jms, "redeliveryDelay"),
+            Some(Primitive::Long(0))
+        );
+
+        jms.ok(world, poison(1, "bad order"));
+        world.pass(1_000);
+        assert_eq!(["q", "DLQ"].map(|queue| world.counts(queue).0), [0, 1]);
     });
 }
