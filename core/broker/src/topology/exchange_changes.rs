@@ -374,6 +374,10 @@ impl ExchangeEditor<'_> {
     /// Removes the declaration and the bindings of a queue that is gone.
     pub(crate) fn forget_queue(&mut self, name: &str) {
         self.erase(Kind::DeclaredQueue, name);
+        self.unbind_queue(name);
+    }
+
+    pub(crate) fn unbind_queue(&mut self, name: &str) {
         let bindings = self.topology.exchanges.bindings_to(name, false);
         self.unbind(bindings.cloned().collect());
     }

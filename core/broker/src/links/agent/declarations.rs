@@ -29,6 +29,8 @@ use packhorse_model::{
 /// A node first connects to the others, because they may have messages of its exclusive queues.
 const START_DELAY_MS: u64 = 3_000;
 const START_TIMER: u64 = 1;
+const RELEASE_TIMER: u64 = 3;
+const RELEASE_RETRY_MS: u64 = 1_000;
 const CENSUS_TIMEOUT_MS: u64 = 5_000;
 const CHANGE_TIMEOUT_MS: u64 = 600_000;
 
@@ -78,6 +80,8 @@ pub(super) struct Declarations {
     order: SortedSet<(QueueName, u64)>,
     /// The purges and deletions that nodes have asked of this one.
     changes: SortedMap<u64, Caller>,
+    /// The releases of exclusive queues that wait for a prepared transaction.
+    postponed: SortedMap<QueueName, QueueAction>,
     last_id: u64,
 }
 
@@ -600,6 +604,20 @@ impl Declarations {
                 Ok(Step::Done) | Err(_) => {}
             }
 
+            if let (QueueAction::Release(closed), Err(_)) = (&task.action, &step) {
+                // Nobody can receive from the queue any more, so no message may be routed to it.
+                editor(broker).unbind_queue(name.as_str());
+
+                if self.postponed.is_empty() {
+                    let due_ms = broker.mono_ms() + RELEASE_RETRY_MS;
+                    broker
+                        .cx
+                        .set_timer(Service::Declarations, RELEASE_TIMER, Some(due_ms));
+                }
+                self.postponed
+                    .insert(name.clone(), QueueAction::Release(*closed));
+            }
+
             if let Some(client) = task.client {
                 let may_have_changed = matches!(
                     task.action,
@@ -698,6 +716,11 @@ impl Declarations {
         match event {
             ServiceEvent::Timer(START_TIMER) => self.start(broker),
             ServiceEvent::Timer(route_removals::TIMER) => self.removals.on_timer(broker),
+            ServiceEvent::Timer(RELEASE_TIMER) => {
+                for (name, release) in std::mem::take(&mut self.postponed) {
+                    self.add(broker, Task::new(name, release));
+                }
+            }
             ServiceEvent::Timer(_) => {
                 while let Some(name) = self.leases.pop_due(broker) {
                     if self.first_of(&name).is_none() {

@@ -3,7 +3,9 @@
 mod single_active;
 
 use super::client::Rabbit;
-use crate::world::each;
+use crate::coordinator::{commit, controlled, end, prepare, start};
+use crate::world::{each, number};
+use packhorse_amqp10::transaction::flags;
 use packhorse_amqp091::{Table, Value};
 use packhorse_broker::Lost;
 
@@ -331,4 +333,30 @@ fn a_queue_whose_message_is_being_flushed_is_not_deleted_as_empty() {
             admin.drain(world, "q", "a");
         });
     }
+}
+
+#[test]
+fn an_exclusive_queue_with_work_in_doubt_ends_once_that_is_decided() {
+    each(|world| {
+        let mut owner = Rabbit::connect(world);
+        owner.expect(world, "queue q +exclusive; bind amq.direct q k", "");
+
+        let (manager, control) = controlled(world, "manager");
+        let sender = world[manager].sender("q");
+        start(world, manager, control, b"x", flags::NONE);
+        let txn = world[manager].links[control].declared[0].clone();
+        world[manager].send_in(&txn, sender, number(1), false);
+        world.run();
+        end(world, manager, control, b"x", flags::SUCCESS);
+        assert_eq!(prepare(world, manager, control, b"x"), "xa 0");
+
+        world.cut_pipe(owner.pipe, Lost::Eof);
+        world.pass(3_000);
+        let mut next = Rabbit::connect(world);
+        next.expect(world, "send amq.direct k x +mandatory", "returned:x");
+
+        assert_eq!(commit(world, manager, control, b"x", false), "xa 0");
+        world.pass(2_000);
+        next.expect(world, "queue q +exclusive; count q", "0/0");
+    });
 }
