@@ -369,6 +369,15 @@ impl<'a> Broker<'a> {
             .effective(name)
     }
 
+    /// Returns whether an exchange has a binding to a queue.
+    fn is_bound(&self, queue: QueueId) -> bool {
+        let Some(packhorse_model::Address::Queue(name)) = self.topology.address_of(queue) else {
+            return false;
+        };
+        let mut bindings = self.topology.exchanges().bindings_to(name.as_str(), false);
+        bindings.next().is_some()
+    }
+
     /// Returns whether a queue was declared as a classic or quorum queue of AMQP 0-9-1.
     pub(crate) fn has_queue_type(&self, queue: QueueId) -> bool {
         self.topology
@@ -473,6 +482,8 @@ impl<'a> Broker<'a> {
                 Answer::Producer(ProducerSignal::SettingsChanged)
             }),
             LinksMail::LetterReceived(ids) => self.on_letter_received(ids),
+            // A binding counts as a producer, because it would be deleted with its queue.
+            LinksMail::Probe(queue) if self.is_bound(queue) => {}
             LinksMail::Probe(queue) => self.links.pass_probe(self.cx, queue),
             LinksMail::CloseOthers { session, but } => {
                 let members = self

@@ -115,3 +115,21 @@ fn an_operators_own_setting_ranks_above_a_rule_even_if_it_equals_the_default() {
         assert_eq!(limit_under_rule(world), 0);
     });
 }
+
+#[test]
+fn auto_delete_spares_a_queue_while_it_has_a_binding() {
+    each(|world| {
+        set_rules(world, &[("q", "auto_delete=true")]);
+        let creator = world.stomp("");
+        creator.expect(world, "SEND destination:q|x; DISCONNECT", "");
+        let mut c = Rabbit::connect(world);
+        c.expect(world, "queue q; bind amq.direct q k; get q +no-ack", "x");
+
+        world.pass(5_000);
+        assert!(world.exists("q"));
+
+        c.expect(world, "unbind amq.direct q k", "");
+        world.pass(5_000);
+        assert!(!world.exists("q"));
+    });
+}
