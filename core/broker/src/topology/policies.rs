@@ -413,25 +413,30 @@ impl Topology {
         local == config.dead_letter_queue || local == self.policies.expiry_queue.as_str()
     }
 
-    fn has_dead_letter_exchange(&self, name: &str) -> bool {
+    /// Returns whether a queue is declared to pass its messages on, or to end by itself.
+    fn is_unfit_for_letters(&self, name: &str) -> bool {
         let declaration = self.exchanges.queues().get(name);
-        declaration.is_some_and(|declared| declared.dead_letter_route().is_some())
+        declaration.is_some_and(|declared| {
+            declared.dead_letter_route().is_some()
+                || declared.expires_ms().is_some()
+                || declared.auto_delete
+                || declared.owner.is_some()
+        })
     }
 
     /// Returns whether an application uses the name of a default dead-letter or expiry queue for an
     /// ordinary queue. The broker's letters would not be safe there.
     pub(crate) fn is_taken_by_application(&self, config: &Config, name: &str) -> bool {
         self.is_default_target(config, name)
-            && self.has_dead_letter_exchange(name)
+            && self.is_unfit_for_letters(name)
             && QueueName::new(name).is_ok_and(|name| !self.is_dead_letter_queue(config, &name))
     }
 
     /// Returns whether any setting names this queue as a dead-letter or expiry queue. The broker's
-    /// defaults do not count for a queue that is declared with a dead-letter exchange.
+    /// defaults do not count for a queue that is unfit for their letters.
     pub(crate) fn is_dead_letter_queue(&self, config: &Config, name: &QueueName) -> bool {
         let local = split_host(name.as_str()).1;
-        (self.is_default_target(config, name.as_str())
-            && !self.has_dead_letter_exchange(name.as_str()))
+        (self.is_default_target(config, name.as_str()) && !self.is_unfit_for_letters(name.as_str()))
             || holds_private_letters(name.as_str())
             || self.policies.source_of(name).is_some()
             || self

@@ -544,6 +544,14 @@ fn a_retry_queue_can_have_the_name_of_a_default_target() {
 fn the_arguments_of_a_client_never_remove_the_letters_of_the_broker() {
     for (route, keepers) in [
         ("", ["DLQ", "Expiry"]),
+        (
+            "x-expires=2000",
+            [PRIVATE_DEAD_LETTER_QUEUE, PRIVATE_EXPIRY_QUEUE],
+        ),
+        (
+            "+auto-delete",
+            [PRIVATE_DEAD_LETTER_QUEUE, PRIVATE_EXPIRY_QUEUE],
+        ),
         (TO_TARGET, [PRIVATE_DEAD_LETTER_QUEUE, PRIVATE_EXPIRY_QUEUE]),
     ] {
         each(|world| {
