@@ -148,6 +148,7 @@ pub(crate) async fn delete_vhost(State(app): Shared, request: ApiRequest) -> Sta
             result => break result?,
         }
 
+        check_none_in_doubt(&app, &prefix).await?;
         while delete_queues(&app, caller, &prefix).await? {}
     };
 
@@ -166,6 +167,41 @@ fn revoke_permissions(users: &mut Users, prefix: &str) -> Result<(), packhorse_a
         if let Some(permissions) = &mut users.get_mut(&name)?.permissions {
             permissions.retain(|pattern, _| !pattern.as_str().starts_with(prefix));
         }
+    }
+    Ok(())
+}
+
+/// Fails if a prepared branch has work in a virtual host. A deletion would stop at that queue, and
+/// leave the host without its other ones.
+async fn check_none_in_doubt(app: &App, prefix: &str) -> Result<(), Problem> {
+    let mut after = Some(prefix.to_owned());
+    while after.is_some() {
+        let command = Command::QueueList {
+            after,
+            limit: CONCURRENT,
+        };
+
+        let mut ends_of_full_pages = Vec::new();
+        for reply in app.ask_each(command).await? {
+            let Reply::Queues(mut page) = reply else {
+                return Err(refusal(reply));
+            };
+            page.queues.retain(|queue| queue.name.starts_with(prefix));
+
+            for queue in &page.queues {
+                if queue.counters.prepared_in + queue.counters.prepared_out > 0 {
+                    let detail = format!(
+                        "queue {:?} holds work of branches in doubt; decide them first",
+                        queue.name
+                    );
+                    return Err(Problem::new(StatusCode::CONFLICT, "queue-in-doubt", detail));
+                }
+            }
+            if let Some(last) = page.queues.get(CONCURRENT - 1) {
+                ends_of_full_pages.push(last.name.clone());
+            }
+        }
+        after = ends_of_full_pages.into_iter().min();
     }
     Ok(())
 }
