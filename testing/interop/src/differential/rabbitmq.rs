@@ -95,6 +95,7 @@ const INTENDED: &[Intended] = &[
     avoided("The flag `redelivered` after a restart has dropped transient messages"),
     avoided("Queue limits in a cluster"),
     avoided("A node of a cluster is unreachable"),
+    avoided("An AMQP 1.0 message has a `group-id`"),
     avoided("The server property `product`"),
 ];
 
