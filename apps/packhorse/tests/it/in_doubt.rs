@@ -157,3 +157,19 @@ fn what_cannot_be_done_is_refused_with_what_to_do() {
         (&"ann".into(), &"sure".into())
     );
 }
+
+#[test]
+fn a_virtual_host_with_work_in_doubt_keeps_all_of_its_queues() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::start(dir.path(), &[]);
+    broker.done(&["vhost", "create", "shop"]);
+    broker.done(&["send", "vhost:shop.a", "kept"]);
+    broker.done(&["tx", "prepare", "1:01:02", "--send", "vhost:shop.b=x"]);
+
+    let delete = broker.command(&["vhost", "delete", "shop", "--force"]);
+    let (_, said) = crate::common::refused(delete);
+    assert!(said.contains("in doubt"), "{said}");
+
+    let received = broker.done(&["receive", "vhost:shop.a", "--count", "1"]);
+    assert_eq!(received, "kept\n");
+}
