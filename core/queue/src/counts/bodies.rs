@@ -3,7 +3,7 @@
 //! An entry has only room for its total length, so the body sizes are kept here by that length.
 //! The sums may be too low, but never too high, because a limit would then destroy messages:
 //!
-//! - Of several bodies whose messages have the same length, the smallest counts for all.
+//! - When one of several messages of the same length leaves, it is taken to have the largest body.
 //! - A message that was not measured, such as one from before a restart, counts as empty.
 //!
 //! The table stays small: `n` different lengths take about `n² / 2` bytes of messages.
@@ -39,7 +39,10 @@ impl ByState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct SameLength {
     smallest_body: u64,
+    largest_body: u64,
     messages: ByState,
+    /// A lower bound for the bodies of `messages`.
+    bytes: ByState,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -101,17 +104,16 @@ impl BodySizes {
         let body = self.estimate(length);
         let group = self.by_length.entry(length).or_insert(SameLength {
             smallest_body: body,
+            largest_body: body,
             messages: ByState::ZERO,
+            bytes: ByState::ZERO,
         });
-
-        let reduction = group.smallest_body.saturating_sub(body);
-        group.smallest_body -= reduction;
-        self.bytes.staged -= reduction * group.messages.staged;
-        self.bytes.ready -= reduction * group.messages.ready;
-        self.bytes.other -= reduction * group.messages.other;
+        group.smallest_body = group.smallest_body.min(body);
+        group.largest_body = group.largest_body.max(body);
 
         *group.messages.of(state) += 1;
-        *self.bytes.of(state) += group.smallest_body;
+        *group.bytes.of(state) += body;
+        *self.bytes.of(state) += body;
     }
 
     #[cold]
@@ -124,11 +126,24 @@ impl BodySizes {
         }
 
         *group.messages.of(from) -= 1;
-        *self.bytes.of(from) -= group.smallest_body;
+        let others = *group.messages.of(from);
+        let total = *group.bytes.of(from);
+
+        // The least that the other bodies can have together, and the least that this one can have.
+        let remaining = total
+            .saturating_sub(group.largest_body)
+            .max(others * group.smallest_body);
+        let moved = total
+            .saturating_sub(others * group.largest_body)
+            .max(group.smallest_body);
+
+        *group.bytes.of(from) = remaining;
+        *self.bytes.of(from) -= total - remaining;
 
         if to != State::Gone {
             *group.messages.of(to) += 1;
-            *self.bytes.of(to) += group.smallest_body;
+            *group.bytes.of(to) += moved;
+            *self.bytes.of(to) += moved;
         } else if group.messages == ByState::ZERO {
             self.by_length.remove(&length);
         }
@@ -165,9 +180,12 @@ mod tests {
         add(&mut sizes, 10, 90);
         add(&mut sizes, 70, 30);
         sizes.on_added(State::Available, 100);
-        assert_eq!(sizes.ready(), 60);
+        assert_eq!(sizes.ready(), 120);
 
-        for _ in 0..3 {
+        sizes.on_transition(State::Available, State::Gone, 100);
+        assert_eq!(sizes.ready(), 30);
+
+        for _ in 0..2 {
             sizes.on_transition(State::Available, State::Gone, 100);
         }
         assert_eq!(sizes.ready(), 0);
