@@ -165,6 +165,7 @@ pub struct VhostArguments {
     pub max_connections: Option<u32>,
     pub max_queues: Option<u32>,
     /// The type of a durable queue that is declared without one: `quorum`, or by default `classic`.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub default_queue_type: Option<String>,
 }
 
